@@ -4,12 +4,31 @@ import base64
 import binascii
 import sys
 from collections.abc import Mapping
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
+from typing import BinaryIO
 
 import click
 
+from qkms.programs.arguments import STREAM, describe_input
 from qkms_client.cli.output import print_json
-from qkms_client.cli.outputs import STREAM, FileOutput, Output
+from qkms_client.cli.outputs import FileOutput, Output
+
+_STDIN_USED = f"{__name__}.stdin_used"
+
+
+def open_input(source: str) -> AbstractContextManager[BinaryIO]:
+    """Opens a file, or stdin for "-". Raises click.UsageError, also if the command has already used stdin."""
+    if source != STREAM:
+        try:
+            return Path(source).open("rb")
+        except (OSError, ValueError) as error:
+            raise _unreadable(source, error) from None
+    if ctx := click.get_current_context(silent=True):
+        if ctx.meta.get(_STDIN_USED):
+            raise click.UsageError("only one input can come from stdin (-); name a file for the others")
+        ctx.meta[_STDIN_USED] = True
+    return nullcontext(sys.stdin.buffer)
 
 
 def read_data(source: str, *, encoded: bool) -> bytes:
@@ -17,18 +36,18 @@ def read_data(source: str, *, encoded: bool) -> bytes:
 
     Raises click.UsageError if the file cannot be read or is not base64.
     """
-    try:
-        data = sys.stdin.buffer.read() if source == STREAM else Path(source).read_bytes()
-    except (OSError, ValueError) as error:
-        why = error.strerror if isinstance(error, OSError) else "not a valid file name"
-        raise click.UsageError(f"cannot read {_named(source)}: {why}") from None
+    with open_input(source) as file:
+        try:
+            data = file.read()
+        except OSError as error:
+            raise _unreadable(source, error) from None
     if not encoded:
         return data
     try:
         return base64.b64decode(b"".join(data.split()), validate=True)
     except (binascii.Error, ValueError):
         # Not chained: the input may be a secret.
-        raise click.UsageError(f"{_named(source)} is not base64; omit --base64 for raw bytes") from None
+        raise click.UsageError(f"{describe_input(source)} is not base64; omit --base64 for raw bytes") from None
 
 
 def give(out: Output, data: bytes, shown: Mapping[str, object], *, as_json: bool) -> None:
@@ -78,5 +97,6 @@ def pairs(values: tuple[str, ...], option: str) -> dict[str, str]:
     return mapping
 
 
-def _named(source: str) -> str:
-    return "stdin" if source == STREAM else source
+def _unreadable(source: str, error: OSError | ValueError) -> click.UsageError:
+    why = error.strerror if isinstance(error, OSError) else "not a valid file name"
+    return click.UsageError(f"cannot read {describe_input(source)}: {why}")

@@ -17,9 +17,9 @@ from typing import Self
 
 import click
 
+from qkms.programs.arguments import STREAM as STREAM
 from qkms.programs.ending import stdout_is_closed
 
-STREAM = "-"
 _ROOM_BYTES = 4096
 
 
