@@ -28,6 +28,7 @@ from cryptography.hazmat.primitives import hashes
 
 from qkms.certificates import UNREADABLE
 from qkms.programs.files import Stamp, stamp
+from qkms.programs.pem import read_pem
 from qkms.programs.saved_text import plain
 from qkms_client.errors import ProfileInvalid
 
@@ -203,7 +204,7 @@ def _uris(certificate: x509.Certificate) -> list[str]:
 
 def _read(field: str, path: Path) -> bytes:
     try:
-        return path.read_bytes()
+        return read_pem(path)
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else "not a valid file name"
         raise ProfileInvalid(f"{field}: {path} cannot be read: {why}") from None

@@ -12,6 +12,7 @@ from cryptography import x509
 from qkms.certificates import UNREADABLE
 from qkms.programs import files, pair_files, pem_pair, renewal
 from qkms.programs.pair_files import ASIDE, TlsPaths, shake_hands
+from qkms.programs.pem import read_pem
 
 __all__ = [
     "ASIDE",
@@ -59,7 +60,7 @@ def stamp(paths: TlsPaths) -> Stamp:
 def read(paths: TlsPaths) -> Pem:
     """Reads the three files; certificate and key must match. Raises TlsFilesInvalid."""
     try:
-        pem = Pem(paths.ca.read_bytes(), paths.certificate.read_bytes(), paths.private_key.read_bytes())
+        pem = Pem(read_pem(paths.ca), read_pem(paths.certificate), read_pem(paths.private_key))
         pem_pair.check_pair(pem.certificate, pem.private_key)
     except OSError as error:
         raise TlsFilesInvalid(f"{error.filename}: cannot be read: {error.strerror}") from None
@@ -76,7 +77,7 @@ def check_pair(paths: TlsPaths) -> None:
 def validity(paths: TlsPaths) -> tuple[datetime, datetime]:
     """Returns start and end of the certificate's validity (aware, UTC). Raises TlsFilesInvalid."""
     try:
-        leaf = x509.load_pem_x509_certificate(paths.certificate.read_bytes())
+        leaf = x509.load_pem_x509_certificate(read_pem(paths.certificate))
     except (OSError, *UNREADABLE) as error:
         raise TlsFilesInvalid(f"{paths.certificate}: cannot be read: {_why(error)}") from None
     return leaf.not_valid_before_utc, leaf.not_valid_after_utc
@@ -85,7 +86,7 @@ def validity(paths: TlsPaths) -> tuple[datetime, datetime]:
 def moves(paths: TlsPaths) -> bool:
     """Whether the certificate must move to another CA (`qkms.programs.renewal`). Raises TlsFilesInvalid."""
     try:
-        return renewal.moves(paths.certificate.read_bytes(), paths.ca.read_bytes())
+        return renewal.moves(read_pem(paths.certificate), read_pem(paths.ca))
     except OSError as error:
         raise TlsFilesInvalid(f"{error.filename}: cannot be read: {error.strerror}") from None
 

@@ -13,6 +13,7 @@ from typing import Any
 import grpc
 
 from qkms.programs.nodes import DIRECT, NotANode, node_certificate
+from qkms.programs.pem import read_pem
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import cluster_pb2_grpc
 from qkms_node.config import Config
@@ -30,12 +31,10 @@ def unseal(config: Config, secret_file: Path | None, secret_fd: int | None) -> s
     tls = config.tls
     address = config.me.rpc_address
     try:
-        node = node_certificate(address, tls.ca.read_bytes(), tls.certificate, tls.private_key, TIMEOUT_S)
+        node = node_certificate(address, read_pem(tls.ca), tls.certificate, tls.private_key, TIMEOUT_S)
     except NotANode as error:
         raise UnsealFailed(f"{config.node.id}: {error}") from None
-    credentials = grpc.ssl_channel_credentials(
-        node.encode(), tls.private_key.read_bytes(), tls.certificate.read_bytes()
-    )
+    credentials = grpc.ssl_channel_credentials(node.encode(), read_pem(tls.private_key), read_pem(tls.certificate))
     with grpc.secure_channel(address, credentials, DIRECT) as channel:
         stub = cluster_pb2_grpc.ClusterServiceStub(channel)
         try:

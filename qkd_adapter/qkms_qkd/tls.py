@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 
+from qkms.programs.pem import load_tls
 from qkms_qkd.identity import identities, normal_identity
 
 OLD_CIPHERS = "DEFAULT:@SECLEVEL=1"
@@ -84,19 +85,13 @@ def _context(protocol: int) -> ssl.SSLContext:
 
 def _loaded(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
     try:
-        context.load_verify_locations(files.ca)
-        context.load_cert_chain(files.certificate, files.private_key, _no_password)
+        load_tls(context, files.ca, files.certificate, files.private_key)
     except (OSError, ssl.SSLError) as error:
         raise TlsFilesError(
             f"cannot load the TLS files ca={files.ca}, certificate={files.certificate}, "
             f"private_key={files.private_key}: {error}; check that they exist and belong together"
         ) from error
     return context
-
-
-def _no_password() -> str:
-    """Raises OSError. Without this callback, OpenSSL asks for a passphrase on the terminal and waits."""
-    raise OSError("the private key is encrypted; write it without a passphrase, mode 0600")
 
 
 class _PinnedConnection(ssl.SSLObject):

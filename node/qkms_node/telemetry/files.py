@@ -11,6 +11,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from qkms.certificates import UNREADABLE
+from qkms.programs.pem import read_pem
 from qkms_node.config import Config
 from qkms_node.telemetry.state import gauge
 
@@ -48,7 +49,7 @@ class FileState(Collector):
 def _earliest_end(path: Path) -> datetime | None:
     """The earliest end of validity among the certificates of a PEM file: a chain is only valid as a whole."""
     try:
-        found = x509.load_pem_x509_certificates(path.read_bytes())
+        found = x509.load_pem_x509_certificates(read_pem(path))
     except (OSError, *UNREADABLE):
         return None
     return min(certificate.not_valid_after_utc for certificate in found)

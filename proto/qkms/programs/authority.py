@@ -26,6 +26,7 @@ from cryptography.x509.oid import NameOID
 from qkms.certificates import UNREADABLE
 from qkms.programs.files import write_durably
 from qkms.programs.leaf import BOTH_ENDS, host_names, named, sign_leaf, usage, usages_of
+from qkms.programs.pem import normalize_pem, read_pem
 from qkms.programs.secret_files import exposure
 
 CERTIFICATE, KEY, PASSPHRASE, BUNDLE = "ca.pem", "ca.key", "ca.passphrase", "bundle.pem"
@@ -78,10 +79,10 @@ class Authority:
     def load(cls, certificates: Path, key: Path, passphrase: Path) -> Self:
         """Opens a CA from its files. Raises AuthorityUnusable."""
         try:
-            trusted = x509.load_pem_x509_certificates(certificates.read_bytes())
+            trusted = x509.load_pem_x509_certificates(read_pem(certificates))
             exposed = exposure(passphrase)
             secret = passphrase.read_bytes().rstrip(b"\r\n")
-            sealed = key.read_bytes()
+            sealed = read_pem(key)
         except OSError as error:
             raise AuthorityUnusable(f"{error.filename}: cannot be read: {error.strerror}") from None
         except UNREADABLE as error:
@@ -132,7 +133,7 @@ class Authority:
         Raises AuthorityUnusable unless this CA, or the one that it replaces, issued the old certificate.
         """
         try:
-            old = x509.load_pem_x509_certificate(certificate)
+            old = x509.load_pem_x509_certificate(normalize_pem(certificate))
             if not any(issued(old, by) for by in self._trusted):
                 raise ValueError
             key = new_key or old.public_key()
@@ -161,7 +162,7 @@ class Authority:
 def succeed(folder: Path, present: bytes) -> Authority:
     """Creates a CA in a new folder, to replace the present one (PEM). Raises OSError, AuthorityUnusable."""
     try:
-        old = x509.load_pem_x509_certificate(present)
+        old = x509.load_pem_x509_certificate(normalize_pem(present))
         name = str(old.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
     except (IndexError, *UNREADABLE):
         raise AuthorityUnusable("it is not a PEM certificate with a common name") from None

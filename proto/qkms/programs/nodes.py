@@ -9,13 +9,13 @@ import socket
 import ssl
 from datetime import UTC, datetime
 from http.client import HTTPConnection, HTTPException
-from pathlib import Path
 from urllib.parse import urlsplit
 
 from cryptography import x509
 
 from qkms.addresses import split_address
 from qkms.certificates import UNREADABLE
+from qkms.programs.pem import PemSource, PemText, load_tls, read_pem
 
 DIRECT = (("grpc.enable_http_proxy", 0),)
 """Options of gRPC channels between nodes: they ignore proxies that are set in the environment."""
@@ -33,7 +33,7 @@ class NoConnection(NotANode):
 
 
 def node_certificate(
-    address: str, ca: bytes, certificate: Path, private_key: Path, timeout_s: float, proxy: str = ""
+    address: str, ca: bytes, certificate: PemSource, private_key: PemSource, timeout_s: float, proxy: str = ""
 ) -> str:
     """Fetches the certificate (PEM) of the node at `address` (host:port). Sends no request.
 
@@ -45,8 +45,7 @@ def node_certificate(
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False  # gRPC checks it on the actual connection
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # like gRPC: an intermediate CA is sufficient
-        context.load_verify_locations(cadata=ca.decode("ascii"))
-        context.load_cert_chain(certificate, private_key)
+        load_tls(context, PemText(ca), certificate, private_key)
         context.set_alpn_protocols(["h2"])
         with (
             _connected(host, port, timeout_s, proxy) as plain,
@@ -81,10 +80,10 @@ def _accepted(tls: ssl.SSLSocket) -> bool:
         return False
 
 
-def _why_refused(certificate: Path) -> str:
+def _why_refused(certificate: PemSource) -> str:
     """The likely reason, from the certificate itself."""
     try:
-        end = x509.load_pem_x509_certificate(certificate.read_bytes()).not_valid_after_utc
+        end = x509.load_pem_x509_certificate(read_pem(certificate)).not_valid_after_utc
     except (OSError, *UNREADABLE):
         return "it cannot be read"
     if end < datetime.now(UTC):

@@ -14,6 +14,7 @@ from typing import Protocol
 
 from qkms.programs import pem_pair
 from qkms.programs.files import sync_folder, write_durably
+from qkms.programs.pem import load_tls
 
 ASIDE = ".renewed"
 
@@ -94,8 +95,7 @@ def shake_hands(ca: Path, certificate: Path, private_key: Path) -> None:
         context = ssl.SSLContext(protocol)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
-        context.load_verify_locations(ca)
-        context.load_cert_chain(certificate, private_key)
+        load_tls(context, ca, certificate, private_key)
         ends.append(context.wrap_bio(incoming, outgoing, server_side=protocol is ssl.PROTOCOL_TLS_SERVER))
     for end in (*ends, *ends):
         with suppress(ssl.SSLWantReadError):

@@ -7,7 +7,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from qkms.certificates import UNREADABLE
-from qkms.programs.saved_text import UTF16
+from qkms.programs.pem import normalize_pem
 
 
 class PairInvalid(Exception):
@@ -23,15 +23,12 @@ class PairInvalid(Exception):
 
 def check_pair(certificate: bytes, private_key: bytes) -> None:
     """Both in PEM. Raises PairInvalid, which quotes nothing of them, unless the key is the certificate's."""
-    for field, content in (("certificate", certificate), ("private_key", private_key)):
-        if content.startswith(UTF16):
-            raise PairInvalid(field, "is UTF-16 text, which TLS cannot read; save it as UTF-8")
     try:
-        public = x509.load_pem_x509_certificate(certificate).public_key()
+        public = x509.load_pem_x509_certificate(normalize_pem(certificate)).public_key()
     except UNREADABLE as error:
         raise PairInvalid("certificate", f"is not a valid certificate in PEM ({type(error).__name__})") from None
     try:
-        key = load_pem_private_key(private_key, password=None)
+        key = load_pem_private_key(normalize_pem(private_key), password=None)
     except TypeError:
         raise PairInvalid(
             "private_key", "is encrypted; write it without a passphrase, mode 0600: openssl pkey -in OLD -out NEW"

@@ -3,10 +3,31 @@
 import codecs
 
 UTF16 = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_UTF32 = (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)
+
+
+def detect_encoding(start: bytes) -> str:
+    """The codec for text that begins with `start` (four bytes suffice). It drops the byte order mark.
+
+    UTF-16 without a mark is recognized if its first two characters are in Latin-1.
+    """
+    if start.startswith(_UTF32):
+        return "utf-32"
+    if start.startswith(UTF16):
+        return "utf-16"
+    zeros = [index for index, byte in enumerate(start[:4]) if byte == 0]
+    if zeros == [1, 3]:
+        return "utf-16-le"
+    return "utf-16-be" if zeros == [0, 2] else "utf-8-sig"
+
+
+def decode(content: bytes) -> str:
+    """The text without a byte order mark. Raises UnicodeDecodeError, whose repr contains the content."""
+    return content.decode(detect_encoding(content))
 
 
 def plain(content: bytes) -> bytes:
     """The text in UTF-8 without a byte order mark. Raises UnicodeDecodeError if UTF-16 text is damaged."""
-    if content.startswith(UTF16):
-        return content.decode("utf-16").encode()
-    return content.removeprefix(codecs.BOM_UTF8)
+    if detect_encoding(content) == "utf-8-sig":
+        return content.removeprefix(codecs.BOM_UTF8)
+    return decode(content).encode()

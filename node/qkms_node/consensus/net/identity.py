@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from qkms.programs.pem import load_tls
 from qkms_node.consensus.model.settings import Tls
 from qkms_node.ledger.cluster_version import SUPPORTED
 from qkms_node.tls_files import TlsFilesInvalid, check_pair, stamp
@@ -79,8 +80,7 @@ def _context(protocol: int, tls: Tls) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
-    context.load_verify_locations(cafile=str(tls.ca))
-    context.load_cert_chain(str(tls.certificate), str(tls.private_key))
+    load_tls(context, tls.ca, tls.certificate, tls.private_key)
     context.set_alpn_protocols(PROTOCOLS)
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         # Tickets would let a session outlive the certificate that authenticated it.

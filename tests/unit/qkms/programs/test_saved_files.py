@@ -1,17 +1,19 @@
 """Certificates, keys and settings as people save them: read all the same, or refused with file and cause."""
 
-import codecs
 import subprocess
+import textwrap
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
-from qkms.programs.saved_text import plain
+from qkms.programs.saved_text import decode, plain
 from qkms_client import Profile, load_profile
 from qkms_client.credentials import Credentials
 from qkms_client.errors import ProfileInvalid
 from qkms_node.pki import Authority, Identity, Material
-from qkms_node.tls_files import TlsFilesInvalid, read
+from qkms_node.tls_files import TlsFilesInvalid, read, shake_hands
+from qkms_qkd.tls import TlsFiles, server_context
 
 TEXT = 'name = "Zürich"\n'
 
@@ -21,9 +23,9 @@ def files(tmp_path: Path) -> Material:
     return Authority(tmp_path).issue(Identity("service", "payments"))
 
 
-@pytest.mark.parametrize("saved", [TEXT.encode(), codecs.BOM_UTF8 + TEXT.encode(), TEXT.encode("utf-16")])
-def test_text_is_the_same_in_every_encoding(saved: bytes) -> None:
-    assert plain(saved).decode() == TEXT
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_text_is_the_same_in_every_encoding(encoding):
+    assert plain(TEXT.encode(encoding)).decode() == decode(TEXT.encode(encoding)) == TEXT
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -63,15 +65,25 @@ def test_the_key_of_another_certificate_is_named(files: Material, tmp_path: Path
         assert f"{files.private_key} is not the key of the certificate" in message
 
 
-@pytest.mark.parametrize("field", ["certificate", "private_key"])
-def test_pem_in_utf_16_is_named(files: Material, field: str) -> None:
-    path = getattr(files, field)
-    path.write_text(path.read_text(), encoding="utf-16")
-    for message in refusals(files):
-        assert f"{path} is UTF-16 text" in message
+SAVED = {
+    "byte order mark": lambda text: text.encode("utf-8-sig"),
+    "UTF-16 and CRLF": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
+    "accented comment": lambda text: f"# Zürich\n{text}".encode(),
+    "comment in Latin-1": lambda text: f"# Zürich\n{text}".encode("latin-1"),
+    "indented": lambda text: textwrap.indent(text, "    ").encode(),
+    "no final line break": lambda text: text.strip().encode(),
+}
 
 
-def test_pem_with_a_byte_order_mark_works(files: Material) -> None:
-    for path in (files.certificate, files.private_key):
-        path.write_bytes(codecs.BOM_UTF8 + path.read_bytes())
-    assert read(files).private_key == files.private_key.read_bytes()
+@pytest.mark.parametrize("memfd", [True, False])
+@pytest.mark.parametrize("save", SAVED.values(), ids=SAVED)
+def test_pem_works_however_it_was_saved(files, tmp_path, monkeypatch, save, memfd):
+    if not memfd:
+        monkeypatch.delattr("os.memfd_create", raising=False)
+    for path in (files.ca, files.certificate, files.private_key):
+        path.write_bytes(save(path.read_text()))
+    other = Authority(tmp_path / "other").certificate_path.read_text()
+    files.ca.write_bytes(save(other) + files.ca.read_bytes())
+    assert len(x509.load_pem_x509_certificates(read(files).ca)) == 2
+    assert len(server_context(TlsFiles(files.ca, files.certificate, files.private_key)).get_ca_certs()) == 2
+    shake_hands(files.ca, files.certificate, files.private_key)
