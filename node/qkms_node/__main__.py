@@ -8,12 +8,11 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
+from qkms.programs.arguments import STREAM, DurationArgument, parse_disk_path
 from qkms.programs.ending import ended
 from qkms_node.config import Config, load
 from qkms_node.config_fields import ConfigError
 from qkms_node.health_aspects import ASPECTS, LIVE
-
-STDIN = "-"
 
 EPILOG = """\
 examples:
@@ -49,7 +48,7 @@ def parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     made.add_argument("--version", action="version", version=f"qkms-node {version('qkms')}")
-    made.add_argument("--config", type=Path, metavar="FILE", help="the node's TOML file; not for join")
+    made.add_argument("--config", type=parse_disk_path, metavar="FILE", help="the node's TOML file; not for join")
     commands = made.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, text in (
         ("serve", "run the node"),
@@ -64,14 +63,22 @@ def parser() -> argparse.ArgumentParser:
         command = commands.add_parser(name, help=text)
         # No default here: it would override a --config given before the command.
         command.add_argument(
-            "--config", type=Path, default=argparse.SUPPRESS, metavar="FILE", help="the node's TOML file"
+            "--config",
+            type=parse_disk_path,
+            default=argparse.SUPPRESS,
+            metavar="FILE",
+            help="the node's TOML file",
         )
         if name == "health":
             command.add_argument("aspect", nargs="?", choices=list(ASPECTS), default=LIVE, help="default: live")
         if name == "archive-audit":
-            command.add_argument("--to", type=Path, required=True, metavar="FOLDER", help="the archive")
+            command.add_argument("--to", type=parse_disk_path, required=True, metavar="FOLDER", help="the archive")
             command.add_argument(
-                "--keep-days", type=float, default=30, metavar="N", help="leave newer files in place; default: 30"
+                "--keep-days",
+                type=DurationArgument("d"),
+                default=30,
+                metavar="DURATION",
+                help="leave newer files in place: days, or a duration such as 12h; default: 30",
             )
         if name in ("accept-loss", "continue-alone"):
             command.add_argument("--yes", action="store_true", help="confirm that the data loss is accepted")
@@ -174,7 +181,9 @@ def _add_join(commands: Any) -> None:
     command.add_argument("--token", required=True, help="from qkms cluster add; - reads it from standard input")
     command.add_argument("--server", required=True, metavar="HOST:PORT", help="the [enrol] listener of any node")
     command.add_argument("--ca-fingerprint", required=True, metavar="SHA256", help="from qkms cluster add")
-    command.add_argument("--dir", type=Path, default=Path(), metavar="DIR", help="default: the current folder")
+    command.add_argument(
+        "--dir", type=parse_disk_path, default=Path(), metavar="DIR", help="default: the current folder"
+    )
     for name, what in (
         ("raft-listen", "default: the member record's address"),
         ("rpc-listen", "default: the member record's address"),
@@ -204,7 +213,9 @@ def _add_init(commands: Any) -> None:
     command.add_argument(
         "--company-ca", action="store_true", help="write certificate requests for a CA that you have"
     )
-    command.add_argument("--dir", type=Path, metavar="DIR", help="a new folder; default: the cluster's name")
+    command.add_argument(
+        "--dir", type=parse_disk_path, metavar="DIR", help="a new folder; default: the cluster's name"
+    )
 
 
 def _typed_token() -> str:
@@ -215,7 +226,7 @@ def _typed_token() -> str:
 def _join(arguments: argparse.Namespace) -> None:
     from qkms_node.joining import Place, join
 
-    token = _typed_token() if arguments.token == STDIN else arguments.token
+    token = _typed_token() if arguments.token == STREAM else arguments.token
     place = Place(
         folder=arguments.dir,
         raft_listen=arguments.raft_listen,
