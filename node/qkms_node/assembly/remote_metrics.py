@@ -13,8 +13,8 @@ from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.errors import QkmsError
 from qkms_node.northbound.supply import caller_principal
 from qkms_node.telemetry.endpoint import Door, Endpoint
-from qkms_node.tls_contexts import CurrentContext
 from qkms_qkd.identity import PeerCertificate
+from qkms_qkd.tls_reload import ReloadingContext
 
 ACTION = "metrics.read"
 METHOD = "metrics/read"
@@ -26,7 +26,8 @@ def remote_metrics(base: Foundation) -> Endpoint | None:
     section = base.config.metrics
     if section is None or section.tls_listen is None:
         return None
-    door = Door(CurrentContext(base.config.tls), Readers(base).refusal)
+    context = ReloadingContext(base.config.tls, unusable_event="metrics.certificate_unusable")
+    door = Door(context.get_current, Readers(base).refusal)
     metrics = base.metrics
     return Endpoint(section.tls_listen, metrics.registry, lambda: metrics.health, door, "metrics.tls_listen")
 
