@@ -59,6 +59,7 @@ ELSEWHERE = {
         *("qkms_qkd.kme.fault_switches", "qkms_qkd.kme.link_store", "qkms_qkd.kme.network.shares"),
     },
     "keys of equal length, XORed as numbers": {"qkms_qkd.kme.network.pads"},
+    "this KME's own certificate, which TLS checks next": {"qkms_qkd.kme.trust_domain"},
     "HTTP/2 frames: test_http2": {"qkms_node.rpc.http2.connection", "qkms_node.rpc.http2.frames"},
     "requests over HTTP/2: test_crypto_listener": {"qkms_node.assembly.listeners", "qkms_node.rpc.quick_answers"},
     "HTTP/1.1 requests: test_http_server": {"qkms_node.integrations.http"},

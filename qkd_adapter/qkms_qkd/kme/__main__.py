@@ -11,7 +11,9 @@ from pathlib import Path
 
 import structlog
 
+from qkms.programs.arguments import describe_input
 from qkms.programs.ending import ended
+from qkms.programs.files import stamp
 from qkms.programs.folders import held_folder
 from qkms_qkd.bb84.simulate.command import DESCRIPTION as SIMULATE_DESCRIPTION
 from qkms_qkd.bb84.simulate.command import add_arguments as add_simulate_arguments
@@ -23,13 +25,17 @@ from qkms_qkd.kme.network.command import EXAMPLE as MAP_EXAMPLE
 from qkms_qkd.kme.network.command import add_arguments as add_map_arguments
 from qkms_qkd.kme.network.command import map_command
 from qkms_qkd.kme.network.reading import read_network
+from qkms_qkd.kme.paths import resolve_settings
 from qkms_qkd.kme.process import serve
 from qkms_qkd.kme.settings import Settings, read_settings
 from qkms_qkd.kme.toml_files import SettingsError
+from qkms_qkd.kme.trust_domain import resolve_trust_domain
 from qkms_qkd.plan.command import DESCRIPTION as PLAN_DESCRIPTION
 from qkms_qkd.plan.command import EXAMPLE as PLAN_EXAMPLE
 from qkms_qkd.plan.command import add_arguments as add_plan_arguments
 from qkms_qkd.plan.command import plan_command
+
+log = structlog.get_logger(__name__)
 
 _DESCRIPTION = """\
 A simulated KME. It delivers keys over ETSI GS QKD 014, and optionally SKIP (HTTPS, mutual TLS), from simulated
@@ -37,7 +43,7 @@ decoy-state BB84 links to other KMEs. Keys are random bytes. Key rate and QBER f
 the length of the link, or a simulation of each pulse. For development and tests."""
 
 _EXAMPLE = """\
-A configuration file:
+A configuration file; its paths are relative to the file:
 
   [kme]
   id = "kme-1"
@@ -46,6 +52,7 @@ A configuration file:
   data_dir = "var/kme-1"           # key store; survives a restart
   sae_identity = "cn"              # or san_uri, san_dns, serial
   admins = ["spiffe://qkms.dev/operator/admin"]
+  trust_domain = "qkms.dev"        # of the other KMEs' certificates; this is the default
 
   [tls]                            # PEM files
   ca = "ca.pem"
@@ -103,7 +110,7 @@ To inject faults, use an administrator's certificate (omitted fields are off):
 Faults survive a restart. GET /admin/v1/links and /admin/v1/faults show the active ones.
 
 The log goes to stderr, one JSON object per line; event "kme.ready" means that all listeners accept connections.
-SIGTERM or Ctrl-C stops the KME."""
+SIGTERM or Ctrl-C stops the KME. It reloads its certificates when the files change, and on SIGHUP."""
 
 
 def parser() -> argparse.ArgumentParser:
@@ -121,10 +128,8 @@ def parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     chosen = serving.add_mutually_exclusive_group(required=True)
-    chosen.add_argument("--config", type=Path, metavar="FILE", help="TOML file of one KME, see below")
-    chosen.add_argument(
-        "--network", type=Path, metavar="FILE", help="TOML file of a network (qkms-kme map --help)"
-    )
+    chosen.add_argument("--config", metavar="FILE", help="TOML file of one KME, see below")
+    chosen.add_argument("--network", metavar="FILE", help="TOML file of a network (qkms-kme map --help)")
     serving.add_argument(
         "--site", action="append", metavar="ID", help="with --network: run only this site's KME; may be repeated"
     )
@@ -172,13 +177,17 @@ def _main(options: argparse.Namespace) -> int:
 
 def _serve(options: argparse.Namespace) -> int:
     _log_as_json()
+    name = options.network if options.config is None else options.config
     try:
-        settings = _settings(options)
+        settings = [
+            resolve_trust_domain(resolve_settings(each, Path(name).parent, _warn), _warn)
+            for each in _settings(options)
+        ]
     except SettingsError as error:
-        print(f"qkms-kme: {options.config or options.network}: {error}", file=sys.stderr)
+        print(f"qkms-kme: {describe_input(name)}: {error}", file=sys.stderr)
         return 2
     try:
-        asyncio.run(_serve_until_signal(settings))
+        asyncio.run(_serve_until_signal(settings, Path(name)))
     except sqlite3.Error as error:
         databases = ", ".join(str(each.kme.folder() / DATABASE_NAME) for each in settings)
         print(f"qkms-kme: {databases}: {error}; check the disk, or start with an empty data_dir", file=sys.stderr)
@@ -188,33 +197,46 @@ def _serve(options: argparse.Namespace) -> int:
 
 def _settings(options: argparse.Namespace) -> list[Settings]:
     """The settings of each KME to serve. Raises SettingsError."""
-    if options.config:
+    if options.config is not None:
         settings = read_settings(options.config)
         for site in options.site or []:
             if site != settings.kme.id:
                 raise SettingsError("--site", f"this file configures {settings.kme.id}, not {site}")
         return [settings]
-    network = read_network(options.network)
+    network = read_network(options.network, _warn)
     return [network.settings(name) for name in options.site or network.names()]
 
 
-async def _serve_until_signal(settings: list[Settings]) -> None:
+def _warn(problem: str) -> None:
+    log.warning("kme.settings_warning", problem=problem)
+
+
+async def _serve_until_signal(settings: list[Settings], file: Path) -> None:
     """Serves every KME. When one fails, all stop and the failure is raised."""
     stop = asyncio.Event()
+    reloads = {each.kme.id: asyncio.Event() for each in settings}
+    started_with = stamp(file)
+
+    def reload_all() -> None:
+        if stamp(file) != started_with:
+            log.warning("kme.restart_needed", problem=f"{file} has changed; restart qkms-kme to apply it")
+        for reload in reloads.values():
+            reload.set()
+
     loop = asyncio.get_running_loop()
+    loop.add_signal_handler(signal.SIGHUP, reload_all)
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    serving = [asyncio.create_task(_serve_one(each, stop)) for each in settings]
+    serving = [asyncio.create_task(_serve_one(each, stop, reloads[each.kme.id])) for each in settings]
     await asyncio.wait(serving)
-    for task in serving:
-        task.result()
+    await asyncio.gather(*serving)
 
 
-async def _serve_one(settings: Settings, stop: asyncio.Event) -> None:
+async def _serve_one(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) -> None:
     structlog.contextvars.bind_contextvars(kme=settings.kme.id)
     try:
         with held_folder(settings.kme.folder()):
-            await serve(settings, stop)
+            await serve(settings, stop, reload)
     finally:
         stop.set()
 

@@ -4,6 +4,7 @@ Every failure is a ChannelError. If it is `definite`, the peer did not act on th
 broken connection) it may have done so, and the caller must allow for both.
 """
 
+import ssl
 from typing import TypeVar
 
 import aiohttp
@@ -20,9 +21,7 @@ from qkms_qkd.kme.channel_messages import (
 )
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Probe, Reach
-from qkms_qkd.kme.settings import LinkSection
 from qkms_qkd.serving.bodies import BodyUnreadable, decoded
-from qkms_qkd.tls import TlsFiles, client_context
 
 MAX_MESSAGE_BYTES = 8 << 20
 NOT_GREETED = 409
@@ -49,10 +48,10 @@ class Nothing(msgspec.Struct, frozen=True):
 class Channel:
     """Sends requests to one peer."""
 
-    def __init__(self, link: LinkSection, tls: TlsFiles) -> None:
-        self._base = f"https://{link.peer_address}/link/v1"
+    def __init__(self, address: str, context: ssl.SSLContext) -> None:
+        self._base = f"https://{address}/link/v1"
         self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=client_context(tls, link.identity())),
+            connector=aiohttp.TCPConnector(ssl=context),
             trust_env=False,
         )
 

@@ -45,7 +45,9 @@ class LinkApi:
         self._delivery = delivery
         self._direct = direct
         self._carrier = carrier
-        self._links = {section.identity(): links[section.peer] for section in settings.links}
+        self._links = {
+            section.identity(settings.kme.trust_domain): links[section.peer] for section in settings.links
+        }
 
     def add_routes(self, router: web.UrlDispatcher) -> None:
         """Registers the endpoints."""

@@ -4,8 +4,10 @@ Shutdown closes the listeners first, so that no new request comes in, then the l
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine
+import ssl
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
@@ -35,7 +37,8 @@ from qkms_qkd.seal import load_seal
 from qkms_qkd.serving.sae_api import SaeApi
 from qkms_qkd.serving.skip_api import SkipApi
 from qkms_qkd.serving.web import listen, plain_errors
-from qkms_qkd.tls import hybrid_group_available, server_context
+from qkms_qkd.tls import client_context, hybrid_group_available
+from qkms_qkd.tls_reload import ReloadingContext
 
 if TYPE_CHECKING:
     from qkms_qkd.kme.network.relaying import Relaying
@@ -52,15 +55,25 @@ class ListenError(Exception):
     code = "KME_LISTEN"
 
 
-async def serve(settings: Settings, stop: asyncio.Event) -> None:
-    """Runs the KME until `stop` is set. Raises TlsFilesError, SealError, ListenError, OSError."""
+async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) -> None:
+    """Runs the KME until `stop` is set, and reloads its certificates whenever `reload` is.
+
+    Raises TlsFilesError, SealError, ListenError, OSError.
+    """
+    incoming = ReloadingContext(settings.tls.files())
+    outgoing = {
+        link.peer: ReloadingContext(
+            settings.tls.files(), partial(client_context, peer_identity=link.identity(settings.kme.trust_domain))
+        )
+        for link in settings.links
+    }
     async with AsyncExitStack() as stack:
         database = _database(settings)
         worker = Worker(database)
         stack.push_async_callback(worker.close)
 
         switches = FaultSwitches(database, worker)
-        links = {link.peer: await _link(settings, link.peer, database, worker, stack) for link in settings.links}
+        links = {peer: await _link(settings, peer, tls, database, worker, stack) for peer, tls in outgoing.items()}
         pool = Pool(database)
         sharing = Sharing(settings.quotas)
         pads = PadStore(database, pool)
@@ -79,12 +92,14 @@ async def serve(settings: Settings, stop: asyncio.Event) -> None:
         for link in links.values():
             await stack.enter_async_context(_background(link.run(), f"link to {link.peer}", stop))
         await stack.enter_async_context(_background(_keep_house(delivery, worker), "housekeeping", stop))
-        await _listen(settings, "kme.link_listen", settings.kme.link_listen, link_app, stack)
-        await _listen(settings, "kme.listen", settings.kme.listen, sae_app, stack)
+        reloading = _reload_certificates([incoming, *outgoing.values()], reload)
+        await stack.enter_async_context(_background(reloading, "certificates", stop))
+        await _listen(incoming, "kme.link_listen", settings.kme.link_listen, link_app, stack)
+        await _listen(incoming, "kme.listen", settings.kme.listen, sae_app, stack)
         if settings.skip is not None:
             skip_app = _application(MAX_REQUEST_BYTES, slow)
             SkipApi(supply).add_routes(skip_app.router)
-            await _listen(settings, "skip.listen", settings.skip.listen, skip_app, stack)
+            await _listen(incoming, "skip.listen", settings.skip.listen, skip_app, stack)
         log.info(
             "kme.ready",
             kme=settings.kme.id,
@@ -116,10 +131,15 @@ def _database(settings: Settings) -> Database:
 
 
 async def _link(
-    settings: Settings, peer: str, database: Database, worker: Worker, stack: AsyncExitStack
+    settings: Settings,
+    peer: str,
+    context: ssl.SSLContext,
+    database: Database,
+    worker: Worker,
+    stack: AsyncExitStack,
 ) -> QuantumLink:
     section = next(section for section in settings.links if section.peer == peer)
-    channel = Channel(section, settings.tls.files())
+    channel = Channel(section.peer_address, context)
     stack.push_async_callback(channel.close)
     return QuantumLink(settings.kme.id, section, settings.keys, LinkStore(database, peer), worker, channel)
 
@@ -129,11 +149,11 @@ def _application(max_bytes: int, *around: Middleware) -> web.Application:
 
 
 async def _listen(
-    settings: Settings, field: str, address: str, application: web.Application, stack: AsyncExitStack
+    context: ssl.SSLContext, field: str, address: str, application: web.Application, stack: AsyncExitStack
 ) -> None:
     host, port = split_address(address)
     try:
-        runner = await listen(application, host, port, server_context(settings.tls.files()))
+        runner = await listen(application, host, port, context)
     except OSError as error:
         raise ListenError(
             f"{field}: cannot listen on {address}: {error.strerror}; choose a free address"
@@ -153,6 +173,13 @@ async def _background(work: Coroutine[None, None, None], name: str, stop: asynci
         await asyncio.wait([task])
         if not task.cancelled():
             task.result()
+
+
+async def _reload_certificates(contexts: Sequence[ReloadingContext], reload: asyncio.Event) -> None:
+    while await reload.wait():
+        reload.clear()
+        if all(context.reload() for context in contexts):
+            log.info("kme.certificates_reloaded")
 
 
 async def _keep_house(delivery: Delivery, worker: Worker) -> None:

@@ -21,6 +21,7 @@ from qkms_qkd.kme.quotas import QuotaSection, quota_problems
 from qkms_qkd.kme.toml_files import SettingsError, decoded_toml, read_bytes
 from qkms_qkd.tls import TlsFiles
 
+DEFAULT_TRUST_DOMAIN = "qkms.dev"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}\Z")
 
 
@@ -33,6 +34,8 @@ class KmeSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     data_dir: str
     sae_identity: SaeIdentity = "cn"
     admins: list[str] = []
+    trust_domain: str = DEFAULT_TRUST_DOMAIN
+    """Of the peers' certificates. Empty means that of this KME's own certificate."""
 
     def folder(self) -> Path:
         """`data_dir` as a path."""
@@ -84,7 +87,7 @@ class LinkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
     `model`: keys by closed-form rates, distilled from simulated pulses (`pulse_production`), or at the rate and
     QBER that `secret_bps` and `qber` give. `peer_identity` is the URI SAN of the peer's certificate, by default
-    spiffe://qkms.dev/kme/<peer>.
+    spiffe://<kme.trust_domain>/kme/<peer>.
     """
 
     peer: str
@@ -97,9 +100,9 @@ class LinkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     qber: float = 0.0
     peer_identity: str = ""
 
-    def identity(self) -> str:
+    def identity(self, trust_domain: str) -> str:
         """The URI SAN that the peer's certificate must carry."""
-        return self.peer_identity or f"spiffe://qkms.dev/kme/{self.peer}"
+        return self.peer_identity or f"spiffe://{trust_domain}/kme/{self.peer}"
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -119,7 +122,7 @@ class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
         return next((entry.kme for entry in self.saes if entry.id == sae), None)
 
 
-def read_settings(path: Path) -> Settings:
+def read_settings(path: str | Path) -> Settings:
     """The settings in this TOML file. Raises SettingsError."""
     return parse_settings(read_bytes(path))
 
@@ -151,6 +154,8 @@ def _problems(settings: Settings) -> Iterator[tuple[str, str]]:
 def _kme_problems(settings: Settings) -> Iterator[tuple[str, str]]:
     kme = settings.kme
     yield from _name_problems("kme.id", kme.id)
+    if re.search(r"[\s/]", kme.trust_domain):
+        yield "kme.trust_domain", f"must be a name such as example.org, not {kme.trust_domain!r}"
     yield from _address_problems("kme.listen", kme.listen)
     yield from _address_problems("kme.link_listen", kme.link_listen)
     if kme.listen == kme.link_listen:

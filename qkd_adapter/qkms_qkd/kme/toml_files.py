@@ -6,6 +6,7 @@ from typing import TypeVar
 
 import msgspec
 
+from qkms.programs.arguments import describe_input, read_input
 from qkms.programs.saved_text import plain
 
 _Form = TypeVar("_Form", bound=msgspec.Struct)
@@ -24,14 +25,16 @@ class SettingsError(Exception):
         self.problem = problem
 
 
-def read_bytes(path: Path) -> bytes:
-    """Reads the file. Raises SettingsError."""
+def read_bytes(path: str | Path) -> bytes:
+    """Reads the file, or stdin for "-". Raises SettingsError."""
     try:
-        return plain(path.read_bytes())
+        return plain(read_input(path))
     except OSError as error:
-        raise SettingsError(str(path), f"cannot be read ({error.strerror})") from None
+        raise SettingsError(describe_input(path), f"cannot be read ({error.strerror})") from None
     except UnicodeDecodeError as error:
-        raise SettingsError(str(path), f"is damaged UTF-16 text: {error.reason} at byte {error.start}") from None
+        raise SettingsError(
+            describe_input(path), f"is damaged UTF-16 text: {error.reason} at byte {error.start}"
+        ) from None
 
 
 def decoded_toml(text: bytes, form: type[_Form]) -> _Form:

@@ -27,7 +27,8 @@ class TestAuthority:
 
     __test__ = False
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, trust_domain: str = "qkms.dev") -> None:
+        self._trust_domain = trust_domain
         folder.mkdir(parents=True, exist_ok=True)
         self._folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -45,7 +46,7 @@ class TestAuthority:
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
     def issue(self, kind: str, name: str, *, expired: bool = False, trusting: Path | None = None) -> Leaf:
-        """Issues a certificate for spiffe://qkms.dev/<kind>/<name>, which trusts this CA by default."""
+        """Issues a certificate for spiffe://<trust_domain>/<kind>/<name>, which trusts this CA by default."""
         key = ec.generate_private_key(ec.SECP256R1())
         now = datetime.datetime.now(datetime.UTC)
         certificate = (
@@ -59,7 +60,7 @@ class TestAuthority:
             .add_extension(
                 x509.SubjectAlternativeName(
                     [
-                        x509.UniformResourceIdentifier(f"spiffe://qkms.dev/{kind}/{name}"),
+                        x509.UniformResourceIdentifier(f"spiffe://{self._trust_domain}/{kind}/{name}"),
                         x509.DNSName("localhost"),
                         x509.IPAddress(ip_address("127.0.0.1")),
                     ]

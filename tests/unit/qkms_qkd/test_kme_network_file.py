@@ -93,10 +93,10 @@ def test_the_map_shows_links_and_routes(tmp_path: Path) -> None:
 
 
 class Served:
-    """Three sites in a row, from one file, served by one command."""
+    """Three sites in a row, from one file, served by one command in another folder."""
 
     def __init__(self, folder: Path) -> None:
-        self._authority = TestAuthority(folder / "pki")
+        self._authority = TestAuthority(folder / "pki", "example.org")
         text = GOOD.replace("disjoint_routes = 2\n", "").replace("length_km = 50", "length_km = 20")
         text = text.replace('link_listen = "127.0.0.1:9403"', 'link_listen = "127.0.0.1:9403"\nsaes = ["node-3"]')
         names = ("9301", "9302", "9303", "9401", "9402", "9403", "9501")
@@ -112,8 +112,8 @@ class Served:
         self.log = folder / "log"
         with self.log.open("w") as stderr:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "qkms_qkd.kme", "serve", "--network", "network.toml"],
-                cwd=folder,
+                [sys.executable, "-m", "qkms_qkd.kme", "serve", "--network", "../network.toml"],
+                cwd=folder / "pki",
                 stderr=stderr,
             )
 
@@ -127,7 +127,7 @@ class Served:
             ca=leaf.ca,
             certificate=leaf.certificate,
             private_key=leaf.private_key,
-            kme_identity=f"spiffe://qkms.dev/kme/kme-{here}",
+            kme_identity=f"spiffe://example.org/kme/kme-{here}",
             timeout_s=patient(10.0),
         )
 

@@ -18,7 +18,7 @@ def test_the_documented_file_is_valid(tmp_path: Path) -> None:
     assert settings.kme_of("node-1") == "kme-1"
     assert settings.kme_of("node-9") is None
     assert settings.keys.max_stored == 1000
-    assert settings.links[0].identity() == "spiffe://qkms.dev/kme/kme-2"
+    assert settings.links[0].identity(settings.kme.trust_domain) == "spiffe://qkms.dev/kme/kme-2"
     assert settings.tls.files().ca == Path("ca.pem")
 
 

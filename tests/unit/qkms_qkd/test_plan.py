@@ -85,7 +85,7 @@ def test_simulated_kmes_have_the_planned_rates(tmp_path):
     head = f'data_dir = "{{site}}"\nplan = "{EXAMPLE}"\n[tls]\nca = "a"\ncertificate = "b"\nprivate_key = "c"\n'
     path = tmp_path / "network.toml"
     path.write_text(head + sites)
-    [link] = read_network(path).settings("capital").links
+    [link] = read_network(path, pytest.fail).settings("capital").links
     assert (link.peer, link.model) == ("campus", "given")
     made = GivenProduction(link.length_km, 1.0, 0.11, since_s=0.0, secret_bps=link.secret_bps, qber=link.qber)
     assert made.take(256, 20_000, 3_600.0) == int(link.secret_bps * 3_600 / 256)

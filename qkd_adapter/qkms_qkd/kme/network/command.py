@@ -3,10 +3,10 @@
 import argparse
 import sys
 from itertools import combinations
-from pathlib import Path
 
 import msgspec
 
+from qkms.programs.arguments import describe_input
 from qkms_qkd.bb84.decoy import GYS, figures
 from qkms_qkd.kme.network.file import NetworkFile, SpanSection
 from qkms_qkd.kme.network.reading import read_network
@@ -18,10 +18,11 @@ Checks a network file. Prints its first error, or else its links with the key ra
 for every two sites the disjoint routes that a key between them can take when all links work."""
 
 EXAMPLE = """\
-A network file (serve it with: qkms-kme serve --network FILE):
+A network file (serve it with: qkms-kme serve --network FILE). Paths are relative to the file:
 
   data_dir = "var/{site}"          # {site} stands for the site's id, also in [tls]
   admins = ["spiffe://qkms.dev/operator/admin"]
+  # trust_domain = "qkms.dev"      # of the KMEs; default: that of each KME's own certificate
 
   [tls]
   ca = "pki/ca.pem"
@@ -50,16 +51,17 @@ A network file (serve it with: qkms-kme serve --network FILE):
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
-    parser.add_argument("network", type=Path, metavar="FILE", help="TOML file, see below")
+    parser.add_argument("network", metavar="FILE", help="TOML file, see below; - for stdin")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
 
 
 def map_command(options: argparse.Namespace) -> int:
     """Prints the map. Returns 0, or 2 for an invalid file."""
+    prefix = f"qkms-kme: {describe_input(options.network)}"
     try:
-        network = read_network(options.network)
+        network = read_network(options.network, lambda text: print(f"{prefix}: warning: {text}", file=sys.stderr))
     except SettingsError as error:
-        print(f"qkms-kme: {options.network}: {error}", file=sys.stderr)
+        print(f"{prefix}: {error}", file=sys.stderr)
         return 2
     print(_as_json(network) if options.json else _as_text(network))
     return 0

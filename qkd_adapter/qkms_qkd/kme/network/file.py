@@ -67,6 +67,7 @@ class NetworkFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     links: list[SpanSection] = []
     plan: str | None = None
     admins: list[str] = []
+    trust_domain: str = ""
     sae_identity: SaeIdentity = "cn"
     keys: KeysSection = KeysSection()
     relaying: RelayingSection | None = None
@@ -90,6 +91,7 @@ class NetworkFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
                 data_dir=_filled(self.data_dir, name),
                 sae_identity=self.sae_identity,
                 admins=self.admins,
+                trust_domain=self.trust_domain,
             ),
             tls=TlsSection(
                 ca=_filled(self.tls.ca, name),
