@@ -45,6 +45,8 @@ class Lease:
     renew_at: float
     encrypted: int = 0
     decrypted: int = 0
+    check_value: bytes = b""
+    """Identifies the version's material; empty if a node of 0.1.0 granted the lease."""
 
     def extend(self, begun: float, lifetime: float) -> None:
         """Notes that a call that began at `begun` has granted the lease for `lifetime`."""
@@ -153,7 +155,10 @@ class LeaseBook:
             return _reports(held)
 
     def _drop(self, lease: Lease) -> None:
-        self._held.pop((lease.name, lease.context, lease.version), None)
+        place = (lease.name, lease.context, lease.version)
+        if self._held.get(place) is not lease:
+            return
+        del self._held[place]
         if self._primary.get((lease.name, lease.context)) == lease.version:
             del self._primary[lease.name, lease.context]
 

@@ -124,18 +124,7 @@ class AsyncLeasedKey:
             # The call that follows names the reason, if it concerns the caller.
             self._leases.bar(self.name, now)
             return None
-        lease = Lease(
-            self.name,
-            context,
-            answer.version,
-            Grade(answer.grade),
-            wire.Cipher(answer.key),
-            answer.primary_version,
-            now,
-            now,
-        )
-        lease.extend(now, answer.lifetime.ToMilliseconds() / 1000)
-        self._leases.add(lease)
+        self._leases.add(_build_lease(self.name, context, answer, now))
         return self._leases.use(self.name, context, version, time.monotonic())
 
     async def _renew(self, due: list[tuple[Lease, Uses]], begun: float) -> None:
@@ -145,13 +134,34 @@ class AsyncLeasedKey:
         except e.QkmsError as error:
             answers = [error] * len(due)
         for (lease, uses), answer in zip(due, answers, strict=True):
-            if not isinstance(answer, e.QkmsError):
-                lifetime = answer.lifetime.ToMilliseconds() / 1000
-                self._leases.renewed(lease, answer.primary_version, begun, lifetime)
-            elif verdict(answer) is Verdict.REFUSED:
-                self._leases.drop(lease)
+            if isinstance(answer, e.QkmsError):
+                if verdict(answer) is Verdict.REFUSED:
+                    self._leases.drop(lease)
+                else:
+                    self._leases.not_reported(lease, uses)
+            elif answer.key:
+                self._leases.add(_build_lease(lease.name, lease.context, answer, begun))
             else:
-                self._leases.not_reported(lease, uses)
+                # A node of 0.1.0 has not compared the material: the lease ends, and the next use fetches the key.
+                confirmed = answer.check_value == lease.check_value
+                lifetime = answer.lifetime.ToMilliseconds() / 1000 if confirmed else 0.0
+                self._leases.renewed(lease, answer.primary_version, begun, lifetime)
+
+
+def _build_lease(name: str, context: Context, answer: LeaseKeyResponse, begun: float) -> Lease:
+    lease = Lease(
+        name,
+        context,
+        answer.version,
+        Grade(answer.grade),
+        wire.Cipher(answer.key),
+        answer.primary_version,
+        begun,
+        begun,
+        check_value=answer.check_value,
+    )
+    lease.extend(begun, answer.lifetime.ToMilliseconds() / 1000)
+    return lease
 
 
 def _renewal(lease: Lease, uses: Uses) -> Item[LeaseKeyResponse]:

@@ -15,12 +15,13 @@ def lease(
 
 
 def renew(rules: Rules, held: Lease, uses: tuple[int, int], timeout: float | None) -> Flow[pb.LeaseKeyResponse]:
-    """Renews a lease and reports its uses (encrypted, decrypted)."""
+    """Renews a lease and reports its uses (encrypted, decrypted). Without a check value, fetches the key again."""
     request = pb.LeaseKeyRequest(
         name=held.name,
         version=held.version,
         context=dict(held.context),
-        held=True,
+        held=bool(held.check_value),
+        check_value=held.check_value,
         encrypted=uses[0],
         decrypted=uses[1],
     )

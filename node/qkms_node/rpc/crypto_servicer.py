@@ -118,6 +118,7 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
             request.version,
             fields.context(request.context),
             held=request.held,
+            check_value=request.check_value,
         )
         response = pb.LeaseKeyResponse(
             header=self._headers.make(effective),
@@ -125,6 +126,7 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
             version=lease.version.version,
             primary_version=lease.primary,
             grade=_grade(lease.version),
+            check_value=lease.version.check_value,
         )
         response.lifetime.FromMilliseconds(lease.lifetime_ms)
         return response

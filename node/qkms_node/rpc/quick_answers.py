@@ -155,11 +155,15 @@ class QuickAnswers:
         if len(found) < len(plans):
             return None
         key, version = found[0].key, found[0].version
+        if request.check_value != version.check_value and (request.check_value or found[0].needs_check_value):
+            return None
         lifetime_ms = lease_ms(key, self._staleness_ms / 1000)
         if lifetime_ms < key.max_staleness_ms // 2:
             return None
         primary = primary_for(key, version, request.context)
-        response = pb.LeaseKeyResponse(version=version.version, primary_version=primary, grade=found[0].grade)
+        response = pb.LeaseKeyResponse(
+            version=version.version, primary_version=primary, grade=found[0].grade, check_value=version.check_value
+        )
         response.lifetime.FromMilliseconds(lifetime_ms)
         return response.SerializeToString(), found * 2
 

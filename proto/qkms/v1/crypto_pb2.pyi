@@ -806,6 +806,7 @@ class LeaseKeyRequest(_message.Message):
     HELD_FIELD_NUMBER: _builtins.int
     ENCRYPTED_FIELD_NUMBER: _builtins.int
     DECRYPTED_FIELD_NUMBER: _builtins.int
+    CHECK_VALUE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}. It must have allow_leases, and the caller must be allowed to lease, encrypt and decrypt."""
     version: _builtins.int
@@ -815,6 +816,10 @@ class LeaseKeyRequest(_message.Message):
     encrypted: _builtins.int
     """Number of uses since the caller's last report, for the audit log."""
     decrypted: _builtins.int
+    check_value: _builtins.bytes
+    """With `held`: the check value that came with the key. LEASE_REFUSED if the version now has different material,
+    as after a restore. Without it, a cluster that was restored from a backup renews with a lifetime of 0.
+    """
     @_builtins.property
     def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -826,10 +831,11 @@ class LeaseKeyRequest(_message.Message):
         held: _builtins.bool = ...,
         encrypted: _builtins.int = ...,
         decrypted: _builtins.int = ...,
+        check_value: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "decrypted", b"decrypted", "encrypted", b"encrypted", "held", b"held", "name", b"name", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check_value", b"check_value", "context", b"context", "decrypted", b"decrypted", "encrypted", b"encrypted", "held", b"held", "name", b"name", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -845,6 +851,7 @@ class LeaseKeyResponse(_message.Message):
     PRIMARY_VERSION_FIELD_NUMBER: _builtins.int
     GRADE_FIELD_NUMBER: _builtins.int
     LIFETIME_FIELD_NUMBER: _builtins.int
+    CHECK_VALUE_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     """32 bytes; empty if the caller has it already."""
     version: _builtins.int
@@ -853,6 +860,10 @@ class LeaseKeyResponse(_message.Message):
     leased version must not encrypt, because it is compromised or the context lacks a required pair.
     """
     grade: _common_pb2.Grade.ValueType
+    check_value: _builtins.bytes
+    """Identifies the version's material; not secret. Empty from nodes of 0.1.0, which do not compare it: renew
+    there without `held`.
+    """
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property
@@ -868,10 +879,11 @@ class LeaseKeyResponse(_message.Message):
         primary_version: _builtins.int = ...,
         grade: _common_pb2.Grade.ValueType = ...,
         lifetime: _duration_pb2.Duration | None = ...,
+        check_value: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "lifetime", b"lifetime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "header", b"header", "key", b"key", "lifetime", b"lifetime", "primary_version", b"primary_version", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check_value", b"check_value", "grade", b"grade", "header", b"header", "key", b"key", "lifetime", b"lifetime", "primary_version", b"primary_version", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2,7 +2,7 @@
 
 A lease ends `max_staleness` after the last moment at which a quorum confirmed the ledger that allowed it. So a
 revoked key, version or right ends at a service within the same time as at a node that is cut off. Renewals need
-the same rights as the first lease.
+the same rights as the first lease, and the same material: after a restore, version numbers are assigned again.
 """
 
 from collections.abc import Collection, Mapping
@@ -44,9 +44,19 @@ class Leasing:
         self._replica = replica
 
     async def lease(
-        self, principal: str, key_id: str, number: int, context: Mapping[str, str], *, held: bool
+        self,
+        principal: str,
+        key_id: str,
+        number: int,
+        context: Mapping[str, str],
+        *,
+        held: bool,
+        check_value: bytes,
     ) -> tuple[Lease, Wanted]:
-        """Lends the key of a version (0: the primary one) and a context. Raises QkmsError."""
+        """Lends the key of a version (0: the primary one) and a context. Raises QkmsError.
+
+        `check_value`: that of the material which the caller holds; empty if unknown.
+        """
 
         def allowed() -> None:
             grade = self._versions.grade(key_id, number)
@@ -69,6 +79,14 @@ class Leasing:
             require_context(used, context)
         lifetime_ms = self._lifetime_ms(used.key)
         version, key = used.version, b""
+        if check_value and check_value != version.check_value:
+            raise _refused(
+                used.key,
+                f"has different key material in version {version.version} than was leased, as after a restore; "
+                "discard the leased key and request a new lease",
+            )
+        if held and not check_value and self._versions.may_reuse_numbers():
+            lifetime_ms = 0  # SDKs of 0.1.0 then fetch the key again
         if not held:
             derived = encryption_key(used.material, used.key.algorithm, key_id, version.version, context)
             key = bytes(derived.reveal())

@@ -41,6 +41,8 @@ class Plan:
     """The version's grade, as a number for messages."""
     applied: int
     """Number of commands applied when the records were last seen in place."""
+    needs_check_value: bool
+    """Whether a lease is renewed only with its check value."""
     record: bytes = b""
     """The audit record of such a call, as far as it is always the same; empty until the first."""
 
@@ -117,4 +119,5 @@ class Plans:
                 cipher = Cipher(secret.reveal())
         except QkmsError:
             return None
-        return Plan(used.key, used.version, rule, access_revision, cipher, int(used.version.grade), applied)
+        grade, needs_check_value = int(used.version.grade), self._versions.may_reuse_numbers()
+        return Plan(used.key, used.version, rule, access_revision, cipher, grade, applied, needs_check_value)

@@ -100,6 +100,11 @@ class Versions:
             key = state.keys.get(key_id)
         return key.max_staleness_ms if key else 0
 
+    def may_reuse_numbers(self) -> bool:
+        """Whether the ledger comes from a backup, so that a name and number may once have meant other material."""
+        with self._store.view() as state:
+            return any(restore.finished for restore in state.restores.values())
+
     def grade(self, key_id: str, number: int = 0) -> int:
         """Returns the grade of a version, `number` 0: the primary one; 0 if there is no such version here."""
         with self._store.view() as state:

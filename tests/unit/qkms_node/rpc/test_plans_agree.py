@@ -117,6 +117,7 @@ async def test_answers_equal_those_of_the_ordinary_path(
                     assert one.plaintext == other.plaintext
                 elif isinstance(one, pb.LeaseKeyResponse):
                     assert (one.primary_version, one.grade) == (other.primary_version, other.grade)
+                    assert one.check_value == other.check_value
                     assert abs(one.lifetime.ToSeconds() - other.lifetime.ToSeconds()) <= 15
                 else:
                     assert one.grade == other.grade
