@@ -22,7 +22,7 @@ class RateLimit:
 @dataclass(frozen=True)
 class Rule:
     """A rule of a policy. Patterns support `*`. The last three fields are conditions, and only valid if `allow` is
-    true.
+    true. `keys` holds key ids, without `keys/`, and must not be empty.
     """
 
     actions: tuple[str, ...]
@@ -146,9 +146,7 @@ class ConsideredRule:
 
 @dataclass(frozen=True)
 class Explanation:
-    """The rule that decides a call, and the reason. An empty `rule` means that none allows the call, so it is
-    denied.
-    """
+    """The rule that decides a call, and the reason. An empty `rule` means that none matches the call."""
 
     allowed: bool
     rule: str

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Iterable
 from uuid import UUID
 
 from qkms.v1 import policy_pb2 as pb
+from qkms_client.access_checks import validate_principals, validate_rules
 from qkms_client.access_types import AccessRole, Policy, Rule
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.base import new_request_id
@@ -16,7 +17,8 @@ class AsyncAccessCalls(AsyncRunner):
     """Methods of PolicyService. Name records `billing` or in full, `policies/billing`.
 
     Pass the `etag` of a record to change or delete it only if nobody has changed it since; otherwise EtagMismatch
-    is raised. `request_id` and `timeout` work as in KeyCalls.
+    is raised. `request_id` and `timeout` work as in KeyCalls. A pattern that can match nothing raises
+    InvalidField, with a suggestion.
     """
 
     async def create_policy(
@@ -33,7 +35,7 @@ class AsyncAccessCalls(AsyncRunner):
             request_id=new_request_id(request_id),
             policy_id=flows.POLICIES.id_of(policy_id),
             description=description,
-            rules=rules_out(rules),
+            rules=rules_out(validate_rules(rules)),
         )
         return await self._run(
             flows.change(self._rules, flows.POLICIES, request, pb.CreatePolicyResponse, timeout)
@@ -55,7 +57,7 @@ class AsyncAccessCalls(AsyncRunner):
             name=flows.POLICIES.named(policy),
             etag=etag or "",
             description=description,
-            rules=rules_out(rules),
+            rules=rules_out(validate_rules(rules)),
         )
         return await self._run(
             flows.change(self._rules, flows.POLICIES, request, pb.UpdatePolicyResponse, timeout)
@@ -111,7 +113,7 @@ class AsyncAccessCalls(AsyncRunner):
             request_id=new_request_id(request_id),
             role_id=flows.ROLES.id_of(role_id),
             description=description,
-            principals=principals,
+            principals=validate_principals(principals),
             policies=map(flows.POLICIES.named, policies),
         )
         return await self._run(flows.change(self._rules, flows.ROLES, request, pb.CreateRoleResponse, timeout))
@@ -133,7 +135,7 @@ class AsyncAccessCalls(AsyncRunner):
             name=flows.ROLES.named(role),
             etag=etag or "",
             description=description,
-            principals=principals,
+            principals=validate_principals(principals),
             policies=map(flows.POLICIES.named, policies),
         )
         return await self._run(flows.change(self._rules, flows.ROLES, request, pb.UpdateRoleResponse, timeout))

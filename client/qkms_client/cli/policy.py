@@ -5,8 +5,10 @@ from uuid import UUID
 
 import click
 
+from qkms.access_patterns import ACTIONS, KEY_ACTIONS, PAIR_ACTIONS
 from qkms_client.access_types import Explanation, Policy, Rule
 from qkms_client.cli import options
+from qkms_client.cli.access_warnings import warn_about_context_keys, warn_about_policy
 from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.options import GRADES, Settings
 from qkms_client.cli.output import deleted, print_json, table
@@ -94,6 +96,18 @@ def list_policies(settings: Settings) -> None:
         _show_policies(settings, list(client.list_policies()))
 
 
+@policy.command("actions")
+@options.common
+def list_actions(settings: Settings) -> None:
+    """List the actions that rules can name."""
+    resources = dict.fromkeys(KEY_ACTIONS, "key") | dict.fromkeys(PAIR_ACTIONS, "SAE pair")
+    rows = [(action, resources.get(action)) for action in sorted(ACTIONS)]
+    if settings.json:
+        print_json([{"action": action, "resource": resource} for action, resource in rows])
+    else:
+        click.echo(table(("action", "resource"), rows))
+
+
 @policy.command()
 @click.argument("principal")
 @click.argument("action")
@@ -118,7 +132,9 @@ def explain(
     """Explain whether a call is allowed, and why.
 
     Shows whether PRINCIPAL may perform ACTION on KEY, and which rule decides. The exit code is 3 if not.
+    For the actions of encryptors, KEY is saePairs/MASTER/SLAVE.
     """
+    warn_about_context_keys("--context-key", context_keys)
     with settings.client() as client:
         found = client.explain_policy(
             principal, action, key, context_keys=context_keys, grade=GRADES[grade] if grade else None
@@ -145,6 +161,8 @@ def _told(found: Explanation) -> str:
 
 
 def _show_policies(settings: Settings, policies: list[Policy], *, single: bool = False) -> None:
+    for each in policies:
+        warn_about_policy(each)
     if settings.json:
         print_json(policies[0] if single else policies)
         return

@@ -7,6 +7,7 @@ import click
 
 from qkms_client.access_types import AccessRole
 from qkms_client.cli import options
+from qkms_client.cli.access_warnings import warn_about_principals
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import deleted, print_json, table
 
@@ -104,6 +105,8 @@ def list_roles(settings: Settings) -> None:
 
 
 def _show_roles(settings: Settings, roles: list[AccessRole], *, single: bool = False) -> None:
+    for each in roles:
+        warn_about_principals(each.name, each.principals)
     if settings.json:
         print_json(roles[0] if single else roles)
         return

@@ -2,14 +2,16 @@
 
 import re
 import tomllib
-from pathlib import Path
 from typing import Any
 
 import click
 
-from qkms.programs.saved_text import plain
+from qkms.programs.arguments import describe_input
+from qkms.programs.saved_text import decode
 from qkms_client.access_types import RateLimit, Rule
-from qkms_client.cli.options import GRADES, Command
+from qkms_client.cli.access_warnings import warn
+from qkms_client.cli.data import read_data
+from qkms_client.cli.options import GRADES, Command, FileName
 
 _NUMBER = re.compile("[0-9]{1,9}")
 _RULE_FIELDS = {"effect", "actions", "keys", "context_keys", "grades", "per_minute", "burst"}
@@ -26,7 +28,11 @@ def rule_options(command: Command) -> Command:
         ),
         click.option("--deny", multiple=True, metavar="ACTIONS", help="Deny actions; overrides every allow."),
         click.option(
-            "--key", "keys", multiple=True, metavar="PATTERN", help="Key ids that the rules cover. Default: all."
+            "--key",
+            "keys",
+            multiple=True,
+            metavar="PATTERN",
+            help="Key ids that the rules cover; may be repeated. Default: all.",
         ),
         click.option(
             "--context-key",
@@ -46,7 +52,9 @@ def rule_options(command: Command) -> Command:
         ),
         click.option(
             "--file",
-            type=click.Path(path_type=Path, dir_okay=False),
+            type=FileName(),
+            multiple=True,
+            callback=_require_single,
             help="TOML file with [[rules]]: effect, actions, keys, context_keys, grades, per_minute, burst.",
         ),
         click.option("--description", default=""),
@@ -62,7 +70,7 @@ def rules_of(
     context_keys: tuple[str, ...],
     grades: tuple[str, ...],
     rate: str | None,
-    file: Path | None,
+    file: str | None,
 ) -> list[Rule]:
     """Builds the rules from the options or the file. Raises click.UsageError."""
     conditions = {"--context-key": context_keys, "--grade": grades, "--rate": rate}
@@ -75,6 +83,8 @@ def rules_of(
         raise click.UsageError("a policy needs a rule: give --allow, --deny or --file")
     for option in (option for option, value in conditions.items() if value and not allow):
         raise click.UsageError(f"{option} needs --allow: --deny has no conditions and refuses every matching call")
+    if allow and deny and len(keys) > 1:
+        warn("every --key applies to both --allow and --deny; for rules on different keys, use --file")
     rules = []
     if allow:
         chosen = tuple(GRADES[grade] for grade in grades)
@@ -84,17 +94,35 @@ def rules_of(
     return rules
 
 
-def _from_file(path: Path) -> list[Rule]:
+def _require_single(ctx: click.Context, param: click.Parameter, files: tuple[str, ...]) -> str | None:
+    """Refuses a repeated option, of which click would keep only the last."""
+    if len(files) > 1:
+        raise click.BadParameter("may be given only once; put all rules into one file")
+    return files[0] if files else None
+
+
+def _from_file(file: str) -> list[Rule]:
+    path = describe_input(file)
     try:
-        content = tomllib.loads(plain(path.read_bytes()).decode())
-    except (OSError, ValueError) as error:
+        content = tomllib.loads(decode(read_data(file, encoded=False)))
+    except ValueError as error:
         raise click.UsageError(f"{path}: cannot be read: {error}") from error
     except RecursionError:
         raise click.UsageError(f"{path}: cannot be read: nested too deeply") from None
-    tables = content.get("rules")
+    tables = content.pop("rules", None)
+    for name, value in content.items():
+        raise click.UsageError(f"{path}: {name[:80]!r} is outside [[rules]]; {_advise(name, value)}")
     if not isinstance(tables, list) or not tables:
         raise click.UsageError(f"{path}: write each rule as a table [[rules]]")
     return [_from_table(f"{path}: rules[{number}]", each) for number, each in enumerate(tables)]
+
+
+def _advise(name: str, value: Any) -> str:
+    if name in _RULE_FIELDS:
+        return "move it into each rule that it applies to"
+    if name == "description":
+        return "give it with --description"
+    return "write each rule as a table [[rules]]" if isinstance(value, list | dict) else "remove it"
 
 
 def _from_table(where: str, given: Any) -> Rule:
@@ -112,6 +140,8 @@ def _from_table(where: str, given: Any) -> Rule:
     for field, value in names.items():
         if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
             raise click.UsageError(f"{where}: {field}: must be a list of strings")
+    if given.get("keys") == []:
+        raise click.UsageError(f'{where}: keys: is empty; name the keys, or write ["*"] for all')
     unheard = [grade for grade in names["grades"] if grade not in GRADES]
     if unheard:
         raise click.UsageError(f"{where}: grades: {unheard[0]!r} must be one of {', '.join(GRADES)}")

@@ -8,8 +8,10 @@ import click
 
 from qkms_client.access_types import Grant, Tenant
 from qkms_client.cli import options
+from qkms_client.cli.access_warnings import warn, warn_about_context_keys, warn_about_principals
 from qkms_client.cli.options import Command, Settings
 from qkms_client.cli.output import print_json, table
+from qkms_client.cli.parameters import Duration
 
 
 @click.group()
@@ -35,7 +37,7 @@ def grant() -> None:
 
     \b
     Example:
-      qkms grant create spiffe://qkms.dev/service/report --action crypto.decrypt --key payments --ttl 3600
+      qkms grant create spiffe://qkms.dev/service/report --action crypto.decrypt --key payments --ttl 1h
     """
 
 
@@ -133,7 +135,7 @@ def list_tenants(settings: Settings) -> None:
     metavar="KEY_ID",
     help="Key that GRANTEE may use; may be repeated.",
 )
-@click.option("--ttl", type=click.FloatRange(1), required=True, metavar="SECONDS", help="Lifetime of the grant.")
+@click.option("--ttl", type=Duration(1), required=True, help="Lifetime of the grant.")
 @click.option(
     "--context-key",
     "context_keys",
@@ -176,6 +178,8 @@ def list_grants(settings: Settings) -> None:
 
 
 def _show_tenants(settings: Settings, tenants: list[Tenant], *, single: bool = False) -> None:
+    for each in tenants:
+        warn_about_principals(each.name, each.principals)
     if settings.json:
         print_json(tenants[0] if single else tenants)
         return
@@ -193,6 +197,9 @@ def _show_tenants(settings: Settings, tenants: list[Tenant], *, single: bool = F
 
 
 def _show_quotas(settings: Settings, tenant: Tenant) -> None:
+    warn_about_principals(tenant.name, tenant.principals)
+    if tenant.max_sessions and not tenant.principals:
+        warn("--max-sessions limits nothing without --principal")
     if settings.json:
         print_json(tenant)
         return
@@ -206,6 +213,9 @@ def _used(used: int, limit: int) -> str:
 
 
 def _show_grants(settings: Settings, grants: list[Grant], *, single: bool = False) -> None:
+    for each in grants:
+        warn_about_principals(each.name, [each.grantee])
+        warn_about_context_keys(each.name, each.context_keys)
     if settings.json:
         print_json(grants[0] if single else grants)
         return

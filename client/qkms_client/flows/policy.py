@@ -6,6 +6,7 @@ from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
+from qkms.access_patterns import PAIRS
 from qkms.v1 import policy_pb2 as pb
 from qkms_client import access_types as t
 from qkms_client import decode_access as decode
@@ -96,9 +97,9 @@ def explain_policy(
     timeout: float | None,
 ) -> Flow[t.Explanation]:
     """ExplainPolicy."""
-    request = pb.ExplainPolicyRequest(
-        principal=principal, action=action, key=key_name(key) if key else "", context_keys=context_keys
-    )
+    if key and not key.startswith(PAIRS):
+        key = key_name(key)
+    request = pb.ExplainPolicyRequest(principal=principal, action=action, key=key or "", context_keys=context_keys)
     request.grade = (grade or Grade.UNSPECIFIED).value  # type: ignore[assignment]
     response = yield from call(rules, request, pb.ExplainPolicyResponse, consistency=consistency, timeout=timeout)
     return decode.explanation(response)

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from uuid import UUID
 
 from qkms.v1 import policy_pb2 as pb
+from qkms_client.access_checks import validate_principals, validate_rules
 from qkms_client.access_types import AccessRole, Policy, Rule
 from qkms_client.base import new_request_id
 from qkms_client.consistency import Consistency
@@ -17,7 +18,8 @@ class AccessCalls(Runner):
     """Methods of PolicyService. Name records `billing` or in full, `policies/billing`.
 
     Pass the `etag` of a record to change or delete it only if nobody has changed it since; otherwise EtagMismatch
-    is raised. `request_id` and `timeout` work as in KeyCalls.
+    is raised. `request_id` and `timeout` work as in KeyCalls. A pattern that can match nothing raises
+    InvalidField, with a suggestion.
     """
 
     def create_policy(
@@ -34,7 +36,7 @@ class AccessCalls(Runner):
             request_id=new_request_id(request_id),
             policy_id=flows.POLICIES.id_of(policy_id),
             description=description,
-            rules=rules_out(rules),
+            rules=rules_out(validate_rules(rules)),
         )
         return self._run(flows.change(self._rules, flows.POLICIES, request, pb.CreatePolicyResponse, timeout))
 
@@ -54,7 +56,7 @@ class AccessCalls(Runner):
             name=flows.POLICIES.named(policy),
             etag=etag or "",
             description=description,
-            rules=rules_out(rules),
+            rules=rules_out(validate_rules(rules)),
         )
         return self._run(flows.change(self._rules, flows.POLICIES, request, pb.UpdatePolicyResponse, timeout))
 
@@ -107,7 +109,7 @@ class AccessCalls(Runner):
             request_id=new_request_id(request_id),
             role_id=flows.ROLES.id_of(role_id),
             description=description,
-            principals=principals,
+            principals=validate_principals(principals),
             policies=map(flows.POLICIES.named, policies),
         )
         return self._run(flows.change(self._rules, flows.ROLES, request, pb.CreateRoleResponse, timeout))
@@ -129,7 +131,7 @@ class AccessCalls(Runner):
             name=flows.ROLES.named(role),
             etag=etag or "",
             description=description,
-            principals=principals,
+            principals=validate_principals(principals),
             policies=map(flows.POLICIES.named, policies),
         )
         return self._run(flows.change(self._rules, flows.ROLES, request, pb.UpdateRoleResponse, timeout))

@@ -7,6 +7,7 @@ from uuid import UUID, uuid4
 
 from qkms.v1 import policy_pb2 as pb
 from qkms_client import names
+from qkms_client.access_checks import validate_principal, validate_principals
 from qkms_client.access_types import Explanation, Grant, Tenant
 from qkms_client.base import new_request_id
 from qkms_client.consistency import Consistency, duration
@@ -35,7 +36,7 @@ class TenantCalls(Runner):
             request_id=new_request_id(request_id),
             tenant_id=flows.TENANTS.id_of(tenant_id),
             description=description,
-            principals=principals,
+            principals=validate_principals(principals),
             max_keys=max_keys,
             max_versions=max_versions,
             max_sessions=max_sessions,
@@ -61,7 +62,7 @@ class TenantCalls(Runner):
             name=flows.TENANTS.named(tenant),
             etag=etag or "",
             description=description,
-            principals=principals,
+            principals=validate_principals(principals),
             max_keys=max_keys,
             max_versions=max_versions,
             max_sessions=max_sessions,
@@ -122,7 +123,7 @@ class TenantCalls(Runner):
         request = pb.CreateGrantRequest(
             request_id=new_request_id(request_id),
             grant_id=names.request_id(grant_id if grant_id is not None else uuid4()),
-            grantee=grantee,
+            grantee=validate_principal("grantee", grantee),
             actions=actions,
             keys=map(names.key_name, keys),
             context_keys=context_keys,

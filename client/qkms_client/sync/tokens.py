@@ -8,6 +8,7 @@ from datetime import timedelta
 from uuid import UUID
 
 from qkms.v1 import policy_pb2 as pb
+from qkms_client.access_checks import validate_principal
 from qkms_client.access_types import AccessToken
 from qkms_client.base import new_request_id
 from qkms_client.consistency import Consistency, duration
@@ -37,7 +38,7 @@ class TokenCalls(Runner):
         request = pb.CreateTokenRequest(
             request_id=new_request_id(request_id),
             token_hash=hashlib.sha256(token.encode()).digest(),
-            principal=principal,
+            principal=validate_principal("principal", principal),
             ttl=duration(ttl),
         )
         change = flows.change(self._rules, flows.TOKENS, request, pb.CreateTokenResponse, timeout)

@@ -37,7 +37,7 @@ FILTERED = ("keys.list", "keys.watch")
 """Listings that show each caller only the keys it may list or watch."""
 
 MAX_INDEXES = 256
-"""Indexes per principal, by action: more than there are actions, because `explain` takes any text."""
+"""Indexes per principal, by action and effect."""
 
 
 @dataclass(frozen=True)
@@ -118,6 +118,7 @@ class Reason(Enum):
     DENIED = "a rule denies it, and deny wins"
     ALLOWED = "a rule allows it"
     GRANTED = "a grant allows it, and its grantor may do it"
+    RENEWAL = "every principal may renew its certificate unless a rule denies it"
     NO_RULE = "no rule allows it"
 
 
@@ -183,7 +184,10 @@ def explain(rules: Rules, call: Call, now_ms: int = 0) -> Explanation:
         for grant in _by_name(rules.grants)
         if grant.grantee == call.principal
     ]
-    return Explanation(decide(rules, call, now_ms), tuple(considered))
+    decision = decide(rules, call, now_ms)
+    if call.action == "certificates.renew" and decision.reason is Reason.NO_RULE:
+        decision = Decision(True, Reason.RENEWAL)
+    return Explanation(decision, tuple(considered))
 
 
 def rule_mismatch(rule: Rule, call: Call) -> str:

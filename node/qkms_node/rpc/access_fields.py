@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 
+from qkms import access_patterns
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.access_records import RuleRecord
@@ -17,8 +18,6 @@ MAX_BURST = 1_000_000
 MAX_QUOTA = 10_000_000
 
 _TOKEN_ID = re.compile(r"[0-9a-f]{32}")
-_ACTION = re.compile(r"[a-z]+\.[a-z_]+")
-_ACTION_PATTERN = re.compile(r"[a-z._*]+")
 
 
 def resource(field: str, collection: str, value: str) -> str:
@@ -55,13 +54,18 @@ def description(value: str) -> str:
 
 def principals(value: Sequence[str], *, needed: bool = True) -> tuple[str, ...]:
     """Patterns of principals."""
-    return _patterns("principals", value, needed=needed)
+    patterns = _patterns("principals", value, needed=needed)
+    for problem in filter(None, map(access_patterns.check_principal, patterns)):
+        raise InvalidField("principals", problem)
+    return patterns
 
 
-def principal(field: str, value: str) -> str:
-    """One principal, written out."""
+def principal(field: str, value: str, caller: str = "") -> str:
+    """One principal, written out. That of `caller` exists, however unusual it looks."""
     if not 1 <= len(value) <= MAX_PATTERN or "*" in value:
         raise InvalidField(field, f"must be one principal, of 1 to {MAX_PATTERN} characters and without *")
+    if value != caller and (problem := access_patterns.check_principal(value)):
+        raise InvalidField(field, problem)
     return value
 
 
@@ -89,8 +93,21 @@ def rules(value: Sequence[pb.Rule]) -> tuple[RuleRecord, ...]:
 
 def action(field: str, value: str) -> str:
     """One action, `<area>.<verb>`."""
-    if not _ACTION.fullmatch(value) or len(value) > MAX_PATTERN:
+    if "*" in value or len(value) > MAX_PATTERN:
         raise InvalidField(field, f"is {value[:80]!r}; an action is <area>.<verb>, without *")
+    if problem := access_patterns.check_action(value):
+        raise InvalidField(field, problem)
+    return value
+
+
+def parse_target(action: str, value: str) -> str:
+    """Returns the key_id or SAE pair on which a node would decide `action`; empty if it involves neither."""
+    if not value or action in access_patterns.KEYLESS_ACTIONS:
+        return ""
+    if action in access_patterns.KEY_ACTIONS:
+        return fields.key_name("key", value)
+    if not value.startswith(access_patterns.PAIRS) or "*" in value or access_patterns.check_key(value):
+        raise InvalidField("key", f"is {value[:80]!r}; {action} needs {access_patterns.PAIRS}MASTER/SLAVE")
     return value
 
 
@@ -99,7 +116,7 @@ def lent_actions(value: Sequence[str]) -> tuple[str, ...]:
     if not 1 <= len(value) <= MAX_PATTERNS:
         raise InvalidField("actions", f"has {len(value)} entries; it must be 1 to {MAX_PATTERNS}")
     for each in value:
-        if not action("actions", each).startswith(("keys.", "crypto.")):
+        if action("actions", each) not in access_patterns.KEY_ACTIONS or not each.startswith(("keys.", "crypto.")):
             raise InvalidField("actions", f"{each!r} is not an action on a key: a grant lends keys.* and crypto.*")
     return tuple(dict.fromkeys(value))
 
@@ -132,9 +149,9 @@ def _rule(field: str, rule: pb.Rule) -> RuleRecord:
     if rule.effect not in (pb.ALLOW, pb.DENY):
         raise InvalidField(f"{field}.effect", "is missing or unknown; ALLOW and DENY are there")
     actions = _patterns(f"{field}.actions", rule.actions)
-    for each in actions:
-        if not _ACTION_PATTERN.fullmatch(each):
-            raise InvalidField(f"{field}.actions", f"{each[:80]!r} is no pattern of <area>.<verb>")
+    keys = _patterns(f"{field}.keys", rule.keys, needed=False) or ("*",)
+    for part, problem in access_patterns.find_errors(actions, keys, allow=rule.effect == pb.ALLOW):
+        raise InvalidField(f"{field}.{part}", problem)
     limited = rule.HasField("rate_limit")
     if rule.effect == pb.DENY and (rule.context_keys or rule.grades or limited):
         # A deny that is silent where its condition does not hold would be taken for one that holds always.
@@ -147,7 +164,7 @@ def _rule(field: str, rule: pb.Rule) -> RuleRecord:
         )
     return RuleRecord(
         actions=actions,
-        keys=_patterns(f"{field}.keys", rule.keys, needed=False) or ("*",),
+        keys=keys,
         effect="allow" if rule.effect == pb.ALLOW else "deny",
         context_keys=context_keys(f"{field}.context_keys", rule.context_keys),
         grades=tuple(sorted({_grade(f"{field}.grades", each) for each in rule.grades})),

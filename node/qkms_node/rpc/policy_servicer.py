@@ -228,7 +228,7 @@ class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
         call = Call(
             own.principal("principal", request.principal),
             own.action("action", request.action),
-            fields.key_name("key", request.key) if request.key else "",
+            own.parse_target(request.action, request.key),
             frozenset(own.context_keys("context_keys", request.context_keys)),
             fields.grade("grade", request.grade),
         )

@@ -31,7 +31,7 @@ class TokenMethods:
         command = c.CreateToken(
             mutation_request(request, request.request_id),
             token_id(fields.sized("token_hash", request.token_hash, 32)),
-            own.principal("principal", request.principal),
+            own.principal("principal", request.principal, caller.get()),
             fields.milliseconds("ttl", request.ttl, MIN_TTL_MS, MAX_TTL_MS),
         )
         outcome = await self._tokens.create(command)

@@ -1,0 +1,74 @@
+"""Reports configured and stored access rules that can match nothing. They stay in force as written."""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
+
+from qkms.access_patterns import check_principal, find_problems
+from qkms_node.access.rules import ConfiguredRule
+from qkms_node.ledger.access_records import PolicyRecord, RoleRecord, TenantRecord
+from qkms_node.ledger.state import State
+
+MAX_WARNINGS = 20
+
+Record = PolicyRecord | RoleRecord | TenantRecord
+
+
+def check_configured(rules: Sequence[ConfiguredRule], admins: Sequence[str]) -> Iterator[str]:
+    """Yields a warning for each pattern of [access] that can match nothing; each begins with the field."""
+    yield from _check_principals("access.admin", admins)
+    for number, rule in enumerate(rules):
+        where = f"access.rules[{number}]"
+        if not rule.principals:
+            yield f"{where}.principals: is empty; name the principals, or write '*' for all"
+        yield from _check_principals(f"{where}.principals", rule.principals)
+        yield from (f"{where}.{field}: {problem}" for field, problem in find_problems(rule.actions, rule.keys))
+
+
+class RuleWarnings:
+    """The warnings for a node's status, which is polled: each record is checked once."""
+
+    def __init__(
+        self,
+        rules: Sequence[ConfiguredRule],
+        admins: Sequence[str],
+        view: Callable[[], AbstractContextManager[State]],
+    ) -> None:
+        self._configured = tuple(check_configured(rules, admins))
+        self._view = view
+        self._revision = -1
+        self._checked: dict[Record, tuple[str, ...]] = {}
+        self._warnings: tuple[str, ...] = ()
+
+    def collect(self) -> tuple[str, ...]:
+        """Returns the warnings of the configuration, and up to MAX_WARNINGS of the ledger."""
+        with self._view() as state:
+            if state.access_revision == self._revision:
+                return self._warnings
+            self._revision = state.access_revision
+            records: list[Record] = [*state.policies.values(), *state.roles.values(), *state.tenants.values()]
+        known = self._checked
+        self._checked = {each: known[each] if each in known else tuple(_check_record(each)) for each in records}
+        stored = sorted(warning for warnings in self._checked.values() for warning in warnings)
+        if len(stored) > MAX_WARNINGS:
+            stored[MAX_WARNINGS:] = [
+                f"{len(stored) - MAX_WARNINGS} more patterns match nothing; "
+                "`qkms policy list`, `qkms role list` and `qkms tenant list` show all"
+            ]
+        self._warnings = (*self._configured, *stored)
+        return self._warnings
+
+
+def _check_record(record: Record) -> Iterator[str]:
+    match record:
+        case PolicyRecord():
+            for number, rule in enumerate(record.rules):
+                for field, problem in find_problems(rule.actions, rule.keys, rule.context_keys, rule.grades):
+                    yield f"policies/{record.policy_id}: rules[{number}].{field}: {problem}"
+        case RoleRecord():
+            yield from _check_principals(f"roles/{record.role_id}: principals", record.principals)
+        case TenantRecord():
+            yield from _check_principals(f"tenants/{record.tenant_id}: principals", record.principals)
+
+
+def _check_principals(where: str, patterns: Sequence[str]) -> Iterator[str]:
+    return (f"{where}: {problem}" for problem in map(check_principal, patterns) if problem)

@@ -1,0 +1,199 @@
+"""The actions that nodes check, and the patterns of access rules that can match nothing. Pure.
+
+A deny with such a pattern denies nothing, so clients and nodes refuse new ones, and nodes report stored ones.
+Patterns are never corrected silently: a corrected allow would allow more than before.
+
+Each `check_` function returns the problem with a suggestion, or an empty string.
+"""
+
+import fnmatch
+import re
+from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
+from functools import lru_cache
+from unicodedata import category
+
+
+def _expand(**verbs: str) -> frozenset[str]:
+    return frozenset(f"{area}.{verb}" for area, words in verbs.items() for verb in words.split())
+
+
+CONTEXT_ACTIONS = _expand(crypto="data_key decrypt derive encrypt lease rewrap")
+"""Actions on a key that have an encryption context."""
+KEY_ACTIONS = CONTEXT_ACTIONS | _expand(
+    crypto="decapsulate encapsulate mac public_key sign verify verify_mac",
+    grants="create",
+    keys="abort activate compromise create delete destroy disable enable export get import list restore rotate "
+    "stage update validate watch",
+)
+PAIR_ACTIONS = _expand(northbound="collect draw")
+"""Actions on a pair of SAEs, which rules name in place of a key."""
+KEYLESS_ACTIONS = _expand(
+    audit="anchor query verify",
+    backup="restore save",
+    certificates="renew",
+    cluster="add members promote remove status transfer",
+    crypto="random",
+    grants="list revoke",
+    links="list",
+    metrics="read",
+    northbound="entropy",
+    policies="create delete explain get list update",
+    recovery="get open set",
+    roles="create delete get list update",
+    root="rotate",
+    seal="seal unseal",
+    sessions="get join open",
+    tenants="create delete get list update",
+    tokens="create list revoke",
+)
+ACTIONS = KEY_ACTIONS | PAIR_ACTIONS | KEYLESS_ACTIONS
+
+PAIRS = "saePairs/"
+MAX_KEY_ID = 63
+
+_ACTION_PATTERN = re.compile(r"[a-z._*]+")
+_KEY_PATTERN = re.compile(r"[a-z0-9*]([a-z0-9._*-]*[a-z0-9*])?")
+_PAIR_PATTERN = re.compile(r"[\w.:@%*-]+(/[\w.:@%*-]+){0,2}", re.ASCII)
+_SPIFFE_SCHEME = re.compile(r"(?:uri:)?spiffe(?::/*|//)", re.IGNORECASE)
+_SEPARATORS = re.compile(r"[,;|\s]+")
+_QUOTES = "'\"\u2018\u2019\u201c\u201d"
+
+Problem = tuple[str, str]
+"""A field of a rule, and what is wrong with it."""
+
+
+def check_action(pattern: str) -> str:
+    """Checks a pattern of actions."""
+    if _match_actions(pattern):
+        return ""
+    parts = _split(pattern.lower())
+    if parts and all(map(_match_actions, parts)):
+        return _describe(pattern, "action", _suggest(parts))
+    guesses = _guess_actions(".".join(parts)[:80])
+    advice = f"did you mean {' or '.join(map(repr, guesses))}?" if guesses else "`qkms policy actions` lists them"
+    return _describe(pattern, "action", advice)
+
+
+def check_key(pattern: str) -> str:
+    """Checks a pattern of key ids or SAE pairs."""
+    if _find_scope(pattern):
+        return ""
+    if pattern.lower().startswith(PAIRS.lower()):
+        return _describe(pattern, "SAE pair", f"write {PAIRS}MASTER/SLAVE, with %2F for a / in an SAE id")
+    parts = [part.strip("/").removeprefix("keys/").partition("/versions/")[0] for part in _split(pattern.lower())]
+    if parts and all(map(_find_scope, parts)):
+        return _describe(pattern, "key", _suggest(parts))
+    return _describe(
+        pattern,
+        "key",
+        f"a key id is 1 to {MAX_KEY_ID} of a-z 0-9 . _ - with a letter or digit at both ends, "
+        "and * is the only wildcard",
+    )
+
+
+def check_principal(pattern: str) -> str:
+    """Checks a pattern of principals. A common name may contain spaces and commas; a SPIFFE id may not."""
+    is_spiffe = _SPIFFE_SCHEME.search(pattern) is not None
+    parts = [_repair_principal(part) for part in (_split(pattern) if is_spiffe else [_trim(pattern)])]
+    if not all(parts) or (is_spiffe and re.search(r"[?\[\]{}^\\]", pattern)):
+        return _describe(pattern, "principal", "write a SPIFFE id or a common name; * is the only wildcard")
+    return "" if parts == [pattern] else _describe(pattern, "principal", _suggest(parts))
+
+
+def find_errors(actions: Sequence[str], keys: Sequence[str], *, allow: bool) -> Iterator[Problem]:
+    """Yields the reasons to refuse a new rule. An allow whose actions and keys do not fit is only ineffective."""
+    return _find_invalid(actions, keys) if allow else find_problems(actions, keys)
+
+
+def find_problems(
+    actions: Sequence[str], keys: Sequence[str], context_keys: Sequence[str] = (), grades: Sequence[int] = ()
+) -> Iterator[Problem]:
+    """Yields each pattern of a rule that can match nothing, by itself or with the rest of the rule."""
+    if invalid := list(_find_invalid(actions, keys)):
+        yield from invalid
+        return
+    scope = frozenset[str]().union(*map(_find_scope, keys))
+    for pattern in actions:
+        matched = _match_actions(pattern)
+        if not matched & scope:
+            yield "actions", f"{pattern!r} matches nothing on the rule's keys; {_describe_scope(matched)}"
+        elif context_keys and not matched & CONTEXT_ACTIONS:
+            yield "actions", f"{pattern!r} matches nothing with an encryption context; give it a rule of its own"
+        elif grades and matched <= KEYLESS_ACTIONS:
+            yield "actions", f"{pattern!r} matches nothing with a grade; give it a rule of its own"
+    usable = scope & frozenset[str]().union(*map(_match_actions, actions))
+    for pattern in keys:
+        if usable and not usable & _find_scope(pattern):
+            yield "keys", f"{pattern!r} matches nothing with the rule's actions; {_describe_scope(usable)}"
+
+
+def _find_invalid(actions: Sequence[str], keys: Sequence[str]) -> Iterator[Problem]:
+    for field, patterns, check in (("actions", actions, check_action), ("keys", keys, check_key)):
+        if not patterns:
+            yield field, f"is empty; name the {field}, or write '*' for all"
+        yield from ((field, problem) for problem in map(check, patterns) if problem)
+
+
+@lru_cache(maxsize=4_096)
+def _match_actions(pattern: str) -> frozenset[str]:
+    return frozenset(fnmatch.filter(ACTIONS, pattern) if _ACTION_PATTERN.fullmatch(pattern) else ())
+
+
+def _find_scope(pattern: str) -> frozenset[str]:
+    """Returns the actions whose resource a pattern in a rule's keys can match."""
+    if pattern == "*":
+        return ACTIONS
+    scope = frozenset[str]()
+    if _KEY_PATTERN.fullmatch(pattern) and len(pattern.replace("*", "")) <= MAX_KEY_ID:
+        scope |= KEY_ACTIONS
+    head, star, _ = pattern.partition("*")
+    if (
+        _PAIR_PATTERN.fullmatch(pattern)
+        and PAIRS.startswith(head[: len(PAIRS)])
+        and (star or head.count("/") == 2)
+    ):
+        scope |= PAIR_ACTIONS
+    return scope
+
+
+def _describe_scope(actions: frozenset[str]) -> str:
+    if actions & KEY_ACTIONS:
+        return "actions on keys need key ids, in lower case"
+    if actions & PAIR_ACTIONS:
+        return f"actions on SAE pairs need {PAIRS}MASTER/SLAVE as keys"
+    return "actions that involve no key need a rule with keys '*'"
+
+
+def _guess_actions(word: str) -> list[str]:
+    if _match_actions(f"{word}.*"):
+        return [f"{word}.*"]
+    areas = {f"{action.partition('.')[0]}.*" for action in ACTIONS}
+    return sorted(_match_actions(f"*.{word}")) or get_close_matches(word, ACTIONS | areas, n=1)
+
+
+def _repair_principal(text: str) -> str:
+    scheme = _SPIFFE_SCHEME.match(text)
+    if scheme is None or text.startswith(("spiffe:*", "spiffe:/*")):
+        return re.sub("^/?CN ?= ?", "", text).rstrip("/")
+    path = "/".join(filter(None, text[scheme.end() :].split("/")))
+    return f"spiffe://{path}" if path else ""
+
+
+def _trim(text: str) -> str:
+    """Removes what copying, shells and editors add: invisible characters, quotes and spaces."""
+    visible = "".join(c for c in text if category(c) not in ("Cc", "Cf")).strip().strip(",;")
+    return visible[1:-1] if visible and visible[0] in _QUOTES and visible[-1] in _QUOTES else visible
+
+
+def _split(text: str) -> list[str]:
+    return [part for part in map(_trim, _SEPARATORS.split(text)) if part]
+
+
+def _suggest(parts: Sequence[str]) -> str:
+    quoted = " and ".join(repr(part[:120]) for part in parts[:8])
+    return f"did you mean {quoted}{', each given separately' if len(parts) > 1 else ''}?"
+
+
+def _describe(pattern: str, noun: str, advice: str) -> str:
+    return f"{pattern[:120]!r} matches no {noun}; {advice}"
