@@ -21,6 +21,7 @@ from qkms.programs.authority import KEY, PASSPHRASE, Authority, Subject, certifi
 from qkms.programs.files import write_durably
 from qkms_node.config import load
 from qkms_node.csr import node_uri
+from qkms_node.kme_checks import derive_kme_id, is_kme_url
 
 RAFT_PORT, TO_RPC, TO_ENROL, TO_CRYPTO = 9101, 100, 102, 103
 SIGNERS = 2
@@ -102,6 +103,17 @@ class Plan:
         if self.kmes and set(self.kmes) != set(ids):
             wrong = ", ".join(sorted(set(ids) ^ set(self.kmes)))
             raise FoundingFailed(f"--kme: every node needs a KME, or none: see {wrong}")
+        for node_id, url in self.kmes.items():
+            if not is_kme_url(url):
+                raise FoundingFailed(f"--kme: {url!r} is not a KME's URL; write {node_id}=https://HOST[:PORT]")
+
+    @property
+    def kme_ids(self) -> dict[str, str]:
+        """The id of each KME, by URL. A KME that several nodes share is named after the first."""
+        ids: dict[str, str] = {}
+        for node_id, url in self.kmes.items():
+            ids.setdefault(url, derive_kme_id(node_id))
+        return ids
 
 
 def found(folder: Path, plan: Plan, *, company_ca: bool = False) -> None:
@@ -179,8 +191,8 @@ def node_table(plan: Plan, founder: Founder, *, signs: bool) -> dict[str, Any]:
     }
     if signs:
         table["ca"] = {"key_file": KEY, "passphrase_file": PASSPHRASE}
-    if plan.kmes:
-        table["qkd"] = {"kme_id": f"kme of {founder.id}", "kme_url": plan.kmes[founder.id]}
+    if url := plan.kmes.get(founder.id):
+        table["qkd"] = {"kme_id": plan.kme_ids[url], "kme_url": url}
     return table
 
 

@@ -10,7 +10,7 @@ Only then is the token sent, over a connection that trusts that CA alone and che
 
 The request is stored before it is sent. If the answer is lost, running the command again repeats the same request
 and returns the same certificate. If node.toml already exists, only the files that its section [tls] names are
-replaced: this brings back a node whose certificate has expired.
+replaced: this brings back a node whose certificate has expired. A missing [qkd] is added if a KME is named.
 """
 
 import json
@@ -18,6 +18,7 @@ import socket
 import ssl
 import tomllib
 import uuid
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,7 @@ from qkms.addresses import split_address
 from qkms.programs.files import replace_durably, write_durably
 from qkms.programs.nodes import DIRECT
 from qkms.programs.paths import configured_path
+from qkms.programs.pem import normalize_pem
 from qkms.programs.saved_text import plain
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
@@ -37,6 +39,7 @@ from qkms_node.config import load
 from qkms_node.config_fields import ConfigError
 from qkms_node.csr import make_csr
 from qkms_node.join_reading import JoinFailed, issued, parse_token, shared_sections, trusted_ca, with_ca
+from qkms_node.kme_checks import derive_kme_id, find_kme_errors, find_kme_warnings, is_kme_url
 from qkms_node.tls_files import TlsFilesInvalid, TlsPaths, replace_pair, settle
 from qkms_qkd.unreadable import UNREADABLE
 
@@ -87,6 +90,8 @@ class _Pending(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def join(token: str, server: str, fingerprint: str, place: Place) -> Path:
     """Creates the folder, or renews its certificate; returns the path of node.toml. Raises JoinFailed."""
     node_id, secret = parse_token(token)
+    if place.kme_url and not is_kme_url(place.kme_url):
+        raise JoinFailed(f"--kme-url: {place.kme_url!r} is not https://HOST[:PORT]")
     files = check_folder(place.folder / "node.toml", node_id)
     shown = _shown(server)
     ca, trust_domain = trusted_ca(server, shown, fingerprint)
@@ -94,6 +99,23 @@ def join(token: str, server: str, fingerprint: str, place: Place) -> Path:
     pending = _pending(place, node_id, trust_domain)
     response = _enrol(server, ssl.DER_cert_to_PEM_cert(shown[0]), pending, secret)
     return _settle(server, place, pending, response, files, ca, trust_domain)
+
+
+def review_config(path: Path, place: Place) -> Iterator[str]:
+    """Yields warnings about a joined node's file: options that it does not reflect, and unusable KME settings."""
+    config = load(path)
+    kmes = config.qkd.sources if config.qkd else ()
+    for option, given, configured in (
+        ("--raft-listen", place.raft_listen, [config.raft.listen]),
+        ("--rpc-listen", place.rpc_listen, [config.rpc.listen]),
+        ("--enrol-listen", place.enrol_listen, [config.enrol.listen] if config.enrol else []),
+        ("--kme-id", place.kme_id, [kme.kme_id for kme in kmes]),
+        ("--kme-url", place.kme_url, [kme.kme_url for kme in kmes]),
+    ):
+        if given and given not in configured:
+            yield f"{option} {given} was not applied; set it in this file"
+    yield from find_kme_errors(config)
+    yield from find_kme_warnings(config)
 
 
 def check_folder(config: Path, node_id: str) -> TlsPaths:
@@ -185,7 +207,7 @@ def _settle(
     ca: bytes,
     trust_domain: str,
 ) -> Path:
-    trusted = with_ca(server, response.ca_certificate, ca)
+    trusted = with_ca(server, normalize_pem(response.ca_certificate), ca)
     certificate = issued(server, response.certificate, trusted)
     config = place.folder.resolve() / "node.toml"
     try:
@@ -195,15 +217,25 @@ def _settle(
         if not config.exists():
             table = _table(server, place, pending.node_id, trust_domain, response.shared_config)
             write_durably(config, tomli_w.dumps(table).encode(), 0o600)
+        _add_kme(config, place, pending.node_id)
         load(config)
     except OSError as error:
         raise JoinFailed(f"{error.filename}: {error.strerror}; run the same command again afterwards") from None
     except TlsFilesInvalid as error:
         raise JoinFailed(str(error)) from None
     except ConfigError as error:
-        raise JoinFailed(f"the certificate was installed, but {error}; correct the file") from None
+        retry = "run the same command again with --kme-url URL, or " if "needs a [qkd]" in str(error) else ""
+        raise JoinFailed(f"the certificate was installed, but {error}; {retry}correct the file") from None
     (place.folder / "join.json").unlink(missing_ok=True)
     return config
+
+
+def _add_kme(config: Path, place: Place, node_id: str) -> None:
+    """Appends [qkd] to node.toml, if a KME is named and the file has none."""
+    text = plain(config.read_bytes()).decode()
+    if place.kme_url and "qkd" not in tomllib.loads(text):
+        qkd = {"kme_id": place.kme_id or derive_kme_id(node_id), "kme_url": place.kme_url}
+        replace_durably(config.resolve(), f"{text}\n{tomli_w.dumps({'qkd': qkd})}".encode())
 
 
 def _table(server: str, place: Place, node_id: str, trust_domain: str, shared: str) -> dict[str, Any]:
@@ -218,6 +250,4 @@ def _table(server: str, place: Place, node_id: str, trust_domain: str, shared: s
     }
     if place.enrol_listen:
         own["enrol"] = {"listen": place.enrol_listen}
-    if place.kme_url:
-        own["qkd"] = {"kme_id": place.kme_id or f"kme of {node_id}", "kme_url": place.kme_url}
     return {name: table.get(name, {}) | own.get(name, {}) for name in (*own, *(set(table) - set(own)))}

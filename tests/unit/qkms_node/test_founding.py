@@ -4,13 +4,16 @@ from pathlib import Path
 from shlex import split
 
 import pytest
+from click.testing import CliRunner
 from cryptography import x509
 
+from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.__main__ import parser
 from qkms_node.config import load
 from qkms_node.founding import Founder, FoundingFailed, Plan, found
 from qkms_node.init_command import init
+from qkms_node.wiring import link_source
 
 THREE = [Founder(f"node-{n}", f"10.0.0.{n}") for n in (1, 2, 3)]
 
@@ -91,4 +94,27 @@ def test_nothing_stays_after_a_failure(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setattr("qkms_node.founding.load", full)
     with pytest.raises(FoundingFailed, match="No space"):
         found(tmp_path / "new", Plan("example", THREE, "example"))
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_printed_commands_issue_the_kme_certificates_that_nodes_expect(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    kmes = {"node-1": "127.0.0.1", "shares-it": "127.0.0.1", "paris": "[::1]:9301", "n" * 63: "localhost"}
+    options = [f"--node={node}=127.0.0.{n}" for n, node in enumerate(kmes, 1)]
+    steps = init(parser().parse_args(["init", *options, *(f"--kme={n}=https://{at}" for n, at in kmes.items())]))
+    results = [CliRunner().invoke(main, split(line)[1:]) for line in steps.splitlines() if "cert issue" in line]
+    assert [result.exit_code for result in results] == [0, 0, 0]
+    for node in kmes:
+        config = load(Path("qkms", node, "node.toml"))
+        source = link_source(config.tls, config.qkd, config.qkd.sources[0])
+        assert load_profile(Path(source.kme_id, "profile.toml")).principal() == source.kme_identity
+
+
+@pytest.mark.parametrize(
+    "kmes", ["a", "a=h:9301", "a=http://h", "a=https://", "a=https://h:99999", "a=https://h a=https://i"]
+)
+def test_an_invalid_kme_is_refused(kmes, tmp_path):
+    options = ["--node=a=127.0.0.1", f"--dir={tmp_path / 'new'}", *(f"--kme={kme}" for kme in kmes.split())]
+    with pytest.raises(FoundingFailed, match="--kme"):
+        init(parser().parse_args(["init", *options]))
     assert list(tmp_path.iterdir()) == []

@@ -27,10 +27,11 @@ from qkms_client import AsyncClient, Invitation
 from qkms_node import joining
 from qkms_node.ca import encrypt_key
 from qkms_node.config import load
+from qkms_node.config_quantum import RootSection
 from qkms_node.config_sections import AuditSection, CaSection, EnrolSection
 from qkms_node.csr import hosts_of, make_csr
 from qkms_node.join_reading import JoinFailed, parse_token
-from qkms_node.joining import Place, join
+from qkms_node.joining import Place, join, review_config
 from qkms_node.pki import Authority, Identity
 from qkms_node.rpc.server import ENROL_CONNECTIONS
 
@@ -61,9 +62,9 @@ class Cluster:
         async with grpc.aio.secure_channel(self.enrol, tls) as channel:
             return await enrol_pb2_grpc.EnrolServiceStub(channel).Enrol(request)
 
-    async def join(self, fingerprint: str, token: str) -> Path:
+    async def join(self, fingerprint: str, token: str, **options: str) -> Path:
         """Does the same as `qkms-node join`; in a thread, because the node runs on this event loop."""
-        return await asyncio.to_thread(join, token, self.enrol, fingerprint, Place(self.folder / "new"))
+        return await asyncio.to_thread(join, token, self.enrol, fingerprint, Place(self.folder / "new", **options))
 
 
 @pytest.fixture(autouse=True)
@@ -75,7 +76,7 @@ def _patience() -> Iterator[None]:
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Cluster]:
     authority = Authority(tmp_path / "pki")
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"pass")
@@ -83,6 +84,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     listen = f"127.0.0.1:{free_ports(1)[0]}"
     sections = {
         "ca": CaSection(key_file=tmp_path / "ca.key", passphrase_file=tmp_path / "pass"),
+        "root": RootSection(policy=getattr(request, "param", "pqc_only")),
         "enrol": EnrolSection(listen=listen),
         "audit": AuditSection(rotate_bytes=8192, archive_dir=tmp_path / "archive"),
     }
@@ -279,3 +281,23 @@ async def test_unauthenticated_connections_are_limited(cluster: Cluster) -> None
     count, still_open = await asyncio.to_thread(admitted)
     # Idle ones are closed after a while, and make room for others.
     assert still_open <= ENROL_CONNECTIONS <= count
+
+
+@pytest.mark.parametrize("cluster", ["require_qkd"], indirect=True)
+async def test_join_can_be_repeated_with_a_forgotten_kme(cluster: Cluster) -> None:
+    token = (await cluster.invite("node-4")).token
+    with pytest.raises(JoinFailed, match=r"--kme-url: .* is not https://"):
+        await cluster.join(cluster.fingerprint, token, kme_url="127.0.0.4:9301")
+    assert not (cluster.folder / "new").exists()
+    with pytest.raises(JoinFailed, match="again with --kme-url"):
+        await cluster.join(cluster.fingerprint, token)
+    qkd = load(await cluster.join(cluster.fingerprint, token, kme_url="https://127.0.0.4:9301")).qkd
+    assert (qkd.kme_id, qkd.kme_url) == ("kme-4", "https://127.0.0.4:9301")
+
+
+async def test_join_warns_of_options_without_effect(cluster: Cluster) -> None:
+    for url in ("https://127.0.0.4:1", "https://127.0.0.4:2"):
+        path = await cluster.join(cluster.fingerprint, (await cluster.invite("node-4")).token, kme_url=url)
+    option, policy = review_config(path, Place(path.parent, rpc_listen="127.0.0.4:9201", kme_url=url))
+    assert option.startswith(f"--kme-url {url} was not applied")
+    assert "pqc_only ignores the KME" in policy
