@@ -5,13 +5,16 @@ from uuid import UUID
 
 import click
 
+from qkms.durations import describe_duration
 from qkms.programs.nodes import NotANode, node_certificate
+from qkms.programs.pem import read_pem
 from qkms.programs.renewal import issuer
 from qkms_client.cli import options
 from qkms_client.cli.effects import effects
 from qkms_client.cli.member_waiting import acts, no_wait, wait
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain, print_json
+from qkms_client.cli.parameters import Duration
 from qkms_client.profile import Profile
 from qkms_client.types import Grade, MemberRole, NodeStatus
 
@@ -23,10 +26,9 @@ from qkms_client.types import Grade, MemberRole, NodeStatus
 @click.option("--sae-id", help="SAE id of the node at the KMEs. Default: its node id.")
 @click.option(
     "--token-ttl",
-    type=click.IntRange(1, 7 * 24 * 3600),
-    default=3600,
+    type=Duration(1, 7 * 24 * 3600),
+    default="1h",
     show_default=True,
-    metavar="SECONDS",
     help="How long the token is valid.",
 )
 @click.option(
@@ -41,7 +43,7 @@ def add(
     raft_address: str,
     rpc_address: str,
     sae_id: str | None,
-    token_ttl: int,
+    token_ttl: float,
     server: str | None,
     no_wait: bool,
     request_id: UUID | None,
@@ -90,7 +92,7 @@ def add(
             {
                 "member": plain(invitation.member),
                 "token": invitation.token,
-                "token_ttl": token_ttl,
+                "token_ttl": int(token_ttl),
                 "ca_fingerprint": fingerprint,
                 "server": server or "",
                 "replayed": invitation.replayed,
@@ -99,7 +101,8 @@ def add(
         )
     else:
         click.echo(
-            f"{node_id} can join within {token_ttl} s. Run this there, and paste the token when prompted:\n"
+            f"{node_id} can join within {describe_duration(token_ttl)}. "
+            "Run this there, and paste the token when prompted:\n"
             f"  qkms-node join --token - --dir {node_id} \\\n"
             f"    --server {server or 'HOST:PORT (of a node with an [enrol] section)'} \\\n"
             f"    --ca-fingerprint {fingerprint}\n"
@@ -118,7 +121,7 @@ def _may_sign(status: NodeStatus) -> bool:
 
 def _ca_of(profile: Profile, node: str) -> str:
     """Fingerprint of the CA that issued a node's certificate: there are two while one replaces the other."""
-    ca, timeout = profile.ca.read_bytes(), profile.attempt_timeout_s
+    ca, timeout = read_pem(profile.ca), profile.attempt_timeout_s
     try:
         shown = node_certificate(
             profile.endpoints[node], ca, profile.certificate, profile.private_key, timeout, profile.proxy
