@@ -32,6 +32,14 @@ groups:
           summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of all calls fail through the fault of the cluster"
           runbook: "qkms status; docs/api.md#common-errors"
 
+      - alert: QkmsRootBelowPolicy
+        expr: max by (job, policy) (qkms_root_below_policy) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the root has no QKD, although the policy is {{ $labels.policy }}"
+          runbook: "qkms status; docs/links.md#a-root-below-the-policy"
+
       - alert: QkmsRootOld
         # 15 days more than root.rotation_period_ms, which is 30 days by default.
         expr: time() - max by (job) (qkms_root_activated_timestamp_seconds) > 45 * 86400

@@ -166,10 +166,11 @@ class RootSection(Section, frozen=True):
     """[root] creation of root epochs."""
 
     policy: Literal["require_qkd", "prefer_qkd", "pqc_only"] = "require_qkd"
-    """`require_qkd` seeds an epoch only with QKD keys for every node. `prefer_qkd` falls back to grade PQC and
-    seeds a new epoch when QKD returns. `pqc_only` never contacts a KME."""
+    """`require_qkd` seeds an epoch only with QKD keys for every node. `prefer_qkd` falls back to grade PQC. Both
+    replace an epoch of grade PQC once the links work. `pqc_only` never contacts a KME."""
     confirm_timeout_ms: Milliseconds = 10_000
-    """Time after which a staged epoch without a quorum is aborted."""
+    """Time after which a staged epoch without a quorum is aborted, and after which a node asks for a new root
+    envelope if its KME is up but does not deliver the key."""
     fallback_after_ms: Annotated[int, msgspec.Meta(ge=0, le=3_600_000)] = 5_000
     """How long QKD is tried before `prefer_qkd` falls back."""
     on_exhaustion: Literal["fall_back", "wait", "refuse"] = "fall_back"

@@ -27,6 +27,7 @@ HEALTHY: dict[str, float] = {
     f"qkms_raft_leader_known{{{AT}}}": 1,
     f'qkms_health{{{AT}, check="write"}}': 1,
     f"qkms_root_activated_timestamp_seconds{{{AT}}}": 0,
+    f'qkms_root_below_policy{{{AT}, policy="require_qkd"}}': 0,
     f'qkms_sealed{{{AT}, mode="keyfile"}}': 0,
     f"qkms_staleness_seconds{{{AT}}}": 0.2,
     f"qkms_raft_apply_lag{{{AT}}}": 0,
@@ -45,6 +46,7 @@ HEALTHY: dict[str, float] = {
 FAULTS: dict[str, tuple[str, float]] = {
     "QkmsNoLeader": (f"qkms_raft_leader_known{{{AT}}}", 0),
     "QkmsWritesRefused": (f'qkms_health{{{AT}, check="write"}}', 0),
+    "QkmsRootBelowPolicy": (f'qkms_root_below_policy{{{AT}, policy="require_qkd"}}', 1),
     "QkmsRootOld": (f"qkms_root_activated_timestamp_seconds{{{AT}}}", -50 * DAY_S),
     "QkmsNodeDown": (f"up{{{AT}}}", 0),
     "QkmsNodeSealed": (f'qkms_sealed{{{AT}, mode="keyfile"}}', 1),

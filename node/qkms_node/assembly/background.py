@@ -29,7 +29,7 @@ from qkms_node.service.root_epochs.redistribution import Redistribution
 from qkms_node.service.root_epochs.rewrapper import Rewrapper
 from qkms_node.service.root_epochs.seeder import Seeder
 from qkms_node.service.root_epochs.voter import Voter
-from qkms_node.telemetry.state import CacheState
+from qkms_node.telemetry.state import CacheState, RootPolicyState
 
 
 class Background:
@@ -45,12 +45,13 @@ class Background:
             config, base.members, make_ca(config), signers, store, proposer, freshness, now_ms
         )
         self.certificates = Certificates(config, self.enrolment.renew_own)
-        self.voter = Voter(config, store, roots, links, proposer)
+        self.voter = Voter(config, store, roots, links, proposer, time.monotonic)
         retry_s = config.root.retry_ms / 1000
         redistribution = Redistribution(
             *(config.cluster.id, config.node.id, store, roots, links, proposer), retry_s, time.monotonic
         )
         seeder = Seeder(config, store, roots, links, redistribution, proposer, now_ms)
+        base.metrics.collect_from(RootPolicyState(config.root.policy, seeder.is_below_policy))
         self.recovery = Recovery(config, base.guard, store, roots, proposer, redistribution)
         self.versions = Versions(store, roots, freshness)
         base.metrics.collect_from(CacheState(self.versions.cache_use))

@@ -81,6 +81,21 @@ class CapacityState(Collector):
         yield limit
 
 
+class RootPolicyState(Collector):
+    """Collects whether the active root epoch meets this node's root policy."""
+
+    def __init__(self, policy: str, is_below: Callable[[], bool]) -> None:
+        self._policy = policy
+        self._is_below = is_below
+
+    def collect(self) -> Iterator[Metric]:
+        """Yields the metrics of one scrape."""
+        what = "1 while the active root epoch has no QKD although root.policy requires or prefers it."
+        below = GaugeMetricFamily("qkms_root_below_policy", what, labels=("policy",))
+        below.add_metric((self._policy,), float(self._is_below()))
+        yield below
+
+
 class NodeState(Collector):
     """Collects the node's current state."""
 

@@ -111,6 +111,11 @@ class Upkeep:
         parts = (self._voter, self._seeder, self._redistribution, self._rewrapper)
         return next((part.waiting for part in parts if part.waiting), "") or self._trouble
 
+    @property
+    def warnings(self) -> list[str]:
+        """Warnings about the root, for the node's status."""
+        return self._seeder.warnings
+
     async def run(self) -> None:
         """Runs forever."""
         while True:

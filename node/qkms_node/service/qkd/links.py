@@ -155,6 +155,11 @@ class Links:
         """Node ids to which there is a link."""
         return frozenset(self._links)
 
+    def responds(self, peer: str) -> bool:
+        """Whether the last request for the link's status succeeded."""
+        seen = self.last_statuses.get(peer)
+        return seen is not None and seen.status is not None
+
     def usable(self, peer: str) -> bool:
         """Whether the last status allows keys to be drawn."""
         seen = self.last_statuses.get(peer)

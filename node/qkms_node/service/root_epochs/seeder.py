@@ -2,7 +2,8 @@
 
 Each pass reads the ledger and takes the next step that is due:
 
-    no epoch, one requested or due, QKD is back ->  seed and StageRoot
+    no epoch, or one is requested or due        ->  seed and StageRoot
+    below the policy, and all links work        ->  seed and StageRoot
     staged, rejected by a node                  ->  AbortRoot with the reason
     staged, not sealed to the recovery key      ->  SealToRecovery (root_epochs.recovery)
     staged, quorum confirmed                    ->  ActivateRoot
@@ -21,6 +22,7 @@ import structlog
 from qkms_node.config import Config
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.root import Seed, commitment, mix_root
+from qkms_node.kme_checks import find_kme_warnings
 from qkms_node.ledger.commands import AbortRoot, ActivateRoot, StageRoot
 from qkms_node.ledger.root_records import NodeRecord, RootRecord
 from qkms_node.ledger.root_rules import quorum
@@ -45,7 +47,7 @@ NEWCOMER_MS = 3_000
 
 
 class Seeder:
-    """Takes the leader's next step. Call it while this node leads."""
+    """Takes the leader's next step. Call `step` while this node leads."""
 
     def __init__(
         self,
@@ -83,6 +85,32 @@ class Seeder:
         else:
             self._keys.recover()
 
+    def is_below_policy(self) -> bool:
+        """Whether the active epoch has no QKD although the policy requires or prefers it. For any node."""
+        with self._store.view() as state:
+            return self._lacks_qkd(state)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Why the root does not use QKD as configured, and what to do. For any node."""
+        found = list(find_kme_warnings(self._config))
+        with self._store.view() as state:
+            if self._lacks_qkd(state):
+                below = f"root epoch {state.active_epoch} has grade PQC, below policy {self._config.root.policy}"
+                found.insert(0, f"{below}; it is reseeded once {self._describe_precondition(state)}")
+        return found
+
+    def _describe_precondition(self, state: State) -> str:
+        if len(self._members.voters(state)) < 2:
+            return "there is a second voter (qkms cluster add, qkms cluster promote)"
+        if unusable := self._keys.unusable(self._voting_peers(state)):
+            return f"there are QKD keys for {', '.join(unusable)} (qkms links)"
+        return "every voter has this policy and working links (qkms links)"
+
+    def _lacks_qkd(self, state: State) -> bool:
+        active = state.roots.get(state.active_epoch)
+        return self._config.root.policy != "pqc_only" and active is not None and active.grade is Grade.PQC
+
     def _wanted(self, state: State) -> bool:
         active = state.roots.get(state.active_epoch)
         if asked_for(state):
@@ -91,11 +119,10 @@ class Seeder:
         period_ms = self._config.root.rotation_period_ms
         if period_ms and self._now_ms() - active.activate_ms >= period_ms:
             return True
-        fallen_back = self._keys.preferred and active.grade is Grade.PQC
-        return fallen_back and self._is_qkd_back(self._voting_peers(state))
+        return self._lacks_qkd(state) and self._are_links_stable(self._voting_peers(state))
 
-    def _is_qkd_back(self, peers: dict[str, NodeRecord]) -> bool:
-        """Whether all links have worked long enough to replace the fallback epoch by one seeded with QKD."""
+    def _are_links_stable(self, peers: dict[str, NodeRecord]) -> bool:
+        """Whether all links have worked long enough to replace an epoch without QKD."""
         if not peers or self._keys.unusable(peers):
             self._good_since_ms = None
             return False
@@ -113,6 +140,7 @@ class Seeder:
             outcome = await self._proposer.effect(ActivateRoot(staged.epoch))
             log.info("root.activated", epoch=staged.epoch, grade=staged.grade.name, note=outcome.note)
             self._keys.recover()
+            self._good_since_ms = None
         elif age_ms > self._config.root.confirm_timeout_ms:
             missing = sorted(set(staged.voters) - set(staged.confirmed))
             await self._abort(staged, f"no quorum confirmed in time; missing: {', '.join(missing)}")

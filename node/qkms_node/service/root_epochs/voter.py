@@ -3,8 +3,10 @@
 For each epoch in the ledger whose root this node lacks: collects from its own KME the QKD key that the envelope
 names, opens the envelope, checks the commitment, stores the root durably, and only then confirms. Every step may
 be repeated after a crash: confirming a stored root again changes nothing. Definite failures are rejected with a
-reason; temporary ones (a KME that does not answer) are retried.
+reason. Others are retried for as long as the KME is down, and otherwise for `root.confirm_timeout_ms`.
 """
+
+from collections.abc import Callable
 
 import structlog
 
@@ -39,10 +41,16 @@ TRANSIENT = frozenset({"KME_UNREACHABLE", "KME_UNAUTHORIZED", "KME_BAD_ANSWER", 
 
 
 class Voter:
-    """Keeps this node's roots in line with the ledger."""
+    """Keeps this node's roots in line with the ledger. `now_s`: a monotonic clock."""
 
     def __init__(
-        self, config: Config, store: LedgerStore, roots: RootStore, links: Links, proposer: Proposer
+        self,
+        config: Config,
+        store: LedgerStore,
+        roots: RootStore,
+        links: Links,
+        proposer: Proposer,
+        now_s: Callable[[], float],
     ) -> None:
         self._node_id = config.node.id
         self._cluster_id = config.cluster.id
@@ -51,6 +59,9 @@ class Voter:
         self._roots = roots
         self._links = links
         self._proposer = proposer
+        self._now_s = now_s
+        self._collect_timeout_s = config.root.confirm_timeout_ms / 1000
+        self._failing_since_s: dict[str, float] = {}  # by key_ID
         self.waiting = ""
 
     async def register(self) -> None:
@@ -67,6 +78,8 @@ class Voter:
         self.waiting = ""
         with self._store.view() as state:
             epochs = [root for root in state.roots.values() if root.state not in ENDED]
+        current = {root.shares[self._node_id].qkd_key_id for root in epochs if self._node_id in root.shares}
+        self._failing_since_s = {key: since for key, since in self._failing_since_s.items() if key in current}
         for root in epochs:
             if self._node_id not in root.voters and self._node_id not in root.shares:
                 continue
@@ -124,7 +137,7 @@ class Voter:
         try:
             psk = await self._collect(envelope)
         except LinkError as error:
-            if error.code in TRANSIENT:
+            if error.code in TRANSIENT and self._should_retry(root, envelope):
                 self.waiting = f"epoch {root.epoch}: {error}"
             else:
                 await self._reject(root, envelope.sealed, str(error))
@@ -145,6 +158,18 @@ class Voter:
             return
         self._roots.keep(root.epoch, root.commitment, secret)
         await self._confirm(root)
+
+    def _should_retry(self, root: RootRecord, envelope: EnvelopeRecord) -> bool:
+        """Records a failure to collect an envelope's QKD key, and decides whether to ask for it again."""
+        since_s = self._failing_since_s.setdefault(envelope.qkd_key_id, self._now_s())
+        if self._links.responds(envelope.leader_id):
+            # The key may have been spent on a lost response; some KMEs then answer 401 or 5xx for ever.
+            return self._now_s() - since_s < self._collect_timeout_s
+        # Without a KME, a new envelope would only waste a key. But the cluster must not move from PQC to QKD
+        # without this node, which could then serve no key: a rejection aborts the staged epoch.
+        with self._store.view() as state:
+            base = state.roots.get(root.base_epoch)
+        return not (root.state is EpochState.STAGED and base is not None and base.grade is Grade.PQC)
 
     def _why_gone(self, root: RootRecord, envelope: EnvelopeRecord) -> str:
         """Why the QKD key of an envelope can never be collected; empty if its KME may have it."""

@@ -132,7 +132,7 @@ class Site:
         self.roots = RootStore(config.node.data_dir, maker, "test", node_id)
         self.links = Links(f"kme-of-{node_id}", links, AdmissionRules(allow_relays=True), poll_s=60)
         proposer = Proposer(cluster.replica, 1.0)
-        self.voter = Voter(config, cluster.store, self.roots, self.links, proposer)
+        self.voter = Voter(config, cluster.store, self.roots, self.links, proposer, lambda: cluster.now_ms / 1000)
         self.redistribution = Redistribution(
             *("test", node_id, cluster.store, self.roots, self.links, proposer),
             retry_s=config.root.retry_ms / 1000,
