@@ -22,13 +22,14 @@ from qkms_chaos.simulation.command import simulate
 from qkms_chaos.tour.demo import demo as run_demo
 from qkms_chaos.tour.steps import DoesNotHold
 from qkms_chaos.up import up as run_up
+from qkms_client.cli.parameters import DiskPath
 from qkms_client.cli.program import Program
 
 DEFAULT_FOLDER = Path("var/cluster")
 EXIT_INTERRUPTED = 130
 
 
-@click.group("qkms-chaos", cls=Program, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group("qkms-chaos", cls=Program, styled=True, context_settings={"help_option_names": ["-h", "--help"]})
 def main() -> None:
     """Local clusters of real qkms processes, and simulated ones."""
 
@@ -52,7 +53,7 @@ main.add_command(bench_services_command)
 @click.option(
     "--dir",
     "folder",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=DiskPath(file_okay=False),
     default=DEFAULT_FOLDER,
     show_default=True,
     help="The cluster's folder. An existing cluster is resumed.",
@@ -75,7 +76,7 @@ def up(folder: Path, nodes: int | None) -> None:
 @main.command()
 @click.option(
     "--page",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=DiskPath(dir_okay=False),
     default=Path("var/demo.html"),
     show_default=True,
     help="File for a page about the tour.",

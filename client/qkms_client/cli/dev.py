@@ -1,18 +1,22 @@
 """`qkms dev`: a whole cluster on this machine, for development."""
 
+import sys
+from contextlib import redirect_stdout
 from importlib import import_module
 from pathlib import Path
 
 import click
 
 from qkms.programs.start import missing_extra
+from qkms_client.cli.escaping import bypass_escaping
+from qkms_client.cli.parameters import DiskPath
 
 
 @click.command()
 @click.option(
     "--dir",
     "folder",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=DiskPath(file_okay=False),
     default=Path("qkms-dev"),
     show_default=True,
     help="The cluster's folder: data, logs and profiles. An existing cluster is resumed.",
@@ -32,4 +36,5 @@ def dev(folder: Path, nodes: int | None) -> None:
         start = import_module("qkms_chaos.__main__").up
     except ModuleNotFoundError as error:
         raise click.ClickException(missing_extra("qkms dev", "dev", error)) from None
-    start.callback(folder, nodes)
+    with redirect_stdout(bypass_escaping(sys.stdout)):
+        start.callback(folder, nodes)

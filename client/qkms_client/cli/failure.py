@@ -6,6 +6,7 @@ went wrong.
 
 from collections.abc import Mapping
 
+from qkms.printable import escape_controls
 from qkms_client import errors as e
 
 DONE = 0
@@ -87,4 +88,4 @@ def explanation(error: e.QkmsError, again: str = "") -> str:
         lines.append(f"  what to do: {again or repetition(error.request_id, error.metadata)}")
     elif error.advice:
         lines.append(f"  what to do: {error.advice}")
-    return "\n".join(lines)
+    return "\n".join(map(escape_controls, lines))

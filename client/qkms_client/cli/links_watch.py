@@ -10,8 +10,9 @@ from collections.abc import Callable, Sequence
 
 import click
 
+from qkms_client.cli.escaping import bypass_escaping
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, table
+from qkms_client.cli.output import print_json, print_lines, table
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Link
@@ -37,7 +38,7 @@ def watch_links(
             for link in found:
                 _curve(client, curves, link).append((link.qber, link.skr, link.fill))
             rows = [_row(link, curves[link.node_id, link.peer_node_id]) for link in found]
-            click.echo(HOME_AND_CLEAR + table(COLUMNS, rows))
+            click.echo(HOME_AND_CLEAR + table(COLUMNS, rows), file=bypass_escaping(sys.stdout))
         else:
             for link in found:
                 print_json(link) if settings.json else click.echo(_line(link))
@@ -67,7 +68,7 @@ def _curve(client: Client, curves: dict[tuple[str, str], deque[_Point]], link: L
                 fill = stored / room if stored is not None and room else None
                 curves[place].append((sample.qber, sample.skr, fill))
         except QkmsError as error:
-            click.echo(f"qkms: {link.node_id}: {error}", err=True)
+            print_lines(f"qkms: {link.node_id}: {error}", err=True)
     return curves[place]
 
 

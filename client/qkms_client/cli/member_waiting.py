@@ -7,6 +7,7 @@ import click
 
 from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_lines
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Member, MemberRole
@@ -32,7 +33,7 @@ def wait(client: Client, settings: Settings, what: str, done: Callable[[dict[str
         except QkmsError as error:
             trouble = str(error)
         if trouble and trouble != shown and not settings.json:
-            click.echo(f"waiting for {what}: {trouble}", err=True)
+            print_lines(f"waiting for {what}: {trouble}", err=True)
             shown = trouble
         if time.monotonic() >= deadline:
             click.echo(

@@ -13,6 +13,8 @@ from typing import Any, TypeAlias
 
 import click
 
+from qkms.printable import escape_controls
+
 Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
 
 _LEFT_OUT = frozenset({"header"})
@@ -51,6 +53,24 @@ def print_json(value: Any, *, err: bool = False) -> None:
     click.echo(json.dumps(plain(value), ensure_ascii=False), err=err)
 
 
+def print_lines(*lines: str, err: bool = False) -> None:
+    """Prints each argument as exactly one line, on stdout or on stderr."""
+    click.echo("\n".join(map(escape_controls, lines)), err=err)
+
+
+def print_record(fields: Mapping[str, object], *, as_json: bool, err: bool = False) -> None:
+    """Prints one JSON object, or a `name: value` line for each field."""
+    if as_json:
+        print_json(fields, err=err)
+    else:
+        print_lines(*(f"{name}: {value}" for name, value in fields.items()), err=err)
+
+
+def warn(message: str) -> None:
+    """Prints a warning on stderr."""
+    print_lines(f"qkms: warning: {message}", err=True)
+
+
 def deleted(as_json: bool, name: str) -> None:
     """Reports that a record was deleted."""
     if as_json:
@@ -77,4 +97,4 @@ def _cell(value: object) -> str:
             return f"{value.total_seconds():g} s"
         case float():
             return f"{value:.4g}"
-    return str(value)
+    return escape_controls(str(value))

@@ -8,14 +8,19 @@ import click
 
 from qkms.programs import ending
 from qkms.programs.ending import INTERRUPTED
+from qkms_client.cli.escaping import escape_streams
 
 
 class Program(click.Group):
-    """The top-level command group of a program."""
+    """The top-level command group of a program. `styled`: its output has colours, so it is not escaped."""
+
+    def __init__(self, *args: Any, styled: bool = False, **extra: Any) -> None:
+        super().__init__(*args, **extra)
+        self._styled = styled
 
     def main(self, *args: Any, **extra: Any) -> Any:
         """Runs the program and exits."""
-        run = super().main
+        run = super().main if self._styled else escape_streams()(super().main)
         if not extra.get("standalone_mode", True):
             return run(*args, **extra)
         sys.exit(ending.ended(self.name or "", lambda: run(*args, **extra)))

@@ -3,7 +3,7 @@
 import click
 
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, table
+from qkms_client.cli.output import print_json, print_lines, table
 from qkms_client.types import Key, KeyEvent, KeyVersion, VersionState
 
 
@@ -101,4 +101,4 @@ def show_event(settings: Settings, event: KeyEvent) -> None:
     time = event.time.isoformat(timespec="milliseconds") if event.time is not None else "-"
     version = f" version {event.version} {event.state.name}" if event.version else ""
     severity = f" {event.severity.name}" if event.severity.value else ""
-    click.echo(f"{time} revision {event.revision} {event.type.name} {event.name}{version}{severity}")
+    print_lines(f"{time} revision {event.revision} {event.type.name} {event.name}{version}{severity}")
