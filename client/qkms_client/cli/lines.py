@@ -1,18 +1,22 @@
 """Reads and writes the JSON lines of `qkms encrypt --batch` and `decrypt --batch`, one item per line.
 
 Unknown fields are refused, because a mistyped `context` would encrypt without one.
-Binary data is base64; `text` instead of `plaintext` takes a string as it is. An invalid line gets
-an error line in the output and a blank one a blank line, so that line n of the output belongs to
-line n of the input.
+Binary data is base64; `text` instead of `plaintext`, and `aad_text` instead of `aad`, take a string as it is.
+An invalid line gets an error line in the output and a blank one a blank line, so that line n of the output
+belongs to line n of the input.
 """
 
 import base64
 import binascii
+import codecs
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, BinaryIO
+from functools import partial
+from itertools import chain
+from typing import Any, BinaryIO, cast
 
+from qkms.programs.saved_text import detect_encoding
 from qkms_client.errors import QkmsError
 
 INPUT_INVALID = "INPUT_INVALID"
@@ -20,6 +24,8 @@ MAX_LINE_BYTES = 512 * 1024
 """Above the size of any valid item: 64 KiB of plaintext are 88 KiB of base64."""
 _READ_BYTES = 256 * 1024
 _MAX_VERSION = 2**32 - 1
+_TEXT_FIELDS = {"plaintext": "text", "aad": "aad_text"}
+"""For a field in base64, the one that can replace it with unencoded text."""
 
 
 class LineInvalid(Exception):
@@ -39,31 +45,28 @@ class LineItem:
 
 @dataclass(frozen=True)
 class Form:
-    """Fields of a line: the one with the `data`, others that are accepted, and those repeated in the output.
-
-    `text`: the field that can replace `data` and is not base64, if there is one.
-    """
+    """Fields of a line: the one with the `data`, others that are accepted, and those repeated in the output."""
 
     data: str
     others: frozenset[str]
     echoed: tuple[str, ...]
-    text: str = ""
 
 
-ENCRYPT = Form("plaintext", frozenset({"id", "context", "aad"}), ("id", "context", "aad"), text="text")
+ENCRYPT = Form(
+    "plaintext", frozenset({"text", "id", "context", "aad", "aad_text"}), ("id", "context", "aad", "aad_text")
+)
 """Context and aad are repeated, so that decrypt can read the output."""
-DECRYPT = Form("ciphertext", frozenset({"id", "context", "aad", "version", "grade"}), ("id",))
+DECRYPT = Form("ciphertext", frozenset({"id", "context", "aad", "aad_text", "version", "grade"}), ("id",))
 
 
 def read_lines(file: BinaryIO) -> Iterator[list[bytes | None]]:
-    """Yields lists of lines without their line ends; None for a line that is too long.
+    """Yields lists of lines in UTF-8, without their line ends; None for a line that is too long.
 
     A list has the lines available without waiting, so that a slow producer is served at once.
     Memory use is bounded by one line and one read.
     """
-    read = getattr(file, "read1", file.read)
     rest, too_long = b"", False
-    while chunk := read(_READ_BYTES):
+    for chunk in _read_utf8(file):
         *whole, rest = (rest + chunk).split(b"\n")
         lines: list[bytes | None] = [line if len(line) <= MAX_LINE_BYTES else None for line in whole]
         if lines and too_long:
@@ -76,26 +79,47 @@ def read_lines(file: BinaryIO) -> Iterator[list[bytes | None]]:
         yield [None if too_long else rest]
 
 
+def _read_utf8(file: BinaryIO) -> Iterator[bytes]:
+    """Yields the content as it arrives, in UTF-8. Damaged text stays invalid, so that its line is refused."""
+    chunks = iter(partial(getattr(file, "read1", file.read), _READ_BYTES), b"")
+    start = b""
+    while len(start) < 4 and (chunk := next(chunks, b"")):
+        start += chunk
+    encoding = detect_encoding(start)
+    if encoding == "utf-8-sig":
+        yield start.removeprefix(codecs.BOM_UTF8)
+        yield from chunks
+        return
+    for text in codecs.iterdecode(chain([start], chunks), encoding, _DAMAGED):
+        yield text.encode("utf-8", "surrogateescape")
+
+
+def _mark_damage(error: UnicodeError) -> tuple[str, int]:
+    """Replaces what cannot be decoded by the escape of the byte 0xff, which valid UTF-8 never has."""
+    return "\udcff", cast(UnicodeDecodeError, error).end
+
+
+_DAMAGED = "qkms.damaged"
+codecs.register_error(_DAMAGED, _mark_damage)
+
+
 def parsed(line: bytes | None, form: Form, context: Mapping[str, str], aad: bytes) -> LineItem:
     """Parses a line; `context` and `aad` are defaults for lines without their own. Raises LineInvalid."""
     if line is None:
         raise LineInvalid(f"the line is longer than {MAX_LINE_BYTES} bytes")
     members = _object(line)
-    choice = {form.data, form.text} - {""}
-    unknown = set(members) - form.others - choice
-    if unknown:
-        known = ", ".join(sorted(form.others | choice))
-        raise LineInvalid(f"the line has an unknown field; the known ones are: {known}")
-    if form.data in members and form.text in members:
-        raise LineInvalid(f"the line has both {form.data} and {form.text}; give one")
-    if not choice & set(members):
+    known = form.others | {form.data}
+    if set(members) - known:
+        raise LineInvalid(f"the line has an unknown field; the known ones are: {', '.join(sorted(known))}")
+    data, own_aad = _read_field(members, form.data), _read_field(members, "aad")
+    if data is None:
         raise LineInvalid(f"the line has no {form.data}")
     if not isinstance(members.get("id", ""), str | int):
         raise LineInvalid("id is neither a string nor an integer")
     return LineItem(
-        data=_bytes(members, form.data) if form.data in members else _text(members, form.text),
+        data=data,
         context=_context(members["context"]) if "context" in members else context,
-        aad=_bytes(members, "aad") if "aad" in members else aad,
+        aad=aad if own_aad is None else own_aad,
         version=_version(members.get("version")),
         echo={name: members[name] for name in form.echoed if name in members},
     )
@@ -147,6 +171,16 @@ def _no_constant(name: str) -> float:
     raise ValueError(f"{name} is not JSON")
 
 
+def _read_field(members: Mapping[str, Any], name: str) -> bytes | None:
+    """Reads a binary field or its text form; None if the line has neither."""
+    text_name = _TEXT_FIELDS.get(name)
+    if text_name is None or text_name not in members:
+        return _bytes(members, name) if name in members else None
+    if name in members:
+        raise LineInvalid(f"the line has both {name} and {text_name}; give one")
+    return _text(members, text_name)
+
+
 def _bytes(members: Mapping[str, Any], name: str) -> bytes:
     value = members[name]
     try:
@@ -154,7 +188,7 @@ def _bytes(members: Mapping[str, Any], name: str) -> bytes:
             return base64.b64decode(value, validate=True)
     except (binascii.Error, ValueError):
         pass
-    advice = "; give unencoded text in the field text" if name == ENCRYPT.data else ""
+    advice = f"; give unencoded text in the field {_TEXT_FIELDS[name]}" if name in _TEXT_FIELDS else ""
     raise LineInvalid(f"{name} is not a base64 string{advice}")
 
 

@@ -257,7 +257,7 @@ def test_chunks_fit_into_a_message() -> None:
         (b'{"plaintext": "", "aad": null}', "base64"),
         (b'{"plaintext": "", "context": {"a": 1}}', "object of strings"),
         (b'{"plaintext": "", "context": {"a": "\\ud800"}}', "lone surrogate"),
-        (b'{"plaintext": "", "version": 1}', "the known ones are: aad, context, id, plaintext, text"),
+        (b'{"plaintext": "", "version": 1}', "the known ones are: aad, aad_text, context, id, plaintext, text"),
         (b'{"plaintext": "", "text": ""}', "both plaintext and text"),
         (b'{"text": 7}', "text is not"),
         (b'{"text": "\\ud800"}', "text is not"),
