@@ -22,6 +22,7 @@ from qkms_chaos.bench.h2_client import CallsRefused
 from qkms_chaos.bench.h2load import Unreadable
 from qkms_chaos.bench.vault import Vault, VaultFailed, installed
 from qkms_chaos.cluster.failures import FAILURES, end_with
+from qkms_client.cli.parameters import Duration
 
 OUTSTANDING = 64
 """Concurrent single calls, and the size of one batch."""
@@ -55,9 +56,7 @@ class Row:
 
 @click.command("bench-api")
 @click.option("--json", "as_json", is_flag=True, help="Print the figures as JSON; progress goes to stderr.")
-@click.option(
-    "--seconds", type=click.FloatRange(0.1, 60), default=2.0, show_default=True, help="Length of each load."
-)
+@click.option("--seconds", type=Duration(0.1, 60), default=2.0, show_default=True, help="Length of each load.")
 def bench_api_command(as_json: bool, seconds: float) -> None:
     """Measure Encrypt and RotateKey on a cluster of three nodes, next to OpenBao or Vault if one is installed.
 

@@ -21,6 +21,7 @@ from qkms_chaos.bench.snapshots import bench_snapshots
 from qkms_chaos.cluster.failures import end_with
 from qkms_chaos.cluster.process import ProcessDied
 from qkms_chaos.cluster.waits import WaitExpired
+from qkms_client.cli.parameters import Duration
 
 FAILURES = (EtcdFailed, Unreadable, NotReplicated, MemberFailed, ProcessDied, WaitExpired, OSError)
 SECONDS = 2.0
@@ -30,9 +31,7 @@ EXIT_INTERRUPTED = 130
 
 @click.command("bench-consensus")
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON; progress goes to stderr.")
-@click.option(
-    "--seconds", type=click.FloatRange(0.1, 60), default=SECONDS, show_default=True, help="Length of each load."
-)
+@click.option("--seconds", type=Duration(0.1, 60), default=SECONDS, show_default=True, help="Length of each load.")
 @click.option("--only", multiple=True, type=click.Choice(PARTS), help="Run only this part; repeatable.")
 def bench_consensus_command(as_json: bool, seconds: float, only: tuple[Part, ...]) -> None:
     """Measure consensus of three members on loopback, next to three etcd nodes if etcd is installed.

@@ -21,6 +21,7 @@ from qkms_chaos.cluster.network import HOST
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.world import world_of
 from qkms_client import load_profile
+from qkms_client.cli.parameters import Duration
 
 PROCESSES = 2
 KEY = "bench"
@@ -46,9 +47,7 @@ class ServicesResult:
 @click.option(
     "--services", type=click.IntRange(10), default=10_000, show_default=True, help="How many to simulate."
 )
-@click.option(
-    "--seconds", type=click.FloatRange(1, 600), default=30.0, show_default=True, help="How long they renew."
-)
+@click.option("--seconds", type=Duration(1, 600), default=30.0, show_default=True, help="How long they renew.")
 @click.option("--json", "as_json", is_flag=True, help="Print the figures as JSON; progress goes to stderr.")
 def bench_services_command(services: int, seconds: float, as_json: bool) -> None:
     """Measure what services with leased keys cost a cluster of three nodes.

@@ -2,29 +2,32 @@
 
 import json
 import sys
-from pathlib import Path
 
 import click
 
-from qkms_chaos.checking.history import HistoryInvalid, read
+from qkms.programs.arguments import describe_input
+from qkms_chaos.checking.history import HistoryInvalid, parse
 from qkms_chaos.checking.judgements import judgements
 from qkms_chaos.checking.linearizability import BUDGET
+from qkms_client.cli.data import read_data
+from qkms_client.cli.options import FileName
+from qkms_client.cli.parameters import Duration
 
 EXIT_BROKEN, EXIT_UNDECIDED = 1, 4
 
 
 @click.command("check")
-@click.argument("history", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("history", type=FileName())
 @click.option(
-    "--max-staleness", type=click.FloatRange(min=0, min_open=True), default=2.0, show_default=True,
-    help="max_staleness of the keys in the history, in seconds.",
+    "--max-staleness", type=Duration(min_open=True), default=2.0, show_default=True,
+    help="max_staleness of the keys in the history.",
 )  # fmt: skip
 @click.option(
     "--budget", type=click.IntRange(min=1), default=BUDGET, show_default=True,
     help="Configurations to search per key before giving up as undecided.",
 )  # fmt: skip
 @click.option("--json", "as_json", is_flag=True, help="Print the judgements as JSON.")
-def check_command(history: Path, max_staleness: float, budget: int, as_json: bool) -> None:
+def check_command(history: str, max_staleness: float, budget: int, as_json: bool) -> None:
     """Check a history saved by a run.
 
     \b
@@ -33,9 +36,9 @@ def check_command(history: Path, max_staleness: float, budget: int, as_json: boo
       qkms-chaos check var/mixed-7/history.jsonl
     """
     try:
-        ops = read(history)
+        ops = parse(read_data(history, encoded=False))
     except HistoryInvalid as error:
-        raise click.UsageError(f"{history}: {error.code}: {error}") from error
+        raise click.UsageError(f"{describe_input(history)}: {error.code}: {error}") from error
     found = judgements(ops, max_staleness, budget)
     if as_json:
         plain = {one.name: {"breaches": one.breaches, "undecided": one.undecided} for one in found}

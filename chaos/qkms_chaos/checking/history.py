@@ -131,8 +131,12 @@ class Recorder:
 
 
 def read(path: Path) -> list[Op]:
-    """Reads a history. Ignores a last line left incomplete by a crash. Raises HistoryInvalid."""
-    data = path.read_bytes()
+    """Reads the history in a file. Raises HistoryInvalid."""
+    return parse(path.read_bytes())
+
+
+def parse(data: bytes) -> list[Op]:
+    """Parses a history. Ignores a last line left incomplete by a crash. Raises HistoryInvalid."""
     lines = data.split(b"\n")
     return [_op(line, number) for number, line in enumerate(lines[:-1], 1) if line.strip()]
 

@@ -8,6 +8,7 @@ import click
 from qkms_chaos.checking.history import HistoryInvalid
 from qkms_chaos.scenarios.cap import table
 from qkms_chaos.scenarios.saved import Record, RunInvalid, saved_runs
+from qkms_client.cli.parameters import DiskPath
 
 BEGIN, END = "<!-- cap-table: written by `qkms-chaos cap-table` -->", "<!-- end of cap-table -->"
 
@@ -42,11 +43,11 @@ def origin(records: Sequence[Record]) -> str:
 
 @click.command("cap-table")
 @click.option(
-    "--from", "folder", type=click.Path(file_okay=False, path_type=Path), default=Path("var/chaos"),
+    "--from", "folder", type=DiskPath(file_okay=False), default=Path("var/chaos"),
     show_default=True, help="Folder with the saved runs.",
 )  # fmt: skip
 @click.option(
-    "--write", "file", type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    "--write", "file", type=DiskPath(exists=True, dir_okay=False),
     help="Write the table between the markers of this file instead of printing it.",
 )  # fmt: skip
 def cap_table_command(folder: Path, file: Path | None) -> None:

@@ -26,6 +26,9 @@ from qkms_chaos.scenarios.saved import HISTORY
 from qkms_chaos.scenarios.scenario import Scenario
 from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.faulted import FaultedRun
+from qkms_client.cli.data import read_data
+from qkms_client.cli.options import FileName
+from qkms_client.cli.parameters import DiskPath, Duration
 
 SCENARIOS: Mapping[str, Scenario | Measured] = {
     **network.SCENARIOS,
@@ -46,9 +49,7 @@ EXIT_BROKEN, EXIT_SKIPPED, EXIT_UNDECIDED = 1, 3, 4
     show_default=True,
     help="Number of runs of each scenario, with seeds 1, 2...",
 )
-@click.option(
-    "--seconds", type=click.FloatRange(5, 7200), help="Length of each load. Default: that of the scenario."
-)
+@click.option("--seconds", type=Duration(5, 7200), help="Length of each load. Default: that of the scenario.")
 @click.option(
     "--only",
     "names",
@@ -59,7 +60,7 @@ EXIT_BROKEN, EXIT_SKIPPED, EXIT_UNDECIDED = 1, 3, 4
 @click.option(
     "--dir",
     "folder",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=DiskPath(file_okay=False),
     default=Path("var/chaos"),
     show_default=True,
     help="Folder for the results; replaces those of earlier runs.",
@@ -121,19 +122,15 @@ def list_command() -> None:
 @click.command("run")
 @click.argument("name", type=click.Choice(list(SCENARIOS)))
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for faults and load.")
-@click.option(
-    "--seconds", type=click.FloatRange(5, 7200), help="Length of the load. Default: that of the scenario."
-)
-@click.option("--minutes", type=click.FloatRange(0.1, 120), help="Length of the load in minutes.")
+@click.option("--seconds", type=Duration(5, 7200), help="Length of the load. Default: that of the scenario.")
+@click.option("--minutes", type=Duration(0.1, 120, unit="m"), help="The same; a bare number means minutes.")
 @click.option("--network", "kind", type=click.Choice(list(NETWORKS)), default="toxiproxy", show_default=True)
 @click.option(
     "--schedule",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=FileName(),
     help="Replay the faults in this file.",
 )
-@click.option(
-    "--dir", "folder", type=click.Path(file_okay=False, path_type=Path), help="Keep the results in this folder."
-)
+@click.option("--dir", "folder", type=DiskPath(file_okay=False), help="Keep the results in this folder.")
 @click.option("--json", "as_json", is_flag=True, help="Print the verdict as JSON.")
 def run_command(
     name: str,
@@ -141,7 +138,7 @@ def run_command(
     seconds: float | None,
     minutes: float | None,
     kind: str,
-    schedule: Path | None,
+    schedule: str | None,
     folder: Path | None,
     as_json: bool,
 ) -> None:
@@ -160,7 +157,7 @@ def run_command(
     scenario = SCENARIOS[name]
     lasts = minutes * 60 if minutes else seconds or scenario.seconds
     try:
-        steps = decode(schedule.read_bytes()) if schedule else None
+        steps = decode(read_data(schedule, encoded=False)) if schedule else None
     except ValueError as error:
         raise click.UsageError(f"{schedule}: {error}") from error
 

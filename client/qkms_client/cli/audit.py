@@ -11,8 +11,9 @@ import click
 from qkms_client.cli import options
 from qkms_client.cli.failure import UNAVAILABLE, UNTRUSTED
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, table
+from qkms_client.cli.output import print_json, print_lines, table
 from qkms_client.cli.outputs import new_folder
+from qkms_client.cli.parameters import DiskPath
 from qkms_client.errors import QkmsError
 
 if TYPE_CHECKING:
@@ -114,11 +115,12 @@ def query(
 
 
 @audit.command()
-@click.argument("folder", required=False, type=click.Path(path_type=Path, file_okay=False, exists=True))
+@click.argument("folder", required=False, type=DiskPath(file_okay=False, exists=True))
 @click.option(
     "--trust",
     multiple=True,
     metavar="KEY_ID",
+    callback=options.warn_about_lists,
     help="With FOLDER: trust only anchors signed by this audit key; may be repeated. See `qkms audit head`.",
 )
 @options.common
@@ -150,7 +152,7 @@ def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...]) -> N
 
 
 @audit.command()
-@click.argument("folder", type=click.Path(path_type=Path, exists=False))
+@click.argument("folder", type=DiskPath())
 @options.common
 def export(settings: Settings, folder: Path) -> None:
     """Export the audit logs to a new FOLDER.
@@ -217,7 +219,7 @@ def _ask_all(settings: Settings) -> "tuple[list[tuple[str, AuditVerdict]], bool]
                 verdicts += [(node, verdict) for verdict in client.verify_audit(node)]
             except QkmsError as error:
                 failed = True
-                click.echo(f"qkms: {node}: {error}", err=True)
+                print_lines(f"qkms: {node}: {error}", err=True)
     return verdicts, failed
 
 
@@ -226,7 +228,7 @@ def _tell_damage(found: list[str]) -> None:
     if not found:
         return
     for each in found:
-        click.echo(f"qkms: damaged audit: {each}", err=True)
+        print_lines(f"qkms: damaged audit: {each}", err=True)
     click.echo(TAMPERED, err=True)
     raise click.exceptions.Exit(UNTRUSTED)
 

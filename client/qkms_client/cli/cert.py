@@ -12,22 +12,27 @@ import click
 from cryptography import x509
 
 from qkms.certificates import UNREADABLE
+from qkms.programs.arguments import STREAM, describe_input
 from qkms.programs.authority import Authority, AuthorityUnusable, Subject
 from qkms.programs.files import replace_durably, write_durably
 from qkms.programs.nodes import NotANode, node_certificate
+from qkms.programs.pem import PemSource, normalize_pem, read_pem
 from qkms_client import renewal
 from qkms_client.cli import options
 from qkms_client.cli.cert_ca import ca
+from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, table
+from qkms_client.cli.output import print_json, print_lines, table
 from qkms_client.cli.outputs import new_folder
+from qkms_client.cli.parameters import DiskPath, Duration
 from qkms_client.errors import ProfileInvalid, QkmsError
 from qkms_client.profile import Profile, load_profile
 
 KINDS = ("service", "operator", "auditor", "sae", "kme")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,49}")
 
-_FOLDER = click.Path(file_okay=False, path_type=Path)
+_FOLDER = DiskPath(file_okay=False)
+_LIFETIME = Duration(1, 3650, unit="d")
 _ca = click.option(
     "--ca",
     "folder",
@@ -37,11 +42,11 @@ _ca = click.option(
 )
 _passphrase = click.option(
     "--passphrase-file",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=options.FileName(),
     help="The CA's passphrase. Default: ca.passphrase in the folder.",
 )
 _days = click.option(
-    "--days", type=click.IntRange(1, 3650), default=90, show_default=True, help="Lifetime of the certificate."
+    "--days", type=_LIFETIME, default=90, show_default=True, help="Lifetime of the certificate: days, or like 1y."
 )
 
 
@@ -70,18 +75,22 @@ cert.add_command(ca)
 @_ca
 @_passphrase
 @_days
-@click.option("--host", "hosts", multiple=True, help="Host name or IP address of a server, such as a KME.")
 @click.option(
-    "--dir", "target", type=click.Path(file_okay=False, path_type=Path), help="A new folder. Default: NAME."
+    "--host",
+    "hosts",
+    multiple=True,
+    callback=options.warn_about_lists,
+    help="Host name or IP address of a server, such as a KME.",
 )
+@click.option("--dir", "target", type=DiskPath(file_okay=False), help="A new folder. Default: NAME.")
 @options.common
 def issue(
     settings: Settings,
     kind: str,
     name: str,
     folder: Path,
-    passphrase_file: Path | None,
-    days: int,
+    passphrase_file: str | None,
+    days: float,
     hosts: tuple[str, ...],
     target: Path | None,
 ) -> None:
@@ -103,27 +112,27 @@ def issue(
     with new_folder(target) as place:
         write_durably(place / f"{name}.key", key)
         write_durably(place / f"{name}.pem", certificate, 0o644)
-        write_durably(place / "ca.pem", known.ca.read_bytes(), 0o644)
+        write_durably(place / "ca.pem", read_pem(known.ca), 0o644)
         write_durably(place / "profile.toml", _profile(name, dict(known.endpoints)).encode())
     if settings.json:
         print_json({"principal": principal, "folder": str(target), "profile": str(target / "profile.toml")})
     else:
-        click.echo(f"{target / 'profile.toml'} is the profile of {principal}")
+        print_lines(f"{target / 'profile.toml'} is the profile of {principal}")
 
 
 @cert.command()
-@click.argument("path", required=False, type=click.Path(dir_okay=False, path_type=Path))
+@click.argument("path", required=False, type=DiskPath(dir_okay=False))
 @click.option("--ca", "folder", type=_FOLDER, help="The CA's folder. Default: a node renews your own certificate.")
 @_passphrase
-@click.option("--days", type=click.IntRange(1, 3650), help="Lifetime of the certificate, with --ca. Default: 90.")
+@click.option("--days", type=_LIFETIME, help="Lifetime with --ca: days, or like 1y. Default: 90.")
 @click.option("--if-needed", is_flag=True, help="Do nothing while over a third of the lifetime is left.")
 @options.common
 def renew(
     settings: Settings,
     path: Path | None,
     folder: Path | None,
-    passphrase_file: Path | None,
-    days: int | None,
+    passphrase_file: str | None,
+    days: float | None,
     if_needed: bool,
 ) -> None:
     """Replace a certificate by one with the same names. Running clients pick it up.
@@ -163,9 +172,9 @@ def renew(
 
 
 @cert.command("list")
-@click.argument("paths", metavar="PATH...", nargs=-1, type=click.Path(exists=True, path_type=Path))
+@click.argument("paths", metavar="PATH...", nargs=-1, type=options.FileName())
 @options.common
-def list_(settings: Settings, paths: tuple[Path, ...]) -> None:
+def list_(settings: Settings, paths: tuple[str, ...]) -> None:
     """Show the principal, expiry and CA of certificate files, or of all in a folder.
 
     Without PATH: your own certificate, and those that the members of the cluster use.
@@ -173,8 +182,13 @@ def list_(settings: Settings, paths: tuple[Path, ...]) -> None:
     if not paths:
         _show(settings, _in_use(settings))
         return
-    files = [file for path in paths for file in (sorted(path.rglob("*.pem")) if path.is_dir() else [path])]
-    _show(settings, [_row(file) for file in files])
+    rows: list[_Row | None] = []
+    for path in paths:
+        if path != STREAM and Path(path).is_dir():
+            rows += map(_row, sorted(Path(path).rglob("*.pem")))
+        else:
+            rows.append(_described(describe_input(path), read_data(path, encoded=False)))
+    _show(settings, rows)
 
 
 _Row = tuple[str, str, str, str, str]
@@ -190,7 +204,7 @@ def _in_use(settings: Settings) -> Iterator[_Row | None]:
             members = client.list_members()
         addresses |= {one.id: one.rpc_address for one in members if one.joined and one.id not in addresses}
     except QkmsError as error:
-        click.echo(f"qkms: members that your profile lacks are not shown: {error}", err=True)
+        print_lines(f"qkms: members that your profile lacks are not shown: {error}", err=True)
     yield from (_of_node(profile, address) for address in addresses.values())
 
 
@@ -203,7 +217,7 @@ def _show(settings: Settings, rows: Iterable[_Row | None]) -> None:
         click.echo(table(columns, known))
 
 
-def _row(file: Path) -> _Row | None:
+def _row(file: PemSource) -> _Row | None:
     """None for a file that holds no certificate."""
     return _described(str(file), file.read_bytes())
 
@@ -219,7 +233,7 @@ def _of_node(profile: Profile, address: str) -> _Row | None:
 
 def _described(where: str, certificate: bytes) -> _Row | None:
     try:
-        found = x509.load_pem_x509_certificate(certificate)
+        found = x509.load_pem_x509_certificate(normalize_pem(certificate))
     except UNREADABLE:
         return None
     try:
@@ -241,9 +255,10 @@ def _name(read: Callable[[], x509.Name]) -> str:
         return "-"
 
 
-def _authority(folder: Path, passphrase: Path | None) -> Authority:
+def _authority(folder: Path, passphrase: str | None) -> Authority:
+    file = None if passphrase is None else Path("/dev/stdin" if passphrase == STREAM else passphrase)
     try:
-        return Authority.open(folder, passphrase)
+        return Authority.open(folder, file)
     except AuthorityUnusable as error:
         raise click.UsageError(f"--ca: {error}") from None
 

@@ -4,23 +4,26 @@ from pathlib import Path
 
 import click
 
+from qkms.programs.arguments import describe_input
 from qkms.programs.authority import BUNDLE, AuthorityUnusable, succeed
 from qkms_client.cli import options
+from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
+from qkms_client.cli.parameters import DiskPath
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path))
+@click.argument("folder", type=DiskPath())
 @click.option(
     "--replaces",
     "old",
     required=True,
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=options.FileName(),
     help="The certificate of the present CA: the ca.pem of a node or client.",
 )
 @options.common
-def ca(settings: Settings, folder: Path, old: Path) -> None:
+def ca(settings: Settings, folder: Path, old: str) -> None:
     """Create a CA in a new FOLDER, to replace the cluster's.
 
     Its file bundle.pem has the certificates of both. docs/certificates.md lists the steps of the replacement.
@@ -30,9 +33,9 @@ def ca(settings: Settings, folder: Path, old: Path) -> None:
       qkms cert ca example/ca-2 --replaces example/ca/ca.pem
     """
     try:
-        succeed(folder, old.read_bytes())
+        succeed(folder, read_data(old, encoded=False))
     except AuthorityUnusable as error:
-        raise click.UsageError(f"--replaces: {old}: {error}") from None
+        raise click.UsageError(f"--replaces: {describe_input(old)}: {error}") from None
     except OSError as error:
         raise click.UsageError(f"cannot create {folder}: {error.strerror}; choose a new folder") from None
     if settings.json:

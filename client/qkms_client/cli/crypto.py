@@ -4,7 +4,7 @@ import click
 
 from qkms_client.cli import many as many_items
 from qkms_client.cli import options
-from qkms_client.cli.data import give, give_each, pairs, raw_to_terminal, read_data, text
+from qkms_client.cli.data import give, give_each, keep_secret_off_stderr, pairs, raw_to_terminal, read_data, text
 from qkms_client.cli.options import Settings
 from qkms_client.cli.outputs import Outputs
 from qkms_client.consistency import Consistency
@@ -37,10 +37,11 @@ def encrypt(
     up to 318 or 446 bytes, without --context or --aad; decrypt then needs the version, which --json shows.
 
     With --batch, each input line is a JSON object with plaintext in base64, or text as it is, and,
-    optionally, id, context and aad. Each output line, in the same order, has ciphertext, version, grade
-    and the fields that decrypt --batch needs, or an error with code and message. --context and --aad apply
-    to lines without their own. The exit code is 7 if some items failed. If the cluster becomes unreachable,
-    it is 4, and stderr says after which line to continue.
+    optionally, id, context, and aad in base64 or aad_text as it is, like --aad. The input is UTF-8 or UTF-16.
+    Each output line, in the same order, has ciphertext, version, grade and the fields that decrypt --batch
+    needs, or an error with code and message. --context and --aad apply to lines without their own. The exit
+    code is 7 if some items failed. If the cluster becomes unreachable, it is 4, and stderr says after which
+    line to continue.
 
     \b
     Examples:
@@ -93,9 +94,9 @@ def decrypt(
     --base64 applies to the ciphertext; the plaintext is written as raw bytes.
 
     With --batch, each input line is a JSON object as encrypt --batch writes it, with ciphertext and,
-    optionally, id, context, aad and version. Each output line, in the same order, has id, plaintext in
-    base64 (with --text: text, if it is UTF-8) and version, or an error with code and message. Exit codes
-    are those of encrypt --batch.
+    optionally, id, context, aad or aad_text, and version. Each output line, in the same order, has id,
+    plaintext in base64 (with --text: text, if it is UTF-8) and version, or an error with code and message.
+    Exit codes are those of encrypt --batch.
 
     \b
     Examples:
@@ -199,6 +200,8 @@ def datakey(
     """
     if without_plaintext and plaintext_out is not None:
         raise click.UsageError("give --without-plaintext or --plaintext-out, not both")
+    if not without_plaintext:
+        keep_secret_off_stderr(ciphertext_out, plaintext_out, "--plaintext-out")
     bound = pairs(context, "--context")
     with Outputs() as outputs, settings.client() as client:
         files = outputs.named(plaintext=plaintext_out, ciphertext=ciphertext_out)

@@ -2,6 +2,7 @@
 
 import base64
 import binascii
+import re
 import sys
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
@@ -11,10 +12,12 @@ from typing import BinaryIO
 import click
 
 from qkms.programs.arguments import STREAM, describe_input
-from qkms_client.cli.output import print_json
+from qkms.programs.saved_text import plain
+from qkms_client.cli.output import print_json, print_record, warn
 from qkms_client.cli.outputs import FileOutput, Output
 
 _STDIN_USED = f"{__name__}.stdin_used"
+_ANOTHER_PAIR = re.compile(r"[,;&\s][\w./:-]+=")
 
 
 def open_input(source: str) -> AbstractContextManager[BinaryIO]:
@@ -44,7 +47,7 @@ def read_data(source: str, *, encoded: bool) -> bytes:
     if not encoded:
         return data
     try:
-        return base64.b64decode(b"".join(data.split()), validate=True)
+        return base64.b64decode(b"".join(plain(data).split()), validate=True)
     except (binascii.Error, ValueError):
         # Not chained: the input may be a secret.
         raise click.UsageError(f"{describe_input(source)} is not base64; omit --base64 for raw bytes") from None
@@ -61,16 +64,22 @@ def give(out: Output, data: bytes, shown: Mapping[str, object], *, as_json: bool
 def give_each(
     files: Mapping[str, Output], results: Mapping[str, bytes], shown: dict[str, str | int], *, as_json: bool
 ) -> None:
-    """Writes results to their files, and prints `shown` followed by the results without a file, in base64."""
+    """Writes results to their files, and prints `shown` followed by the results without a file, in base64.
+
+    If one of the files is stdout, it prints on stderr.
+    """
     for name, data in results.items():
         if name in files:
             files[name].write(data)
         elif data:
             shown[name] = text(data)
-    if as_json:
-        print_json(shown)
-    else:
-        click.echo("\n".join(f"{name}: {value}" for name, value in shown.items()))
+    print_record(shown, as_json=as_json, err=not all(isinstance(out, FileOutput) for out in files.values()))
+
+
+def keep_secret_off_stderr(ciphertext_out: str | None, secret_out: str | None, option: str) -> None:
+    """Raises click.UsageError if `give_each` would print a secret on stderr, which often ends up in logs."""
+    if ciphertext_out == STREAM and secret_out is None:
+        raise click.UsageError(f"--ciphertext-out - leaves no room for the secret on stdout; add {option} FILE")
 
 
 def raw_to_terminal(target: str, *, encoded: bool, json: bool) -> None:
@@ -93,6 +102,10 @@ def pairs(values: tuple[str, ...], option: str) -> dict[str, str]:
             raise click.UsageError(f"{option} {value!r} must be name=value")
         if name in mapping:
             raise click.UsageError(f"{option} {name} is given twice")
+        if _ANOTHER_PAIR.search(content):
+            warn(f"{option} sets only {name!r}, to {content!r}; for several pairs, repeat {option}")
+        elif name != name.strip() or content != content.strip():
+            warn(f"{option} sets {name!r} to {content!r}, including the white space")
         mapping[name] = content
     return mapping
 

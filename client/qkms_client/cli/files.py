@@ -2,31 +2,34 @@
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, cast
 
 import click
 
+from qkms.printable import escape_controls
+from qkms.programs.arguments import STREAM
 from qkms_client.cli import options
-from qkms_client.cli.data import pairs
+from qkms_client.cli.data import open_input, pairs
+from qkms_client.cli.escaping import bypass_escaping
 from qkms_client.cli.options import Settings
-from qkms_client.cli.outputs import STREAM, Outputs
+from qkms_client.cli.outputs import Outputs
 
 SUFFIX = ".age"
 
-source_file = click.argument(
-    "source", type=click.Path(path_type=Path, dir_okay=False, exists=True, allow_dash=True)
-)
+source_file = click.argument("source", type=options.FileName())
 
 
 @click.command("seal-file")
 @click.argument("key")
 @source_file
-@click.option("--out", "target", help="New file. Default: SOURCE.age; for stdin (-): stdout.")
+@click.option(
+    "--out", "target", type=options.FileName(), help="New file. Default: SOURCE.age; for stdin (-): stdout."
+)
 @options.context
 @options.common
-def seal_file(settings: Settings, key: str, source: Path, target: str | None, context: tuple[str, ...]) -> None:
+def seal_file(settings: Settings, key: str, source: str, target: str | None, context: tuple[str, ...]) -> None:
     """Encrypt a file of any size under a key.
 
     The file is encrypted here, in the age format (age-encryption.org). Only its own key of 16 bytes goes to the
@@ -47,10 +50,15 @@ def seal_file(settings: Settings, key: str, source: Path, target: str | None, co
 
 @click.command("open-file")
 @source_file
-@click.option("--out", "target", help="New file. Default: SOURCE without .age; for stdin (-): stdout.")
+@click.option(
+    "--out",
+    "target",
+    type=options.FileName(),
+    help="New file. Default: SOURCE without .age; for stdin (-): stdout.",
+)
 @options.context
 @options.common
-def open_file(settings: Settings, source: Path, target: str | None, context: tuple[str, ...]) -> None:
+def open_file(settings: Settings, source: str, target: str | None, context: tuple[str, ...]) -> None:
     """Decrypt a file that `seal-file` or `age` encrypted under a key.
 
     The file names the key. A truncated or altered file writes nothing to --out. With stdout, discard the output
@@ -61,30 +69,28 @@ def open_file(settings: Settings, source: Path, target: str | None, context: tup
       qkms open-file dump.sql.age
       qkms open-file - < photos.tar.age | tar x
     """
-    if target is None and str(source) != STREAM and source.suffix != SUFFIX:
+    if target is None and source != STREAM and Path(source).suffix != SUFFIX:
         raise click.UsageError(f"{source} does not end in {SUFFIX}; name the new file with --out")
     bound = pairs(context, "--context")
     with (
-        _streams(source, target or _beside(source, str(source.with_suffix("")))) as (read, write, done),
+        _streams(source, target or _beside(source, source.removesuffix(SUFFIX))) as (read, write, done),
         settings.client() as client,
     ):
         client.open_file(read, write, context=bound, done=done)
 
 
 @contextmanager
-def _streams(source: Path, target: str) -> Iterator[tuple[BinaryIO, BinaryIO, Callable[[int], None]]]:
+def _streams(source: str, target: str) -> Iterator[tuple[BinaryIO, BinaryIO, Callable[[int], None]]]:
     """The open source, the new file, and a function that shows the progress at a terminal."""
-    with Outputs() as outputs, ExitStack() as opened:
-        if str(source) == STREAM:
-            write = outputs.open(target)
-            yield sys.stdin.buffer, cast(BinaryIO, write), lambda _: None
+    with open_input(source) as file, Outputs() as outputs:
+        write = cast(BinaryIO, outputs.open(target))
+        if source == STREAM or not sys.stderr.isatty():
+            yield file, write, lambda _: None
             return
-        write = outputs.open(target)
-        file = opened.enter_context(source.open("rb"))
-        hidden = not sys.stderr.isatty()
-        bar = click.progressbar(length=source.stat().st_size, label=source.name, file=sys.stderr, hidden=hidden)
-        yield file, cast(BinaryIO, write), opened.enter_context(bar).update
+        path, terminal = Path(source), bypass_escaping(sys.stderr)
+        with click.progressbar(length=path.stat().st_size, label=escape_controls(path.name), file=terminal) as bar:
+            yield file, write, bar.update
 
 
-def _beside(source: Path, name: str) -> str:
-    return STREAM if str(source) == STREAM else name
+def _beside(source: str, name: str) -> str:
+    return STREAM if source == STREAM else name

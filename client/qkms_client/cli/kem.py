@@ -3,7 +3,7 @@
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.data import give, give_each, raw_to_terminal, read_data, text
+from qkms_client.cli.data import give, give_each, keep_secret_off_stderr, raw_to_terminal, read_data, text
 from qkms_client.cli.options import Settings
 from qkms_client.cli.outputs import Outputs
 from qkms_client.consistency import Consistency
@@ -38,6 +38,7 @@ def encapsulate(
       qkms keys create inbox --algorithm X25519MLKEM768
       qkms encapsulate inbox --secret-out s --ciphertext-out s.kem
     """
+    keep_secret_off_stderr(ciphertext_out, secret_out, "--secret-out")
     with Outputs() as outputs, settings.client() as client:
         files = outputs.named(shared_secret=secret_out, ciphertext=ciphertext_out)
         made = client.encapsulate(key, consistency=consistency)

@@ -10,6 +10,7 @@ import click
 from qkms_client.cli import options
 from qkms_client.cli.data import pairs
 from qkms_client.cli.options import GRADES
+from qkms_client.cli.parameters import Duration
 
 F = TypeVar("F", bound=Callable[..., Any])
 Option = Callable[[Any], Any]
@@ -72,7 +73,11 @@ def _label(help_: str) -> Option:
 
 
 def _staleness(help_: str) -> Option:
-    return click.option("--max-staleness", type=click.FloatRange(0), metavar="SECONDS", help=help_)
+    return click.option("--max-staleness", type=Duration(0, options.MOST), help=help_)
+
+
+def _to_timedelta(seconds: float | None) -> timedelta | None:
+    return None if seconds is None else timedelta(seconds=seconds)
 
 
 def _oldest(use: str) -> Setting:
@@ -102,9 +107,9 @@ SETTINGS = (
         "max_staleness",
         _staleness("How long a node without a quorum may keep using the key. 0: every use needs a quorum."),
         _staleness("See `create`."),
-        lambda seconds: None if seconds is None else timedelta(seconds=seconds),
+        _to_timedelta,
     ),
-    Setting("rotation_period", options.rotation_period, options.rotation_period),
+    Setting("rotation_period", options.rotation_period, options.rotation_period, _to_timedelta),
     _oldest("decrypt"),
     _oldest("encrypt"),
     Setting(

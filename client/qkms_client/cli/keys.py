@@ -13,9 +13,9 @@ from qkms_client.cli.key_settings import arguments, creates
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.outputs import replace_file
-from qkms_client.cli.periods import confirm_period
+from qkms_client.cli.parameters import DiskPath, Duration
+from qkms_client.cli.periods import confirm_grace, confirm_period
 from qkms_client.cli.records import show_event, show_keys, show_versions
-from qkms_client.cli.retire import confirm_final
 from qkms_client.consistency import Consistency
 from qkms_client.types import Algorithm, KeyState, VersionState
 
@@ -199,11 +199,10 @@ def enable(settings: Settings, key: str, version: int | None, request_id: UUID |
 @click.argument("version", type=click.IntRange(1))
 @click.option(
     "--grace",
-    type=click.FloatRange(0),
-    metavar="SECONDS",
-    help="Time during which `restore` can undo it. Default: set by the cluster. 0: immediate and final.",
+    type=Duration(0, options.MOST),
+    help="Time during which `restore` can undo it, such as 7d. Default: set by the cluster. 0: immediately.",
 )
-@click.option("--yes", is_flag=True, help="Accept --grace 0 without asking.")
+@click.option("--yes", is_flag=True, help="Accept a --grace under a day without asking.")
 @options.request_id
 @options.common
 def destroy(
@@ -213,8 +212,7 @@ def destroy(
 
     Everything encrypted with it is then lost. `retire` first makes sure that nobody still needs the version.
     """
-    if grace == 0 and not yes:
-        confirm_final(f"version {version} of {key}")
+    confirm_grace(grace, f"version {version} of {key}", yes=yes)
     delay = None if grace is None else timedelta(seconds=grace)
     with settings.client() as client:
         done = client.destroy_version(key, version, grace=delay, request_id=request_id)
@@ -237,7 +235,7 @@ def restore(settings: Settings, key: str, version: int, request_id: UUID | None)
 @click.option("--count", type=click.IntRange(1), help="Stop after this many events. Default: never.")
 @click.option(
     "--token-file",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=DiskPath(dir_okay=False),
     help="Resume from the position stored in this file, and keep it up to date.",
 )
 @options.common

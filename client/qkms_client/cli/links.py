@@ -9,7 +9,8 @@ from qkms_client.cli import options
 from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.links_watch import watch_links
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, table
+from qkms_client.cli.output import print_json, print_lines, table
+from qkms_client.cli.parameters import Duration
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
 from qkms_client.types import Link, LinkAlarm
@@ -42,10 +43,10 @@ def links(settings: Settings, node: str | None) -> None:
         click.echo(table(COLUMNS, map(_row, found)))
         for link in found:
             if link.error:
-                click.echo(f"{link.node_id} to {link.peer_node_id}: {link.error}")
+                print_lines(f"{link.node_id} to {link.peer_node_id}: {link.error}")
             for kme in link.kmes:
                 if kme.error and not link.error:
-                    click.echo(f"{link.node_id} to {link.peer_node_id}, KME {kme.kme_id}: {kme.error}")
+                    print_lines(f"{link.node_id} to {link.peer_node_id}, KME {kme.kme_id}: {kme.error}")
     _end(answered)
 
 
@@ -80,10 +81,9 @@ def show_alarms(settings: Settings, node: str | None, history: bool) -> None:
 @node_option
 @click.option(
     "--interval",
-    type=click.FloatRange(0.1, 3600),
+    type=Duration(0.1, 3600),
     default=2.0,
     show_default=True,
-    metavar="SECONDS",
     help="Time between updates.",
 )
 @click.option("--count", type=click.IntRange(1), help="Stop after this many updates. Default: never.")
@@ -118,7 +118,7 @@ def of_nodes(
             if node is not None:
                 raise
             failed += 1
-            click.echo(f"qkms: {each}: {error}", err=True)
+            print_lines(f"qkms: {each}: {error}", err=True)
     return found, failed < len(asked)
 
 

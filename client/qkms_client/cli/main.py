@@ -76,6 +76,8 @@ def main() -> None:
     A profile names the nodes and your client certificate: --profile FILE, $QKMS_PROFILE, or
     ~/.config/qkms/profile.toml. --profile, --timeout and --json go before or after the command.
 
+    A DURATION is like 90s, 1h30m, 7d, 1y or P30D; a bare number means seconds. The file - is stdin or stdout.
+
     \b
     Examples:
       qkms status

@@ -6,14 +6,15 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, BinaryIO
+from typing import Any
 
 import click
 
 from qkms.carrying import MAX_BATCH_BYTES, MAX_BATCH_CALLS
+from qkms.programs.arguments import STREAM
 from qkms_client import batch
 from qkms_client.batch import Item
-from qkms_client.cli.data import text
+from qkms_client.cli.data import open_input, text
 from qkms_client.cli.failure import SOME_FAILED
 from qkms_client.cli.lines import (
     DECRYPT,
@@ -31,7 +32,7 @@ from qkms_client.cli.lines import (
 )
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
-from qkms_client.cli.outputs import STREAM, Output
+from qkms_client.cli.outputs import Output
 from qkms_client.consistency import Consistency
 from qkms_client.errors import QkmsError, Retryable
 from qkms_client.secret import Decrypted
@@ -120,7 +121,7 @@ def run(settings: Settings, source: str, target: str, work: Work, *, encoded: bo
     if encoded:
         raise click.UsageError("omit --base64: --batch always uses base64")
     progress = _Progress()
-    with _opened(source) as lines, _created(target) as write, settings.client() as client:
+    with open_input(source) as lines, _created(target) as write, settings.client() as client:
         for some in read_lines(lines):
             for chunk in chunks(some):
                 answers, failures = _answered(client, chunk, work, progress.lines)
@@ -182,19 +183,6 @@ def _answered(client: Client, lines: Sequence[bytes | None], work: Work, done: i
 
 def _tell_done(lines: int) -> None:
     click.echo(f"qkms: {lines} lines are done; continue with the input after line {lines}", err=True)
-
-
-@contextmanager
-def _opened(source: str) -> Iterator[BinaryIO]:
-    if source == STREAM:
-        yield sys.stdin.buffer
-        return
-    try:
-        descriptor = os.open(source, os.O_RDONLY)
-    except OSError as error:
-        raise click.UsageError(f"cannot read {source}: {error.strerror}") from error
-    with os.fdopen(descriptor, "rb") as file:
-        yield file
 
 
 @contextmanager

@@ -10,8 +10,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from qkms.durations import parse_duration
 from qkms_client.cli.effects import effects
-from qkms_client.cli.periods import PeriodType
+from qkms_client.cli.output import warn
+from qkms_client.cli.parameters import DiskPath, Duration
+from qkms_client.cli.periods import Period
 from qkms_client.enums import Grade
 
 if TYPE_CHECKING:
@@ -46,7 +49,7 @@ class Settings:
 
 
 class ConsistencyType(click.ParamType["Consistency"]):
-    """`linearizable`, `stale-ok`, `at-least:REVISION` or `bounded:SECONDS`."""
+    """`linearizable`, `stale-ok`, `at-least:REVISION` or `bounded:DURATION`."""
 
     name = "level"
 
@@ -56,7 +59,7 @@ class ConsistencyType(click.ParamType["Consistency"]):
 
         if isinstance(value, Consistency):
             return value
-        problem = "must be linearizable, stale-ok, at-least:REVISION or bounded:SECONDS"
+        problem = "must be linearizable, stale-ok, at-least:REVISION or bounded:DURATION"
         level, _, number = str(value).partition(":")
         try:
             match level:
@@ -67,7 +70,7 @@ class ConsistencyType(click.ParamType["Consistency"]):
                 case "at-least":
                     return at_least(int(number))
                 case "bounded":
-                    return bounded(timedelta(seconds=float(number)))
+                    return bounded(timedelta(seconds=parse_duration(number)))
         except (ValueError, OverflowError) as error:
             problem = f"{problem}: {error}"
         raise click.BadParameter(f"{value!r} {problem}", ctx, param)
@@ -80,8 +83,7 @@ def rotation_period(command: Command) -> Command:
     )
     return click.option(
         "--rotation-period",
-        type=PeriodType(),
-        metavar="PERIOD",
+        type=Period(0, MOST),
         help="Rotate the key automatically at this interval: 90d, 12h, 1h30m or P90D. 0 with `update`: never.",
     )(command)
 
@@ -107,20 +109,27 @@ def in_front(command: Command, *, expose_value: bool = False) -> Command:
         ),
         shared_option(
             "--timeout",
-            type=click.FloatRange(0, 3600, min_open=True),
-            metavar="SECONDS",
+            type=Duration(0, 3600, min_open=True),
             expose_value=expose_value,
             help="Time limit of a call, including retries. Default: timeout_s of the profile.",
         ),
         shared_option(
             "--profile",
-            type=click.Path(path_type=Path, dir_okay=False),
+            type=DiskPath(dir_okay=False),
             expose_value=expose_value,
             help="Profile file. Default: $QKMS_PROFILE, else ~/.config/qkms/profile.toml.",
         ),
     ):
         command = option(command)
     return command
+
+
+def warn_about_lists(ctx: click.Context, param: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
+    """Callback of a repeatable option: warns that a value with a comma is not split."""
+    for value in values:
+        if "," in value:
+            warn(f"{param.opts[0]} {value!r} is one value, with the comma; for several, repeat {param.opts[0]}")
+    return values
 
 
 class FileName(click.ParamType[str]):
@@ -164,7 +173,7 @@ def consistency(command: Command) -> Command:
     return click.option(
         "--consistency",
         type=ConsistencyType(),
-        help="linearizable, stale-ok, at-least:REVISION or bounded:SECONDS. Default: depends on the command.",
+        help="linearizable, stale-ok, at-least:REVISION or bounded:DURATION. Default: depends on the command.",
     )(command)
 
 
@@ -202,6 +211,7 @@ def required_context(command: Command) -> Command:
         "--required-context",
         multiple=True,
         metavar="NAME",
+        callback=warn_about_lists,
         help="Refuse to encrypt unless the context has this name; may be repeated.",
     )(command)
 

@@ -109,6 +109,11 @@ class Outputs:
 
     def named(self, **targets: str | None) -> dict[str, Output]:
         """Opens an output for each result whose target is not None. Raises click.UsageError."""
+        streams = list(targets.values()).count(STREAM)
+        if streams > 1:
+            raise click.UsageError("only one result can go to stdout (-); name a file for the other")
+        if streams and sys.stdout.isatty():
+            raise click.UsageError("raw bytes would garble the terminal; name a file instead of -, or use a pipe")
         return {name: self.open(target) for name, target in targets.items() if target is not None}
 
     def file(self, target: Path, *, encoded: bool = False) -> FileOutput:

@@ -1,14 +1,14 @@
 """`qkms keys retire`: takes an old version out of use, one step at a time."""
 
-import sys
 from datetime import timedelta
 
 import click
 
+from qkms.printable import escape_controls
 from qkms_client.cli import options
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
-from qkms_client.cli.periods import PeriodType
+from qkms_client.cli.periods import Period
 from qkms_client.retirement import QUIET, Retirement
 from qkms_client.types import VersionState
 
@@ -21,13 +21,12 @@ WANTED = 3
 @click.argument("version", type=click.IntRange(1))
 @click.option(
     "--quiet",
-    type=PeriodType(),
-    default=QUIET,
-    metavar="PERIOD",
+    type=Period(0, options.MOST),
+    default=QUIET.total_seconds(),
     help="How long the version must go unused: longer than caches, transactions and nightly jobs. Default: 1d",
 )
 @options.common
-def retire(settings: Settings, key: str, version: int, quiet: timedelta) -> None:
+def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
     """Retire a version that is no longer needed, step by step.
 
     \b
@@ -39,22 +38,13 @@ def retire(settings: Settings, key: str, version: int, quiet: timedelta) -> None
     still needed the version.
     """
     with settings.client() as client:
-        done = client.retire_version(key, version, quiet=quiet, timeout=settings.timeout)
+        done = client.retire_version(key, version, quiet=timedelta(seconds=quiet), timeout=settings.timeout)
     if settings.json:
         print_json(done)
     else:
         click.echo(told(done))
     if done.wanted:
         raise click.exceptions.Exit(WANTED)
-
-
-def confirm_final(what: str) -> None:
-    """Asks before something is destroyed immediately. Raises click.UsageError if the user declines."""
-    lost = f"{what} is destroyed immediately, and everything it encrypted is lost for good"
-    if not (sys.stdin.isatty() and sys.stderr.isatty()):
-        click.echo(f"qkms: --grace 0: {lost}; pass --yes if this is intended", err=True)
-    elif not click.confirm(f"With --grace 0, {lost}. Continue?", err=True):
-        raise click.UsageError("nothing was sent; without --grace, the destruction can be undone for a while")
 
 
 def told(done: Retirement) -> str:
@@ -74,7 +64,7 @@ def told(done: Retirement) -> str:
             *calls,
             f"Run qkms keys enable {key} {number}, rewrap the data that these callers read, and retire it again",
         ]
-        return "\n".join(lines)
+        return "\n".join(map(escape_controls, lines))
     due = "" if done.due is None else f" after {done.due.isoformat(timespec='seconds')}"
     return (
         f"{name} is disabled. Check again for data under it: earlier data keys may have encrypted more since. "

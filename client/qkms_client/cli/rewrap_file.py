@@ -4,27 +4,32 @@ import base64
 import binascii
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from io import RawIOBase
+from itertools import chain
 from pathlib import Path
 
 import click
 
+from qkms.programs.arguments import STREAM, describe_input
 from qkms_client.cli import options
-from qkms_client.cli.data import pairs
+from qkms_client.cli.data import open_input, pairs
+from qkms_client.cli.lines import read_lines
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
+from qkms_client.cli.outputs import Output
 
 TOLD_EVERY_S = 2.0
 
 
 @click.command("rewrap-file")
 @click.argument("key")
-@click.argument("source", type=click.Path(path_type=Path, dir_okay=False, exists=True))
+@click.argument("source", type=options.FileName())
 @click.option(
     "--out",
     "target",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=options.FileName(),
     required=True,
     help="New file, in the same format; with --resume, the unfinished one.",
 )
@@ -38,8 +43,8 @@ TOLD_EVERY_S = 2.0
 def rewrap_file(
     settings: Settings,
     key: str,
-    source: Path,
-    target: Path,
+    source: str,
+    target: str,
     resume: bool,
     in_flight: int,
     context: tuple[str, ...],
@@ -55,40 +60,62 @@ def rewrap_file(
       qkms rewrap-file payments sealed.b64 --out sealed.b64.new --context tenant=7
     """
     bound = pairs(context, "--context")
-    if target.exists() and target.samefile(source):
+    if resume and target == STREAM:
+        raise click.UsageError("--resume needs the unfinished file as --out, not stdout (-)")
+    total = _count_lines(source)
+    if STREAM not in (source, target) and Path(target).exists() and Path(target).samefile(source):
         raise click.UsageError(f"{target} is the input itself; choose a new file")
-    with source.open("rb") as lines:
-        total = sum(1 for _ in lines)
-    done = _begun(target) if resume else 0
+    done = _begun(Path(target)) if resume else 0
     changed = 0
     told = time.monotonic()
-    with _opened(target, resume) as file, settings.client() as client:
+    with _open_output(target, resume) as write, settings.client() as client:
         rewrapped = client.rewrap_all(
             key, ciphertexts(source, done), context=bound, aad=aad.encode(), in_flight=in_flight
         )
         for result in rewrapped:
-            _append(file, base64.b64encode(result.ciphertext) + b"\n", target)
+            write(base64.b64encode(result.ciphertext) + b"\n")
             done += 1
             changed += result.source_version != result.version
             if time.monotonic() - told >= TOLD_EVERY_S:
                 told = time.monotonic()
-                click.echo(f"{done} of {total}", err=True)
+                click.echo(f"{done} done" if total is None else f"{done} of {total}", err=True)
+    total = done if total is None else total
     if settings.json:
-        print_json({"total": total, "done": done, "changed": changed})
+        print_json({"total": total, "done": done, "changed": changed}, err=target == STREAM)
     else:
         click.echo(f"{done} of {total} ciphertexts, {changed} re-encrypted with the primary version", err=True)
 
 
-def ciphertexts(source: Path, skipped: int) -> Iterator[bytes]:
-    """Yields the ciphertexts of a file, without the first `skipped`. Raises click.UsageError."""
-    with source.open("rb") as file:
-        for number, line in enumerate(file, start=1):
+def ciphertexts(source: str, skipped: int) -> Iterator[bytes]:
+    """Yields the ciphertexts of a file or stdin, without the first `skipped`. Raises click.UsageError."""
+    with open_input(source) as file:
+        for number, line in enumerate(chain.from_iterable(read_lines(file)), start=1):
             if number <= skipped:
                 continue
+            if line is None:
+                raise click.UsageError(f"{describe_input(source)}: line {number} is too long for a ciphertext")
             try:
                 yield base64.b64decode(line.strip(), validate=True)
             except (binascii.Error, ValueError):
-                raise click.UsageError(f"{source}: line {number} is not base64") from None
+                raise click.UsageError(f"{describe_input(source)}: line {number} is not base64") from None
+
+
+def _count_lines(source: str) -> int | None:
+    """None for a stream, which can be read only once. Raises click.UsageError."""
+    if source == STREAM or Path(source).is_fifo():
+        return None
+    with open_input(source) as file:
+        return sum(map(len, read_lines(file))) if file.seekable() else None
+
+
+@contextmanager
+def _open_output(target: str, resume: bool) -> Iterator[Callable[[bytes], None]]:
+    """Yields a function that writes a line."""
+    if target == STREAM:
+        yield Output(encoded=False).write
+        return
+    with _opened(Path(target), resume) as file:
+        yield lambda line: _append(file, line, Path(target))
 
 
 def _append(file: RawIOBase, line: bytes, target: Path) -> None:

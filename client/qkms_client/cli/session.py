@@ -5,10 +5,12 @@ from uuid import UUID
 
 import click
 
+from qkms.programs.arguments import STREAM
 from qkms_client.cli import options
 from qkms_client.cli.options import GRADES, Settings
-from qkms_client.cli.output import print_json
+from qkms_client.cli.output import print_json, print_record
 from qkms_client.cli.outputs import Output, Outputs
+from qkms_client.cli.parameters import Duration
 from qkms_client.secret import EstablishedSession
 
 KEY_OUT = click.option(
@@ -18,10 +20,9 @@ KEY_OUT = click.option(
 )
 WAIT = click.option(
     "--wait",
-    type=click.FloatRange(0, 86400, min_open=True),
+    type=Duration(0, 86400, min_open=True),
     default=60.0,
     show_default=True,
-    metavar="SECONDS",
     help="How long to wait for the other end.",
 )
 
@@ -53,9 +54,7 @@ def session() -> None:
 @session.command("open")
 @click.argument("responder")
 @click.option("--session-id", type=click.UUID, help="Id of the session. Default: a random one.")
-@click.option(
-    "--ttl", type=click.FloatRange(1, 86400), metavar="SECONDS", help="Lifetime of the session. Default: 1 hour."
-)
+@click.option("--ttl", type=Duration(1, 86400), help="Lifetime of the session. Default: 1 hour.")
 @options.required_grade
 @REQUIRE_AUTHENTICATION
 @KEY_OUT
@@ -78,7 +77,7 @@ def open_(
 
     def announce(identifier: str) -> None:
         if settings.json:
-            print_json({"session_id": identifier, "state": "OFFERED"})
+            print_json({"session_id": identifier, "state": "OFFERED"}, err=key_out == STREAM)
         else:
             click.echo(f"offered; the other end joins with: qkms session join {identifier}", err=True)
 
@@ -93,7 +92,7 @@ def open_(
             announce=announce,
             timeout=wait,
         )
-        _show(settings, established, files.get("key"))
+        _show(settings, established, files.get("key"), err=key_out == STREAM)
 
 
 @session.command()
@@ -123,10 +122,10 @@ def join(
             require_authentication=require_authentication,
             timeout=wait,
         )
-        _show(settings, established, files.get("key"))
+        _show(settings, established, files.get("key"), err=key_out == STREAM)
 
 
-def _show(settings: Settings, established: EstablishedSession, file: Output | None) -> None:
+def _show(settings: Settings, established: EstablishedSession, file: Output | None, *, err: bool) -> None:
     if file is not None:
         file.write(established.exporter_key())
     shown = {
@@ -140,9 +139,9 @@ def _show(settings: Settings, established: EstablishedSession, file: Output | No
     }
     if settings.json:
         shown["authentication_problem"] = established.authentication_problem
-        print_json({**shown, "state": "CONFIRMED"})
+        shown["state"] = "CONFIRMED"
     else:
         shown["authenticated"] = (
             "yes" if established.authenticated else f"no: {established.authentication_problem}"
         )
-        click.echo("\n".join(f"{name}: {value}" for name, value in shown.items()))
+    print_record(shown, as_json=settings.json, err=err)

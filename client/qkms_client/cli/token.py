@@ -10,6 +10,7 @@ from qkms_client.cli import options
 from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, table
+from qkms_client.cli.parameters import Duration
 
 DAY_S = 86_400
 
@@ -24,7 +25,7 @@ def token() -> None:
 
     \b
     Examples:
-      qkms token create spiffe://qkms.dev/service/vault --ttl 3600
+      qkms token create spiffe://qkms.dev/service/vault --ttl 1h
       qkms token list
     """
 
@@ -33,10 +34,9 @@ def token() -> None:
 @click.argument("principal")
 @click.option(
     "--ttl",
-    type=click.FloatRange(1, 30 * DAY_S),
-    default=DAY_S,
+    type=Duration(1, 30 * DAY_S),
+    default="1d",
     show_default=True,
-    metavar="SECONDS",
     help="Lifetime of the token.",
 )
 @options.common

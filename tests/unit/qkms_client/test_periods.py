@@ -1,73 +1,66 @@
-"""Parsing of rotation periods, and confirmation of short ones."""
+"""Confirmations and warnings for short rotation and grace periods.
+
+The error about the missing profile shows that a command continued.
+"""
 
 import os
 import pty
 import subprocess
 import sys
-from datetime import timedelta
 
-import click
 import pytest
 from click.testing import CliRunner
 
 from qkms_client.cli.main import main
-from qkms_client.cli.periods import PeriodType, confirm_period
+
+
+def collect_warnings(line):
+    result = CliRunner().invoke(main, ["keys", *line.split(), "--profile", "/nonexistent"])
+    warnings, continued, _ = result.stderr.partition("qkms: PROFILE_INVALID")
+    assert continued, result.stderr
+    return warnings
 
 
 @pytest.mark.parametrize(
-    ("text", "period"),
+    ("line", "words"),
     [
-        ("90d", timedelta(days=90)),
-        ("1w", timedelta(weeks=1)),
-        ("1h30m", timedelta(minutes=90)),
-        ("1w2d3h4m5s", timedelta(weeks=1, days=2, hours=3, minutes=4, seconds=5)),
-        ("0.5d", timedelta(hours=12)),
-        (".5h", timedelta(minutes=30)),
-        ("P90D", timedelta(days=90)),
-        ("P2W", timedelta(weeks=2)),
-        ("PT12H", timedelta(hours=12)),
-        ("P1DT1H30M", timedelta(days=1, minutes=90)),
-        ("0", timedelta()),
-        ("0d", timedelta()),
+        ("destroy k 1 --grace 7", "version 1 of k after 7 seconds"),
+        ("destroy k 1 --grace 23h", "after 23 hours"),
+        ("destroy k 1 --grace 0", "immediately"),
+        ("create k --rotation-period 90s", "every 1 minute 30 seconds, 960 a day"),
+        ("update k --rotation-period 6m", "every 6 minutes"),
+        ("create k --rotation-period 7200", "means seconds (2 hours)"),
+        ("retire k 1 --quiet 7", "means seconds (7 seconds)"),
     ],
 )
-def test_a_period_has_units(text: str, period: timedelta, capsys: pytest.CaptureFixture[str]) -> None:
-    assert PeriodType().convert(text, None, None) == period
-    assert capsys.readouterr().err == ""
+def test_script_gets_a_warning_in_words(line, words):
+    warnings = collect_warnings(line)
+    assert words in warnings
+    assert "--yes" not in warnings
 
 
 @pytest.mark.parametrize(
-    "text", ["", "P", "PT", "d", "30m1h", "1M", "P3M", "P1Y", "P1H", "-1d", "nan", "9" * 30 + "w"]
+    "line",
+    [
+        "destroy k 1",
+        "destroy k 1 --grace 86400",
+        "destroy k 1 --grace 7 --yes",
+        "create k --rotation-period 1h",
+        "create k --rotation-period 90s --yes",
+        "update k --rotation-period 0",
+        "retire k 1",
+    ],
 )
-def test_invalid_periods_are_refused(text: str) -> None:
-    with pytest.raises(click.BadParameter):
-        PeriodType().convert(text, None, None)
-
-
-def test_a_number_without_a_unit_means_seconds_and_prints_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
-    assert PeriodType().convert("90", None, None) == timedelta(seconds=90)
-    assert "means seconds" in capsys.readouterr().err
-
-
-def test_a_short_period_prints_a_warning_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
-    for silent in (
-        (timedelta(hours=1), False),
-        (timedelta(0), False),
-        (None, False),
-        (timedelta(seconds=90), True),
-    ):
-        confirm_period(silent[0], yes=silent[1])
-    assert capsys.readouterr().err == ""
-    confirm_period(timedelta(seconds=90), yes=False)
-    assert "every 90 s, 960 a day" in capsys.readouterr().err
+def test_usual_or_confirmed_period_is_silent(line):
+    assert collect_warnings(line) == ""
 
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(("answer", "outcome"), [("n", "nothing was sent"), ("y", "PROFILE_INVALID")])
-def test_a_short_period_needs_confirmation_at_a_terminal(answer: str, outcome: str) -> None:
-    """On a terminal; the error about the missing profile shows that the command continued."""
+@pytest.mark.parametrize("command", ["create k --rotation-period 90s", "destroy k 1 --grace 7"])
+def test_a_short_period_needs_confirmation_at_a_terminal(command, answer, outcome):
     ours, theirs = pty.openpty()
-    line = "keys create payments --rotation-period 90s --profile /nonexistent"
+    line = f"keys {command} --profile /nonexistent"
     code = f"from qkms_client.cli.main import main; main({line.split()})"
     process = subprocess.Popen([sys.executable, "-c", code], stdin=theirs, stdout=theirs, stderr=theirs)
     os.close(theirs)
