@@ -20,7 +20,7 @@ from qkms_qkd.kme.channel_messages import (
     Offer,
 )
 from qkms_qkd.kme.faults import Faults
-from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Probe, Reach
+from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Claim, Probe, Reach
 from qkms_qkd.serving.bodies import BodyUnreadable, decoded
 
 MAX_MESSAGE_BYTES = 8 << 20
@@ -35,6 +35,10 @@ class ChannelError(Exception):
     def __init__(self, reason: str, definite: bool) -> None:
         super().__init__(reason)
         self.definite = definite
+
+
+class UnsupportedError(ChannelError):
+    """The peer runs an earlier release, which lacks this operation."""
 
 
 class NotGreetedError(Exception):
@@ -70,6 +74,10 @@ class Channel:
     async def discard(self, key_ids: list[str]) -> None:
         """Asks the peer to forget keys. Raises ChannelError."""
         await self._ask("discard", Discard(key_ids), Nothing)
+
+    async def claim(self, message: Claim, within_s: float) -> AssignAnswer:
+        """Claims pads. Raises ChannelError, which is an UnsupportedError for a peer of release 0.1.0."""
+        return await self._ask("claim", message, AssignAnswer, within_s)
 
     async def carry(self, message: Carry) -> CarryAnswer:
         """Forwards shares of relayed keys. Raises ChannelError."""
@@ -110,7 +118,8 @@ class Channel:
         if response.status == NOT_GREETED:
             raise NotGreetedError
         if response.status != 200:
-            raise ChannelError(f"{operation}: answered {response.status}", definite=response.status < 500)
+            kind = UnsupportedError if response.status == 404 else ChannelError
+            raise kind(f"{operation}: answered {response.status}", definite=response.status < 500)
         try:
             return decoded(body, form)
         except BodyUnreadable as error:

@@ -5,7 +5,7 @@ States of a key:
     offered    distilled here; the peer has not yet confirmed that it holds the key
     free       held by both ends; either may draw it
     reserved   being drawn here; the peer is asked to assign it
-    assigned   drawn by the peer's SAE; waits here for the SAE of this KME
+    assigned   drawn by the peer's SAE; waits here for the SAE of this KME. Without a master: the peer's pad
     discarding to be forgotten at both ends; the peer has not yet confirmed
 
     offered -> free -> reserved -> delivered (row deleted)

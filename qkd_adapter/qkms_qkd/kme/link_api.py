@@ -18,7 +18,7 @@ from qkms_qkd.kme.delivery import Delivery
 from qkms_qkd.kme.direct_keys import DirectKeys
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.network.carrier import Carrier
-from qkms_qkd.kme.network.messages import Carry, Probe
+from qkms_qkd.kme.network.messages import Carry, Claim, Probe
 from qkms_qkd.kme.quantum_link import QuantumLink
 from qkms_qkd.kme.settings import Settings
 from qkms_qkd.serving.bodies import BodyUnreadable, decoded
@@ -54,6 +54,7 @@ class LinkApi:
         router.add_post("/link/v1/hello", self._for_peer(Hello, self._hello))
         router.add_post("/link/v1/offer", self._for_peer(Offer, self._offer))
         router.add_post("/link/v1/assign", self._for_peer(Assign, self._assign))
+        router.add_post("/link/v1/claim", self._for_peer(Claim, self._claim))
         router.add_post("/link/v1/carry", self._for_peer(Carry, self._carry))
         router.add_post("/link/v1/probe", self._for_peer(Probe, self._probe))
         router.add_post("/link/v1/discard", self._for_peer(Discard, self._discard))
@@ -104,6 +105,9 @@ class LinkApi:
     async def _assign(self, link: QuantumLink, demand: Assign) -> web.Response:
         self._delivery.check_parties(link, demand)
         return json_answer(await self._direct.hear_assign(link, demand))
+
+    async def _claim(self, link: QuantumLink, claim: Claim) -> web.Response:
+        return json_answer(await self._carrier.hear_claim(link, claim))
 
     async def _carry(self, link: QuantumLink, carry: Carry) -> web.Response:
         return json_answer(await self._carrier.hear_carry(link, carry))

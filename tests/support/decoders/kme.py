@@ -25,7 +25,7 @@ from qkms_qkd.keyfiles import reading as key_files
 from qkms_qkd.kme.channel_messages import Assign, AssignAnswer, Discard, Hello, HelloAnswer, LinkReport, Offer
 from qkms_qkd.kme.faults import Faults, KmeFaults
 from qkms_qkd.kme.network.file import parse_network
-from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Probe, Reach
+from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Claim, Probe, Reach
 from qkms_qkd.kme.settings import parse_settings
 from qkms_qkd.kme.toml_files import SettingsError
 from qkms_qkd.plan.file import parse_plan
@@ -75,6 +75,7 @@ BODIES: dict[type[msgspec.Struct], dict[str, object]] = {
     AssignAnswer: {"unknown": [], "busy": []},
     Discard: {"key_ids": ["k"]},
     LinkReport: REPORT,
+    Claim: {"key_ids": ["k"]},
     Carry: {
         "route": ["a", "b"],
         "master": "m",

@@ -118,6 +118,23 @@ def test_no_sae_gets_a_key_that_is_a_pad_here(kme: Kme) -> None:
     assert len(kme.pads.open([pad], 256, NOW).keys) == 1
 
 
+def test_granted_pad_only_decrypts_even_after_a_restart(kme):
+    [pad] = kme.pads.reserve("kme-2", 1, 256, 1)
+    assert kme.pads.grant("kme-2", ["pad-0", "pad-1"], False, NOW).busy == pad.key_ids == ["pad-0"]
+    assert kme.pads.grant("kme-2", ["pad-0"], True, NOW).busy == []
+    with pytest.raises(KeyNotFoundError):
+        kme.pads.open([pad], 256, NOW)
+    kme.pool.release([pad], ())
+    kme.database.close()
+    kme.open()
+    assert kme.pool.free("kme-2") == len(PADS) - 1
+    assert kme.pads.grant("kme-2", ["pad-0"], True, NOW).busy == ["pad-0"]
+    assert kme.pool.assign("kme-2", Assign("node-2", "node-3", 256, [pad]), True, NOW).busy == ["pad-0"]
+    assert kme.pool.holders("pad-0") == []
+    kme.arrive(bytes(32), "pad-0")
+    assert kme.collect() == bytes(32)
+
+
 def test_a_pad_covers_a_key_of_any_size(kme: Kme) -> None:
     reserved = kme.pads.reserve("kme-2", 2, 520, 0)
     pads = kme.pads.open(reserved, 520, NOW)

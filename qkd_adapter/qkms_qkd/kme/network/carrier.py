@@ -8,14 +8,14 @@ lack of keys costs none. Pads that were used for encryption are forgotten at bot
 """
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import structlog
 from msgspec.structs import replace
 
-from qkms_qkd.kme.channel import ChannelError
-from qkms_qkd.kme.channel_messages import Parts
-from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Failure, FailureCode, Part, Probe, Reach
+from qkms_qkd.kme.channel import ChannelError, UnsupportedError
+from qkms_qkd.kme.channel_messages import AssignAnswer, Parts
+from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Claim, Failure, FailureCode, Part, Probe, Reach
 from qkms_qkd.kme.network.pads import PadStore, xor
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.pool import KeyNotFoundError, Pool, TooFewKeysError, stored_keys
@@ -63,6 +63,12 @@ class Carrier:
         except TooFewKeysError as error:
             return self._failed(link, "STORE_EXHAUSTED", str(error))
         return await self._pass_on(link, carry, shares, reserved)
+
+    async def hear_claim(self, link: QuantumLink, claim: Claim) -> AssignAnswer:
+        """Grants the peer its pads, unless one is missing or in use here."""
+        return await self._worker.run(
+            self._pads.grant, link.peer, claim.key_ids, not link.runs_model, self._worker.now_s()
+        )
 
     async def hear_carry(self, link: QuantumLink, carry: Carry) -> CarryAnswer:
         """Receives shares from the previous site of the route. Raises RefusedError, StrangerError."""
@@ -153,11 +159,11 @@ class Carrier:
         log.info("relay.arrived", route=carry.route, master=carry.master, slave=carry.slave, keys=len(carry.parts))
         return CarryAnswer(age_s)
 
-    async def _reserve(self, link: QuantumLink, carry: Carry) -> list[Parts]:
+    async def _reserve(self, link: QuantumLink, carry: Carry, excluding: Collection[str] = ()) -> list[Parts]:
         free = await self._worker.run(self._pool.free, link.peer)
         self._sharing.draw(link.peer, _pair(carry), self._need(carry), free, time.monotonic())
         return await self._worker.run(
-            self._pads.reserve, link.peer, len(carry.parts), carry.size_bits, link.parity
+            self._pads.reserve, link.peer, len(carry.parts), carry.size_bits, link.parity, excluding
         )
 
     def _count(self, link: QuantumLink, carry: Carry) -> None:
@@ -171,14 +177,24 @@ class Carrier:
         self, link: QuantumLink, carry: Carry, shares: Sequence[bytes], reserved: list[Parts]
     ) -> CarryAnswer:
         """Sends shares over a link; retries with other pads if the first ones are in use there."""
+        collided: set[str] = set()
+        deadline_s = time.monotonic() + carry.within_s - HOP_S
         for attempt in range(_ATTEMPTS):
             try:
                 if attempt:
-                    reserved = await self._reserve(link, carry)
-                answer = await self._under(link, carry, shares, reserved)
-            except (TooFewKeysError, KeyNotFoundError) as error:
-                await self._worker.run(self._pool.abandon, reserved)
+                    reserved = await self._reserve(link, carry, collided)
+                refused = await self._claim(link, reserved, deadline_s)
+                if refused.unknown or refused.busy:
+                    collided.update(refused.busy)
+                    await self._worker.run(self._pool.release, reserved, refused.unknown)
+                    self._sharing.give_back(link.peer, _pair(carry), self._need(carry))
+                    continue
+                answer = await self._under(link, replace(carry, within_s=_time_left(deadline_s)), shares, reserved)
+            except TooFewKeysError as error:
                 return self._failed(link, "STORE_EXHAUSTED", str(error))
+            except KeyNotFoundError:
+                await self._worker.run(self._pool.abandon, reserved)
+                return self._failed(link, "STORE_EXHAUSTED", "the pads were discarded while being claimed")
             except ChannelError as error:
                 await self._worker.run(self._pool.abandon, reserved)
                 return self._failed(link, "LINK_DOWN", str(error), certain=error.definite)
@@ -190,6 +206,14 @@ class Carrier:
                 return answer
         return self._failed(link, "STORE_EXHAUSTED", "both ends are drawing the same keys")
 
+    async def _claim(self, link: QuantumLink, reserved: Sequence[Parts], deadline_s: float) -> AssignAnswer:
+        claim = Claim([key_id for parts in reserved for key_id in parts.key_ids])
+        try:
+            return await link.channel.claim(claim, _time_left(deadline_s))
+        except UnsupportedError:
+            log.warning("relay.peer_outdated", peer=link.peer, problem="it may use the same pads; upgrade it")
+            return AssignAnswer()
+
     async def _under(
         self, link: QuantumLink, carry: Carry, shares: Sequence[bytes], reserved: Sequence[Parts]
     ) -> CarryAnswer:
@@ -199,12 +223,15 @@ class Carrier:
             for part, share, hiding, pad in zip(carry.parts, shares, reserved, pads.keys, strict=True)
         ]
         age_s = max(carry.age_s, pads.age_s)
-        within_s = max(HOP_S, carry.within_s - HOP_S)
-        return await link.channel.carry(replace(carry, parts=parts, age_s=age_s, within_s=within_s))
+        return await link.channel.carry(replace(carry, parts=parts, age_s=age_s))
 
     def _failed(self, link: QuantumLink, code: FailureCode, reason: str, certain: bool = True) -> CarryAnswer:
         log.warning("relay.failed", link=[self._own, link.peer], code=code, reason=reason)
         return CarryAnswer(failure=Failure(code, (self._own, link.peer), reason, certain))
+
+
+def _time_left(deadline_s: float) -> float:
+    return max(HOP_S, deadline_s - time.monotonic())
 
 
 def _pair(carry: Carry) -> Pair:

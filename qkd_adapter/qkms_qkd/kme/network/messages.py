@@ -10,6 +10,12 @@ import msgspec
 FailureCode = Literal["LINK_DOWN", "STORE_EXHAUSTED"]
 
 
+class Claim(msgspec.Struct, frozen=True):
+    """Asks the peer for the sole right to encrypt with these stored keys. All or none; see `AssignAnswer`."""
+
+    key_ids: list[str]
+
+
 class Part(msgspec.Struct, frozen=True):
     """One key, or a share of one, on its way over one link: XORed with the stored keys `pads`, in order."""
 

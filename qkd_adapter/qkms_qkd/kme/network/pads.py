@@ -1,14 +1,15 @@
 """One-time pads: stored keys of a link that encrypt relayed shares, each used once.
 
-Ordering: pads are reserved before they encrypt anything and never released afterwards, whatever happened to the
-message: two messages under one pad reveal their XOR. The receiver deletes a pad as it takes it.
+Ordering: a pad encrypts only after this end has reserved it and the peer has granted it. Neither end frees it
+afterwards, whatever happens to the message: two messages under one pad reveal their XOR. The receiver deletes a
+pad as it takes it. docs/decisions/qkd-relays.md has the argument.
 """
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from qkms_qkd.kme.channel_messages import Assign, Parts
+from qkms_qkd.kme.channel_messages import Assign, AssignAnswer, Parts
 from qkms_qkd.kme.database import Database
 from qkms_qkd.kme.network.messages import Part
 from qkms_qkd.kme.pool import NO_MASTER, KeyNotFoundError, Pool
@@ -34,9 +35,29 @@ class PadStore:
         self._database = database
         self._pool = pool
 
-    def reserve(self, peer: str, number: int, size_bits: int, parity: int) -> list[Parts]:
+    def reserve(
+        self, peer: str, number: int, size_bits: int, parity: int, excluding: Collection[str] = ()
+    ) -> list[Parts]:
         """Reserves free keys of a link as pads for `number` keys of this size. Raises TooFewKeysError."""
-        return self._pool.reserve(peer, Assign(NO_MASTER, NO_MASTER, size_bits, []), number, parity, ())
+        return self._pool.reserve(peer, Assign(NO_MASTER, NO_MASTER, size_bits, []), number, parity, excluding)
+
+    def grant(self, peer: str, key_ids: Sequence[str], yields: bool, now_s: float) -> AssignAnswer:
+        """Gives keys up to the peer as its pads, all or none. A key is granted only once.
+
+        `yields`: this end gives way when both ends have reserved the same key.
+        """
+        with self._database.transaction():
+            rows = {key_id: self._row(peer, key_id) for key_id in key_ids}
+            unknown = [key_id for key_id, row in rows.items() if row is None]
+            busy = [key_id for key_id, row in rows.items() if row is not None and not _is_available(row, yields)]
+            if not unknown and not busy:
+                for key_id in key_ids:
+                    self._database.execute(
+                        "UPDATE keys SET state='assigned', delivery_id=NULL, master=?, assigned_s=? "
+                        "WHERE key_id=?",
+                        (NO_MASTER, now_s, key_id),
+                    )
+        return AssignAnswer(unknown, busy)
 
     def open(self, reserved: Sequence[Parts], size_bits: int, now_s: float) -> Pads:
         """Reads reserved pads, which stay reserved. Raises KeyNotFoundError if the peer took one."""
@@ -61,17 +82,16 @@ class PadStore:
         """Deletes the pads that the peer names and returns them. Returns None and changes nothing if one is in
         use.
 
-        `yields` as in `Pool.assign`.
+        Peers of release 0.1.0 name pads that they have not claimed; `yields` as in `grant`.
         """
         with self._database.transaction():
             return self.taken(peer, parts, size_bits, yields, now_s)
 
     def taken(self, peer: str, parts: Sequence[Part], size_bits: int, yields: bool, now_s: float) -> Pads | None:
         """As `take`, within the caller's transaction."""
-        states = {"offered", "free", "reserved"} if yields else {"offered", "free"}
         found = [[self._row(peer, key_id) for key_id in part.pads] for part in parts]
         rows = [row for pads in found for row in pads]
-        if any(row is None or row["state"] not in states for row in rows):
+        if any(row is None or not (_is_granted(row) or _is_available(row, yields)) for row in rows):
             return None
         age_s = max((now_s - row["distilled_s"] for row in rows if row is not None), default=0.0)
         keys = [b"".join(self._database.take(row) for row in pads if row is not None) for pads in found]
@@ -80,3 +100,11 @@ class PadStore:
     def _row(self, peer: str, key_id: str) -> sqlite3.Row | None:
         rows = self._database.execute("SELECT * FROM keys WHERE key_id=? AND peer=?", (key_id, peer))
         return rows[0] if rows else None
+
+
+def _is_available(row: sqlite3.Row, yields: bool) -> bool:
+    return row["state"] in ("offered", "free") or (yields and row["state"] == "reserved")
+
+
+def _is_granted(row: sqlite3.Row) -> bool:
+    return (row["state"], row["master"]) == ("assigned", NO_MASTER)
