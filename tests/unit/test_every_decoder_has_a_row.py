@@ -38,6 +38,7 @@ ELSEWHERE = {
     "key material, ciphertexts, signatures, MACs: test_schemes": {
         *("qkms_node.keys.kem", "qkms_node.keys.rsa", "qkms_node.keys.signing"),
     },
+    "durations as options: test_durations": {"qkms_client.cli.parameters", "qkms_client.cli.periods"},
     "numbers of an already decoded key: test_rsa_soundness": {"qkms_node.keys.rsa_soundness"},
     "used by `qkms_node.keys.forms`, which has rows; also test_der": {"qkms.der"},
     "used by `qkms_client.decode`, which has rows": {"qkms_client.mapping"},

@@ -5,10 +5,11 @@ from collections.abc import Callable
 
 import click
 
+from qkms.programs.arguments import STREAM
 from qkms_client.cli import options
 from qkms_client.cli.data import give, raw_to_terminal, text
 from qkms_client.cli.options import Settings
-from qkms_client.cli.outputs import STREAM, Outputs
+from qkms_client.cli.outputs import Outputs
 from qkms_client.consistency import Consistency
 from qkms_client.types import PublicKeyFormat
 
