@@ -12,7 +12,7 @@
     node-1 = "127.0.0.1:9201"
 
 Paths are PEM files, relative to the profile; a running client picks up renewed
-ones. Every error names the field.
+ones. The PEM text itself may take the place of a path. Every error names the field, and none repeats a secret.
 """
 
 import os
@@ -28,14 +28,16 @@ from cryptography.hazmat.primitives import hashes
 
 from qkms.certificates import UNREADABLE
 from qkms.programs.files import Stamp, stamp
-from qkms.programs.pem import read_pem
+from qkms.programs.paths import refuse_secret
+from qkms.programs.pem import PemSource, PemText, is_pem, read_pem
+from qkms.programs.redaction import redact
 from qkms.programs.saved_text import plain
 from qkms_client.errors import ProfileInvalid
 
 VARIABLE = "QKMS_PROFILE"
 DEFAULT_PATH = Path("~/.config/qkms/profile.toml")
 
-_ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^:\s\[\]]+):([0-9]{1,5})")
+_ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^:@\s\[\]]+):([0-9]{1,5})")
 
 
 _PROXY = re.compile(rf"http://{_ADDRESS.pattern}")
@@ -45,13 +47,14 @@ _PROXY = re.compile(rf"http://{_ADDRESS.pattern}")
 class Profile:
     """Endpoints as {node id: "host:port"} in order of preference, TLS files, times in seconds.
 
+    `ca`, `certificate` and `private_key` each take a path, or PEM text as str or bytes.
     Raises ProfileInvalid, which names the field.
     """
 
     endpoints: Mapping[str, str]
-    ca: Path
-    certificate: Path
-    private_key: Path
+    ca: PemSource
+    certificate: PemSource
+    private_key: PemSource
     timeout_s: float = 15.0
     attempt_timeout_s: float = 3.0
     proxy: str = ""
@@ -63,20 +66,19 @@ class Profile:
         for node, address in self.endpoints.items():
             match = _ADDRESS.fullmatch(address) if isinstance(address, str) else None
             if match is None or not 1 <= int(match[2]) <= 65535:
-                raise ProfileInvalid(f"endpoints.{node}: {address!r} is not host:port")
+                raise ProfileInvalid(f"endpoints.{node}: {_quote(address)} is not host:port")
         for field in ("ca", "certificate", "private_key"):
-            path = getattr(self, field)
-            if not isinstance(path, str | Path):
-                raise ProfileInvalid(f"{field}: {path!r} is not a path")
-            object.__setattr__(self, field, Path(path))
+            object.__setattr__(self, field, _parse_pem_source(field, getattr(self, field), Path()))
         for field in ("timeout_s", "attempt_timeout_s"):
             value = getattr(self, field)
             if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= 3600:
-                raise ProfileInvalid(f"{field}: {value!r} must be a number of seconds above 0, up to 3600")
+                raise ProfileInvalid(f"{field}: {_quote(value)} must be a number of seconds above 0, up to 3600")
         if not isinstance(self.renew, bool):
-            raise ProfileInvalid(f"renew: {self.renew!r} must be true or false")
+            raise ProfileInvalid(f"renew: {_quote(self.renew)} must be true or false")
+        if self.renew and PemText in (type(self.certificate), type(self.private_key)):
+            raise ProfileInvalid("renew: PEM text cannot be renewed; give certificate and private_key as files")
         if self.proxy and _PROXY.fullmatch(self.proxy) is None:
-            raise ProfileInvalid(f"proxy: {self.proxy!r} is not http://host:port")
+            raise ProfileInvalid(f"proxy: {_quote(self.proxy)} is not http://host:port, without user or password")
 
     def read_tls(self) -> tuple[bytes, bytes, bytes]:
         """Reads CA, certificate and private key in PEM. Raises ProfileInvalid."""
@@ -88,7 +90,7 @@ class Profile:
 
     def tls_stamp(self) -> Stamp:
         """A value that changes with any of the PEM files; see `files.stamp`."""
-        return stamp(self.ca, self.certificate, self.private_key)
+        return stamp(*(each for each in (self.ca, self.certificate, self.private_key) if isinstance(each, Path)))
 
     def ca_fingerprint(self) -> str:
         """SHA-256 of the cluster's CA (DER) in hexadecimal. Raises ProfileInvalid."""
@@ -149,10 +151,10 @@ def load_profile(path: str | Path | None = None) -> Profile:
 
 def _choose(path: str | Path | None) -> tuple[Path, str]:
     if path is not None:
-        return Path(path).expanduser(), "given explicitly"
+        return _parse_path("profile", str(path), Path()).expanduser(), "given explicitly"
     named = os.environ.get(VARIABLE)
     if named:
-        return Path(named).expanduser(), f"named by ${VARIABLE}"
+        return _parse_path(f"${VARIABLE}", named, Path()).expanduser(), f"named by ${VARIABLE}"
     return DEFAULT_PATH.expanduser(), f"the default; set ${VARIABLE} or pass a path"
 
 
@@ -177,20 +179,47 @@ def _parse(data: dict[str, object], folder: Path) -> Profile:
     )
 
 
-def _path(data: dict[str, object], field: str, folder: Path) -> Path:
+def _path(data: dict[str, object], field: str, folder: Path) -> PemSource:
     value = data.get(field)
     if not isinstance(value, str) or not value:
-        raise ProfileInvalid(f"{field}: must be the path of a PEM file")
+        raise ProfileInvalid(f"{field}: must be the path of a PEM file, or PEM text")
+    source = _parse_pem_source(field, value, folder)
     try:
-        return folder / Path(value).expanduser()
+        return folder / source.expanduser() if isinstance(source, Path) else source
     except RuntimeError:
-        raise ProfileInvalid(f"{field}: {value!r}: no such user") from None
+        raise ProfileInvalid(f"{field}: {_quote(value)}: no such user") from None
+
+
+def _parse_pem_source(field: str, value: object, folder: Path) -> PemSource:
+    if isinstance(value, PemText):
+        return value
+    content = value.encode(errors="replace") if isinstance(value, str) else value
+    if isinstance(content, bytes) and is_pem(content):
+        # Environment variables often hold PEM with escaped line breaks.
+        return PemText(re.sub(rb"(\\r)?\\n", b"\n", content))
+    if not isinstance(value, str | Path):
+        raise ProfileInvalid(f"{field}: {_quote(value)} is not a path")
+    return _parse_path(field, str(value), folder)
+
+
+def _parse_path(field: str, text: str, folder: Path) -> Path:
+    try:
+        refuse_secret(folder, text)
+    except ValueError as error:
+        raise ProfileInvalid(f"{field}: {error}") from None
+    return Path(text)
+
+
+def _quote(value: object) -> str:
+    if isinstance(value, str):
+        return repr(redact(value))
+    return repr(value) if isinstance(value, int | float | None) else f"a value of type {type(value).__name__}"
 
 
 def _seconds(data: dict[str, object], field: str, default: float) -> float:
     value = data.get(field, default)
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise ProfileInvalid(f"{field}: {value!r} is not a number of seconds")
+        raise ProfileInvalid(f"{field}: {_quote(value)} is not a number of seconds")
     return value
 
 
@@ -202,7 +231,7 @@ def _uris(certificate: x509.Certificate) -> list[str]:
     return names.get_values_for_type(x509.UniformResourceIdentifier)
 
 
-def _read(field: str, path: Path) -> bytes:
+def _read(field: str, path: PemSource) -> bytes:
     try:
         return read_pem(path)
     except (OSError, ValueError) as error:

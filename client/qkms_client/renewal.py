@@ -16,13 +16,15 @@ import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from typing import Any
+from pathlib import Path
+from typing import Any, NamedTuple
 
 import grpc
 
 from qkms.certificates import UNREADABLE
 from qkms.programs.nodes import NotANode, node_certificate
 from qkms.programs.pair_files import NotReplaced, replace_pair, settle
+from qkms.programs.pem import PemSource
 from qkms.programs.renewal import is_due, moves, request_like, validity
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
@@ -58,11 +60,14 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
     Raises ProfileInvalid if the files cannot be replaced, PermissionDenied if an operator has denied the renewal,
     and Unavailable if no node can renew the certificate. The old files then stay.
     """
+    files = _find_files(profile)
+    if files is None:
+        raise ProfileInvalid("PEM text cannot be renewed; give certificate and private_key as files")
     try:
-        with _locked(profile, wait=False) as alone:
+        with _locked(files, wait=False) as alone:
             if not alone:
                 return False
-            settle(profile)
+            settle(files)
             if only_if_needed and not is_needed(profile):
                 return False
             ca, certificate, private_key = profile.read_tls()
@@ -72,7 +77,7 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
             renewed = _ask(profile, request, ca, certificate, private_key)
             if only_if_needed and moves(renewed, ca) and not is_due(*validity(certificate), datetime.now(UTC)):
                 return False  # the nodes do not sign with the new CA yet
-            replace_pair(profile, renewed, new_key)
+            replace_pair(files, renewed, new_key)
             return True
     except OSError as error:
         raise ProfileInvalid(f"certificate: {error.filename}: cannot be replaced: {error.strerror}") from None
@@ -84,14 +89,28 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
 
 def complete(profile: Profile) -> None:
     """Completes a renewal that a crash interrupted, or waits until another process has. Raises OSError."""
-    with _locked(profile, wait=True):
-        settle(profile)
+    if files := _find_files(profile):
+        with _locked(files, wait=True):
+            settle(files)
+
+
+class _Files(NamedTuple):
+    ca: PemSource
+    certificate: Path
+    private_key: Path
+
+
+def _find_files(profile: Profile) -> _Files | None:
+    """The files that a renewal replaces; None if the profile has PEM text in their place."""
+    if isinstance(profile.certificate, Path) and isinstance(profile.private_key, Path):
+        return _Files(profile.ca, profile.certificate, profile.private_key)
+    return None
 
 
 @contextmanager
-def _locked(profile: Profile, *, wait: bool) -> Iterator[bool]:
+def _locked(files: _Files, *, wait: bool) -> Iterator[bool]:
     """Locks the certificate's folder; yields False if another process has. Raises OSError if it is read-only."""
-    folders = [path.resolve().parent for path in (profile.certificate, profile.private_key)]
+    folders = [path.resolve().parent for path in (files.certificate, files.private_key)]
     for folder in folders:
         if not os.access(folder, os.W_OK):
             raise PermissionError(errno.EACCES, "the folder is read-only", str(folder))

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from qkms.programs.paths import configured_path
+from qkms.programs.redaction import redact
 from qkms.programs.saved_text import plain
 from qkms_node.config_fields import ConfigError, Section
 from qkms_node.config_integrations import IntegrationsSection, check_integrations
@@ -130,11 +131,13 @@ def _check(path: Path, config: Config) -> None:
     if config.tracing is not None:
         try:
             url = urlsplit(config.tracing.endpoint)
-        except ValueError as error:
-            raise ConfigError(f"{path}: tracing.endpoint: {config.tracing.endpoint!r}: {error}") from None
+        except ValueError:
+            raise ConfigError(
+                f"{path}: tracing.endpoint: {redact(config.tracing.endpoint)!r} is not a URL"
+            ) from None
         if url.scheme == "http" and not _is_loopback(url.hostname or ""):
             raise ConfigError(
-                f"{path}: tracing.endpoint: {config.tracing.endpoint} must use https, or be on loopback"
+                f"{path}: tracing.endpoint: {redact(config.tracing.endpoint)} must use https, or be on loopback"
             )
     for name, file in (("ca", config.tls.ca), ("certificate", config.tls.certificate)):
         try:

@@ -8,6 +8,7 @@ from typing import Any, Self, cast
 import hpack
 
 from qkms.addresses import split_address
+from qkms.programs.pem import load_tls
 from qkms_client import Profile
 from qkms_node.rpc.http2 import frames as h2
 from qkms_node.rpc.http2.sending import message
@@ -152,10 +153,8 @@ def headers(method: str) -> bytes:
 
 def tls_of(profile: Profile) -> ssl.SSLContext:
     """TLS as this profile's client."""
-    assert profile.certificate is not None
-    assert profile.private_key is not None
-    context = ssl.create_default_context(cafile=str(profile.ca))
-    context.load_cert_chain(profile.certificate, profile.private_key)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    load_tls(context, profile.ca, profile.certificate, profile.private_key)
     context.set_alpn_protocols(["h2"])
     return context
 

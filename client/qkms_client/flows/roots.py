@@ -7,7 +7,7 @@ process.
 
 import secrets
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import BinaryIO
 from uuid import uuid4
 
@@ -145,7 +145,7 @@ class BackupStream:
 
     rules: Rules
     node: str | None
-    passphrase: Octets | None
+    passphrase: Octets | None = field(repr=False)
     argon2_memory_kib: int | None
     ended: bool = False
 

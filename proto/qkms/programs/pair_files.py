@@ -14,7 +14,7 @@ from typing import Protocol
 
 from qkms.programs import pem_pair
 from qkms.programs.files import sync_folder, write_durably
-from qkms.programs.pem import load_tls
+from qkms.programs.pem import PemSource, load_tls
 
 ASIDE = ".renewed"
 
@@ -25,18 +25,25 @@ class NotReplaced(Exception):
     code = "PAIR_NOT_REPLACED"
 
 
-class TlsPaths(Protocol):
-    """PEM files: the cluster's CA, the owner's certificate, and its private key."""
+class PairPaths(Protocol):
+    """The PEM files of a certificate and its private key, and the CA that issued it."""
 
     @property
-    def ca(self) -> Path: ...
+    def ca(self) -> PemSource: ...
     @property
     def certificate(self) -> Path: ...
     @property
     def private_key(self) -> Path: ...
 
 
-def replace_pair(paths: TlsPaths, certificate: bytes, private_key: bytes) -> None:
+class TlsPaths(PairPaths, Protocol):
+    """PEM files: the cluster's CA, the owner's certificate, and its private key."""
+
+    @property
+    def ca(self) -> Path: ...
+
+
+def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> None:
     """Installs a new certificate and key (PEM) with the owners and modes of the old ones.
 
     `settle` can complete this after a crash at any point. Raises OSError, and NotReplaced if nodes would refuse
@@ -67,7 +74,7 @@ def replace_pair(paths: TlsPaths, certificate: bytes, private_key: bytes) -> Non
         sync_folder(folder)
 
 
-def settle(paths: TlsPaths) -> None:
+def settle(paths: PairPaths) -> None:
     """Completes a replacement that a crash interrupted between the renames; discards an earlier one."""
     key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
     aside = _aside(certificate_file)
@@ -84,7 +91,7 @@ def settle(paths: TlsPaths) -> None:
     sync_folder(certificate_file.parent)
 
 
-def shake_hands(ca: Path, certificate: Path, private_key: Path) -> None:
+def shake_hands(ca: PemSource, certificate: Path, private_key: Path) -> None:
     """Tests that two ends with this certificate accept each other under the CA. Raises ssl.SSLError."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = []

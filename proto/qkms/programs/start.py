@@ -10,6 +10,8 @@ import sys
 from importlib import import_module
 from typing import NoReturn
 
+from qkms.programs.redaction import is_key_or_share
+
 
 def qkms() -> NoReturn:
     """Runs the command line for clients and operators."""
@@ -46,11 +48,25 @@ def missing_extra(program: str, extra: str, error: ModuleNotFoundError) -> str:
     return f"{program} needs the package {error.name}: pip install 'qkms[{extra}]'"
 
 
+def _refuse_secret_arguments() -> None:
+    """Exits if an argument is a key or a share. No option takes one, and usage errors would repeat it."""
+    # Joined, because the shell splits an unquoted $(cat key.pem) into words.
+    if any(map(is_key_or_share, [*sys.argv[1:], " ".join(sys.argv[1:])])):
+        program = sys.argv[0].rpartition("/")[2]
+        print(
+            f"{program}: an argument is a private key or a recovery share, and other users can see arguments; "
+            "give the name of its file instead",
+            file=sys.stderr,
+        )
+        sys.exit(2)
+
+
 def _run(module: str, program: str = "", extra: str = "") -> NoReturn:
     # The parent process may have set SIGINT to be ignored, as shells do for background jobs.
     heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if heard:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    _refuse_secret_arguments()
     try:
         main = import_module(module).main
     except ModuleNotFoundError as error:

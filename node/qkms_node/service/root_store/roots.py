@@ -17,6 +17,7 @@ import msgspec
 
 from qkms.kem import HybridPrivateKey
 from qkms.programs.files import remove_durably, replace_durably
+from qkms.redacted import Redacted
 from qkms_node.errors import QkmsError
 from qkms_node.keys.root import derive_kek
 from qkms_node.keys.secret import KeyEncryptionKey, RootSecret
@@ -38,13 +39,13 @@ class RootStoreError(Exception):
     code = "ROOT_STORE_INVALID"
 
 
-class _HeldRoot(msgspec.Struct, frozen=True):
+class _HeldRoot(Redacted, msgspec.Struct, frozen=True):
     epoch: int
     commitment: bytes
     root: bytes
 
 
-class _Content(msgspec.Struct, frozen=True):
+class _Content(Redacted, msgspec.Struct, frozen=True):
     share_key: bytes
     roots: list[_HeldRoot]
 
