@@ -5,7 +5,8 @@ content of the header is authenticated only after `verify` has read the whole
 file with the key.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import BinaryIO
 
@@ -24,6 +25,12 @@ from qkms.backup import (
 from qkms.errors import BackupRejected, CryptoError, SealedRejected
 from qkms.kem import HybridPrivateKey
 from qkms.passphrase import Argon2Parameters
+from qkms.programs.passphrases import (
+    cut_first_line,
+    list_candidates,
+    list_windows_candidates,
+    parse_passphrase,
+)
 from qkms.redacted import Redacted
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client import mapping
@@ -36,11 +43,15 @@ START_BYTES = len(MAGIC) + 4 + MAX_HEADER_BYTES
 
 @dataclass(frozen=True, repr=False, eq=False)
 class OpenedBackup(Redacted):
-    """A backup with its parsed header and its file key."""
+    """A backup with its parsed header and its file key.
+
+    `passphrase_truncated`: only the first line of a binary or PEM passphrase file protects it.
+    """
 
     info: BackupInfo
     before: bytes
     file_key: bytes
+    passphrase_truncated: bool = False
 
 
 def read_info(file: BinaryIO) -> BackupInfo:
@@ -51,15 +62,24 @@ def read_info(file: BinaryIO) -> BackupInfo:
 def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str]) -> OpenedBackup:
     """Reads the header and decrypts the file key with a passphrase or recovery shares.
 
+    `passphrase` may be the content of its file.
     Raises BackupInvalid; RecoveryFailed if the shares do not open this backup.
     """
     header, before = _header(file)
-    private = _backup_key(header, passphrase, shares)
-    try:
-        file_key = open_file_key(private, header.sealed_file_key, header.cluster_id, header.recovery_set_id)
-    except SealedRejected as error:
-        raise BackupInvalid("the key does not open this backup: wrong passphrase, or altered header") from error
-    return OpenedBackup(_info(header), before, file_key)
+    candidates: Iterable[bytes | None] = [passphrase]
+    truncated: list[bytes] = []
+    if passphrase and header.HasField("passphrase"):
+        candidates = dict.fromkeys(
+            [*list_candidates(passphrase), passphrase, *list_windows_candidates(passphrase)]
+        )
+        if b"\n" in parse_passphrase(passphrase):
+            truncated = [cut_first_line(passphrase)]
+    for candidate in candidates:
+        private = _backup_key(header, candidate, shares)
+        with suppress(SealedRejected):
+            file_key = open_file_key(private, header.sealed_file_key, header.cluster_id, header.recovery_set_id)
+            return OpenedBackup(_info(header), before, file_key, candidate in truncated)
+    raise BackupInvalid("the key does not open this backup: wrong passphrase, or altered header")
 
 
 def verify(file: BinaryIO, opened: OpenedBackup) -> BackupCheck:

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.hashes import SHA1, SHA256, HashAlgorithm
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap_with_padding
 from cryptography.hazmat.primitives.serialization import load_der_public_key, load_pem_public_key
 
+from qkms.programs.pem import is_pem, normalize_pem
 from qkms_client.errors import InvalidField
 
 MIN_RSA_BITS = 2048
@@ -73,8 +74,7 @@ def _byok(ciphertext: bytes, kid: str) -> bytes:
 
 def _public(content: bytes) -> rsa.RSAPublicKey:
     try:
-        load = load_pem_public_key if content.lstrip().startswith(b"-----") else load_der_public_key
-        key = load(content)
+        key = load_pem_public_key(normalize_pem(content)) if is_pem(content) else load_der_public_key(content)
     except (ValueError, UnsupportedAlgorithm):
         raise InvalidField("the wrapping key is not a public key in PEM or DER") from None
     if not isinstance(key, rsa.RSAPublicKey) or key.key_size < MIN_RSA_BITS:

@@ -5,15 +5,15 @@
     material = private_keys.to_pkcs8(Path("key.pem").read_bytes(), passphrase)
 
 Accepts PEM or DER: PKCS #8 (RFC 5958), encrypted PKCS #8 (RFC 8018), PKCS #1 for RSA,
-SEC 1 for elliptic curves, and the format of ssh-keygen. Unencrypted PKCS #8 is passed
+SEC 1 for elliptic curves, PKCS #12, and the format of ssh-keygen. Unencrypted PKCS #8 is passed
 on unchanged: the node checks it, and knows algorithms that the library here does not.
-For PKCS #12, and for encrypted OpenSSH keys if the package bcrypt is not installed, the
-error says how to convert them.
+For encrypted OpenSSH keys, if the package bcrypt is not installed, the error says how to convert them.
 """
 
 import base64
 import binascii
 import re
+from contextlib import suppress
 from importlib.util import find_spec
 
 from cryptography.hazmat.primitives.serialization import (
@@ -23,11 +23,16 @@ from cryptography.hazmat.primitives.serialization import (
     load_der_private_key,
     load_pem_private_key,
     load_ssh_private_key,
+    pkcs12,
 )
 
 from qkms import der
 from qkms.certificates import UNREADABLE
 from qkms.errors import InvalidInput
+from qkms.programs.passphrases import (
+    list_candidates,
+)
+from qkms.programs.pem import is_pem, normalize_pem
 from qkms_client.arguments import Octets, checked
 from qkms_client.errors import PrivateKeyInvalid
 
@@ -40,6 +45,7 @@ _BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]*PRIVATE KEY)-----(.*?)-----END \1--
 _BEGIN = b"-----BEGIN "
 _OF_OPENSSL = (b"RSA PRIVATE KEY", b"EC PRIVATE KEY")
 _OF_OPENSSH = b"OPENSSH PRIVATE KEY"
+_PKCS12_IN_BER = bytes.fromhex("308002010330")  # of indefinite length, as NSS and Bouncy Castle write it
 _OPENSSH_IN_CLEAR = b"openssh-key-v1\0\0\0\0\4none"
 
 
@@ -47,7 +53,13 @@ _OPENSSH_IN_CLEAR = b"openssh-key-v1\0\0\0\0\4none"
 def needs_passphrase(data: Octets) -> bool:
     """Whether the private key is encrypted. Raises PrivateKeyInvalid."""
     data = bytes(data)
-    if not _is_pem(data):
+    if is_pkcs12(data):
+        try:
+            pkcs12.load_pkcs12(data, None)
+        except UNREADABLE:
+            return True
+        return False
+    if not is_pem(data):
         return _is_encrypted(data)
     label, body = _block(data)
     if label == _OF_OPENSSH:
@@ -59,14 +71,24 @@ def needs_passphrase(data: Octets) -> bool:
 def to_pkcs8(data: Octets, passphrase: Octets | None = None) -> bytes:
     """Converts a private key to PKCS #8 in DER. Returns data in no known format unchanged. Secret.
 
-    Raises PrivateKeyInvalid.
+    `passphrase` may be the content of its file. Raises PrivateKeyInvalid.
     """
     data = bytes(data)
-    encrypted = needs_passphrase(data)
-    if encrypted and not passphrase:
+    if not needs_passphrase(data):
+        return _convert(data, None)
+    if not passphrase:
         raise PrivateKeyInvalid("the private key is encrypted, and no passphrase was given")
-    secret = bytes(passphrase) if encrypted and passphrase else None
-    if not _is_pem(data):
+    *earlier, last = dict.fromkeys([*list_candidates(bytes(passphrase)), bytes(passphrase)])
+    for candidate in earlier:
+        with suppress(PrivateKeyInvalid):
+            return _convert(data, candidate)
+    return _convert(data, last)
+
+
+def _convert(data: bytes, secret: bytes | None) -> bytes:
+    if is_pkcs12(data):
+        return _from_pkcs12(data, secret)
+    if not is_pem(data):
         return _from_der(data, secret)
     label, body = _block(data)
     if label in (*_OF_OPENSSL, _OF_OPENSSH):
@@ -93,18 +115,29 @@ def _is_encrypted_by_openssh(body: bytes) -> bool:
     return encrypted
 
 
-def _from_der(data: bytes, passphrase: bytes | None) -> bytes:
-    if _is_pkcs12(data):
+def _from_pkcs12(data: bytes, passphrase: bytes | None) -> bytes:
+    try:
+        if passphrase and b"\0" in passphrase:
+            raise ValueError("the library panics on a zero byte")
+        key = pkcs12.load_pkcs12(data, passphrase).key
+    except UNREADABLE:
         raise PrivateKeyInvalid(
-            f"this is a PKCS #12 file, with certificates; extract the encrypted key first: {TAKING_OUT}"
-        )
+            "cannot read the PKCS #12 file: the passphrase is wrong, or the file is damaged or uses an "
+            f"unsupported algorithm; in that case, extract the key first: {TAKING_OUT}"
+        ) from None
+    if key is None:
+        raise PrivateKeyInvalid("the PKCS #12 file has no private key; export it again with its key")
+    return key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+
+
+def _from_der(data: bytes, passphrase: bytes | None) -> bytes:
     if passphrase is None and not _is_of_openssl(data):
         return data
     return _loaded(data, passphrase)
 
 
 def _loaded(data: bytes, passphrase: bytes | None) -> bytes:
-    load = load_pem_private_key if _is_pem(data) else load_der_private_key
+    load = load_pem_private_key if is_pem(data) else load_der_private_key
     if _OF_OPENSSH in data[:64]:
         load = load_ssh_private_key
     try:
@@ -122,15 +155,17 @@ def _loaded(data: bytes, passphrase: bytes | None) -> bytes:
 
 
 def _block(data: bytes) -> tuple[bytes, bytes]:
-    found = _BLOCK.findall(data)
+    found = _BLOCK.findall(normalize_pem(data))
     if len(found) != 1:
         raise PrivateKeyInvalid(f"the PEM file has {len(found)} private keys, but must have exactly one")
     label, body = found[0]
     return label, body
 
 
-def _is_pem(data: bytes) -> bool:
-    return _BEGIN in data[:4096]
+def is_der(data: bytes) -> bool:
+    """Whether `data` is a DER structure that begins like a key or a certificate."""
+    tags = _tags(data)
+    return len(tags) == 2 and tags[0] in (der.INTEGER, der.SEQUENCE)
 
 
 def _is_encrypted(data: bytes) -> bool:
@@ -143,8 +178,10 @@ def _is_of_openssl(data: bytes) -> bool:
     return _tags(data)[:2] in ([der.INTEGER, der.INTEGER], [der.INTEGER, der.OCTET_STRING])
 
 
-def _is_pkcs12(data: bytes) -> bool:
+def is_pkcs12(data: bytes) -> bool:
     """Whether `data` begins like PFX version 3; private keys have other version numbers."""
+    if data.startswith(_PKCS12_IN_BER):
+        return True
     try:
         version, rest = der.first(der.whole(data, der.SEQUENCE), der.INTEGER)
     except InvalidInput:

@@ -1,4 +1,4 @@
-"""Wraps key material for import, and keeps the wrapped form if the outcome is unknown.
+"""Reads and wraps key material for import, and keeps the wrapped form if the outcome is unknown.
 
 Wrapping uses fresh randomness, so wrapping the material again would make a different request. The wrapped
 form can be sent again and is not secret: only the cluster can unwrap it.
@@ -16,10 +16,46 @@ from qkms.errors import InvalidInput
 from qkms.wrapping import Method, wrap
 from qkms_client.cli.failure import UNKNOWN, explanation
 from qkms_client.cli.options import Settings
+from qkms_client.cli.output import warn
 from qkms_client.cli.outputs import Outputs
-from qkms_client.errors import NotCommitted, OutcomeUnknown
+from qkms_client.cli.secrets import read_secret, read_secret_file
+from qkms_client.errors import NotCommitted, OutcomeUnknown, PermissionDenied
+from qkms_client.key_material import Format, Kind, Material, check_algorithm, decode_material
 from qkms_client.sync.client import Client
 from qkms_client.types import KeyVersion
+
+
+def read_material(source: str, format: Format | None, passphrase_file: str | None) -> Material:
+    """Reads and decodes a key file. Raises click.UsageError, PrivateKeyInvalid."""
+    encrypted = False
+
+    def ask_passphrase() -> bytes:
+        nonlocal encrypted
+        encrypted = True
+        return read_secret(passphrase_file, "Passphrase of the private key")
+
+    try:
+        material = decode_material(read_secret_file(source, "key material"), format, ask_passphrase)
+    except InvalidInput as error:
+        raise click.UsageError(str(error)) from None
+    if passphrase_file is not None and not encrypted:
+        warn("--passphrase-file is not used: the input is not an encrypted private key")
+    return material
+
+
+def check_material(client: Client, key: str, material: Material) -> None:
+    """Raises click.UsageError if the material does not suit the key's algorithm, and warns if in doubt."""
+    if material.kind is not Kind.BYTES:
+        try:
+            check_algorithm(material.kind, client.get_key(key).algorithm)
+        except InvalidInput as error:
+            raise click.UsageError(str(error)) from None
+        except PermissionDenied:
+            warn(
+                f"the input holds {material.kind}; without permission to read {key}, its algorithm is not checked"
+            )
+    if material.warning:
+        warn(material.warning)
 
 
 def import_material(settings: Settings, client: Client, key: str, material: bytes, method: Method) -> KeyVersion:

@@ -10,6 +10,7 @@ from qkms_client.cli.failure import exit_code, explanation
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.outputs import FileOutput, Outputs
+from qkms_client.cli.parameters import DiskPath
 from qkms_client.errors import OutcomeUnknown, QkmsError
 from qkms_client.root_types import RecoveryShares
 
@@ -33,7 +34,7 @@ def recovery() -> None:
 @click.option("--replace", metavar="SET", help="Set id of the current shares, which stop working.")
 @click.option(
     "--out-dir",
-    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    type=DiskPath(file_okay=False, exists=True),
     help="Write each share to its own file in this folder. Default: print them.",
 )
 @options.common

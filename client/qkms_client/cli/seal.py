@@ -1,12 +1,19 @@
 """`qkms seal` and `qkms unseal`, for one node or all nodes."""
 
+from collections.abc import Iterable
+from contextlib import suppress
+
 import click
 
+from qkms.errors import InvalidInput
+from qkms.programs.passphrases import (
+    list_unseal_attempts,
+)
 from qkms_client.cli import options, secrets
 from qkms_client.cli.failure import exit_code
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain, print_json, table
-from qkms_client.errors import QkmsError
+from qkms_client.errors import QkmsError, UnsealRejected
 from qkms_client.sync.client import Client
 from qkms_client.types import SealStatus
 
@@ -45,7 +52,7 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
     "--secret-file",
     type=options.FileName(),
     metavar="FILE",
-    help='Read the passphrase or PIN from the first line of FILE, "-" for stdin.',
+    help='Read the passphrase or PIN from the first line of FILE, or all of a binary FILE; "-" for stdin.',
 )
 @options.common
 def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: str | None) -> None:
@@ -56,11 +63,13 @@ def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: 
     """
     with settings.client() as client:
         nodes = _nodes(client, node, everywhere)
-        secret = _secret(client, nodes, secret_file, _limit(settings, client))
+        seals = _fetch_seals(client, nodes, _limit(settings, client))
+        content = _read_secret(seals.values(), secret_file)
+        attempts = {each: _list_attempts(content, seals.get(each)) for each in nodes}
         answers: dict[str, Answer] = {}
         for each in nodes:
             try:
-                answers[each] = client.unseal(each, secret, timeout=settings.timeout)
+                answers[each] = _unseal(client, each, attempts[each], settings.timeout)
             except QkmsError as error:
                 answers[each] = error
     _show(settings, answers)
@@ -76,20 +85,38 @@ def _limit(settings: Settings, client: Client) -> float:
     return settings.timeout or client.profile.attempt_timeout_s
 
 
-def _secret(client: Client, nodes: list[str], source: str | None, limit: float) -> bytes:
-    known: list[SealStatus] = []
+def _fetch_seals(client: Client, nodes: list[str], limit: float) -> dict[str, SealStatus]:
+    seals = {}
     for node in nodes:
-        try:
-            status = client.status(node, timeout=limit).seal
-        except QkmsError:
-            continue
-        if status is not None and status.sealed and status.needs_secret:
-            known.append(status)
-    if source is None and not known:
+        with suppress(QkmsError):
+            if status := client.status(node, timeout=limit).seal:
+                seals[node] = status
+    return seals
+
+
+def _read_secret(seals: Iterable[SealStatus], source: str | None) -> bytes:
+    waiting = [status for status in seals if status.sealed and status.needs_secret]
+    if source is None and not waiting:
         return b""
-    new = any(status.mode == "passphrase" and not status.stored for status in known)
-    what = "PIN" if known and all(status.mode == "pkcs11" for status in known) else "Passphrase"
-    return secrets.read_secret(source, what, confirm=new)
+    if any(status.mode == "passphrase" and not status.stored for status in waiting):
+        return secrets.read_new_passphrase(source)
+    what = "PIN" if waiting and all(status.mode == "pkcs11" for status in waiting) else "Passphrase"
+    return secrets.read_secret(source, what)
+
+
+def _list_attempts(content: bytes, status: SealStatus | None) -> list[bytes]:
+    stored = status is not None and status.mode == "passphrase" and status.stored
+    try:
+        return list_unseal_attempts(content, stored_passphrase=stored) if content else [b""]
+    except InvalidInput as error:
+        raise click.UsageError(str(error)) from None
+
+
+def _unseal(client: Client, node: str, attempts: list[bytes], timeout: float | None) -> SealStatus:
+    for secret in attempts[:-1]:
+        with suppress(UnsealRejected):
+            return client.unseal(node, secret, timeout=timeout)
+    return client.unseal(node, attempts[-1], timeout=timeout)
 
 
 def _show(settings: Settings, answers: dict[str, Answer]) -> None:

@@ -11,12 +11,20 @@ from typing import Any, TypeVar
 
 import click
 
-from qkms.recovery import PREFIX
+from qkms.errors import SharesRejected
+from qkms.programs.arguments import STREAM, describe_input
+from qkms.programs.passphrases import (
+    describe_pitfall,
+    parse_passphrase,
+)
+from qkms.programs.saved_text import keep_ascii
+from qkms.recovery import PREFIX, read_share
+from qkms_client.cli.data import read_data
 from qkms_client.cli.options import FileName
+from qkms_client.cli.output import warn
+from qkms_client.errors import RecoveryFailed
 
 Command = TypeVar("Command", bound=Callable[..., Any])
-
-STREAM = "-"
 
 
 def passphrase_file(command: Command) -> Command:
@@ -25,7 +33,7 @@ def passphrase_file(command: Command) -> Command:
         "--passphrase-file",
         type=FileName(),
         metavar="FILE",
-        help='Read the passphrase from the first line of FILE, "-" for stdin.',
+        help='Read the passphrase from the first line of FILE, or all of a binary FILE; "-" for stdin.',
     )(command)
 
 
@@ -42,24 +50,45 @@ def share_files(command: Command) -> Command:
 
 
 def read_secret(source: str | None, what: str, *, confirm: bool = False) -> bytes:
-    """Reads a one-line secret from `source` or a prompt; `confirm`: asks twice. Raises click.UsageError."""
-    if source is not None:
-        text = _content(source)
-        line = text.split(b"\n", 1)[0].removesuffix(b"\r")
-    elif sys.stdin.isatty():
+    """Reads `source` or a prompt, for `qkms.programs.passphrases`; `confirm`: asks twice. Raises UsageError."""
+    if source in (None, STREAM) and sys.stdin.isatty():
         typed: str = click.prompt(what, hide_input=True, confirmation_prompt=confirm, err=True)
-        line = typed.encode()
-    else:
+        return typed.encode()
+    if source is None:
         raise click.UsageError(f"the {what.lower()} is required: give a file, or run the command at a terminal")
-    if not line:
+    content = read_secret_file(source, what.lower())
+    if not content.strip(b"\r\n"):
         raise click.UsageError(f"the {what.lower()} is empty")
-    return line
+    return content
+
+
+def read_new_passphrase(source: str | None) -> bytes:
+    """Like `read_secret`, for a passphrase that is being set. Raises click.UsageError."""
+    content = read_secret(source, "Passphrase", confirm=True)
+    if not parse_passphrase(content):
+        raise click.UsageError("the passphrase is empty; write it in the first line")
+    if pitfall := describe_pitfall(content):
+        warn(pitfall)
+    return content
+
+
+def read_secret_file(source: str, what: str) -> bytes:
+    """Reads a file or stdin. Raises click.UsageError, without a name that may be the secret itself."""
+    if source != STREAM:
+        try:
+            Path(source).stat()
+        except OSError as error:
+            raise click.UsageError(
+                f"cannot read the file with the {what}: {error.strerror}; give the name of a file or -, not the "
+                "secret itself"
+            ) from None
+    return read_data(source, encoded=False)
 
 
 def read_shares(sources: tuple[str, ...]) -> list[str]:
     """Reads recovery shares from files, stdin or a hidden prompt. Raises click.UsageError."""
     if sources:
-        found = [share for source in sources for share in shares_of(_content(source))]
+        found = [share for source in sources for share in _read_share_file(source)]
     elif sys.stdin.isatty():
         found = []
         while text := click.prompt(
@@ -71,7 +100,7 @@ def read_shares(sources: tuple[str, ...]) -> list[str]:
         ):
             found.append(text)
     else:
-        found = shares_of(_content(STREAM))
+        found = shares_of(read_data(STREAM, encoded=False))
     if not found:
         raise click.UsageError(f"no recovery share was given; a share begins with {PREFIX}")
     return found
@@ -79,12 +108,18 @@ def read_shares(sources: tuple[str, ...]) -> list[str]:
 
 def shares_of(text: bytes) -> list[str]:
     """Finds the lines that are recovery shares, by their prefix."""
-    lines = (line.strip() for line in text.decode("utf-8", "replace").splitlines())
+    # Shares are ASCII. Files that were concatenated may each have their own encoding and byte order mark.
+    lines = (line.strip() for line in keep_ascii(text).decode().splitlines())
     return [line for line in lines if line.lower().startswith(PREFIX)]
 
 
-def _content(source: str) -> bytes:
-    try:
-        return sys.stdin.buffer.read() if source == STREAM else Path(source).read_bytes()
-    except OSError as error:
-        raise click.UsageError(f"cannot read {source}: {error.strerror}") from error
+def _read_share_file(source: str) -> list[str]:
+    shares = shares_of(read_data(source, encoded=False))
+    if not shares:
+        warn(f"skipped {describe_input(source)}: no line begins with {PREFIX}, as a recovery share does")
+    for number, share in enumerate(shares, start=1):
+        try:
+            read_share(share)
+        except SharesRejected as error:
+            raise RecoveryFailed(f"share number {number} of {describe_input(source)}: {error}") from None
+    return shares

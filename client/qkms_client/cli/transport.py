@@ -1,6 +1,5 @@
 """`qkms keys import-parameters`, `import` and `export`: import and export of wrapped key material."""
 
-from pathlib import Path
 from uuid import UUID
 
 import click
@@ -8,15 +7,15 @@ import click
 from qkms.wrapping import Method
 from qkms_client.cli import options
 from qkms_client.cli.data import read_data
-from qkms_client.cli.importing import import_material
+from qkms_client.cli.importing import check_material, import_material, read_material
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.outputs import STREAM, Outputs
 from qkms_client.cli.records import show_versions
-from qkms_client.cli.secrets import passphrase_file, read_secret
+from qkms_client.cli.secrets import passphrase_file
 from qkms_client.cloud_imports import Cloud, wrap_for
+from qkms_client.key_material import Format
 from qkms_client.names import key_name
-from qkms_client.private_keys import needs_passphrase, to_pkcs8
 
 METHODS = {method.name.lower().replace("_", "-"): method for method in Method}
 
@@ -43,7 +42,7 @@ _method = click.option(
 def import_parameters(settings: Settings, key: str, method: str, public_out: str, request_id: UUID | None) -> None:
     """Get a one-time public key to wrap material for import.
 
-    Prints the name of the import parameters, for `qkms keys import --parameters`.
+    Prints the name of the import parameters, for `qkms keys import --parameters`; on stderr with --public-out -.
 
     rsa-oaep-sha256-aes-kwp is RSA_AES_KEY_WRAP_SHA_256 in AWS KMS and RSA_OAEP_4096_SHA256_AES_256 in Google
     Cloud KMS; it can wrap private keys. rsa-oaep-sha256 wraps up to 318 bytes.
@@ -65,15 +64,20 @@ def import_parameters(settings: Settings, key: str, method: str, public_out: str
         parameters = client.get_import_parameters(key, METHODS[method], request_id=request_id)
         out.write(parameters.public_key)
         if settings.json:
-            print_json(parameters)
+            print_json(parameters, err=public_out == STREAM)
         else:
-            click.echo(parameters.name)
+            click.echo(parameters.name, err=public_out == STREAM)
 
 
 @click.command("import")
 @click.argument("key")
 @options.input_file
 @options.encoded
+@click.option(
+    "--format",
+    type=click.Choice(Format, case_sensitive=False),
+    help="Format of the input. Default: detect PEM, DER, JWK and PKCS #12; anything else is raw.",
+)
 @click.option("--parameters", metavar="NAME", help="Import parameters that the input is already wrapped with.")
 @_method
 @passphrase_file
@@ -84,6 +88,7 @@ def import_(
     key: str,
     source: str,
     encoded: bool,
+    format: Format | None,
     parameters: str | None,
     method: str,
     passphrase_file: str | None,
@@ -92,15 +97,16 @@ def import_(
     """Import key material as a staged version of grade IMPORTED.
 
     Validate and activate the version next. Without --parameters, the input is the material in clear, and the
-    command wraps it before sending: the bytes of a symmetric key, or a private key in PEM or DER. If that is
-    encrypted, the command asks for its passphrase or reads it from --passphrase-file. --request-id needs
-    --parameters.
+    command wraps it before sending: a symmetric key, or a private key. If that is encrypted, the command asks
+    for its passphrase or reads it from --passphrase-file. Hex and base64 are decoded only with --format.
+    --request-id needs --parameters.
 
     \b
     Examples:
       qkms keys create signing --algorithm ECDSA_P256_SHA256 --no-version
       qkms keys import signing --in key.pem
       qkms keys validate signing 1 && qkms keys activate signing 1
+      openssl rand -hex 32 | qkms keys import webhooks --format hex
     """
     if request_id is not None and parameters is None:
         raise click.UsageError("--request-id needs --parameters: wrapping again makes a different request")
@@ -110,13 +116,17 @@ def import_(
         )
     if parameters is not None and not parameters.startswith(f"{key_name(key)}/"):
         raise click.UsageError(f"--parameters {parameters} do not belong to {key_name(key)}")
-    data = read_data(source, encoded=encoded)
-    material = data if parameters is not None else _material(data, passphrase_file)
-    with settings.client() as client:
-        if parameters is not None:
-            done = client.import_wrapped(parameters, material, request_id=request_id)
-        else:
-            done = import_material(settings, client, key, material, METHODS[method])
+    if format is not None and (encoded or parameters is not None):
+        raise click.UsageError("--format cannot be combined with --base64 or --parameters; omit one")
+    if parameters is not None:
+        wrapped = read_data(source, encoded=encoded)
+        with settings.client() as client:
+            done = client.import_wrapped(parameters, wrapped, request_id=request_id)
+    else:
+        material = read_material(source, Format.BASE64 if encoded else format, passphrase_file)
+        with settings.client() as client:
+            check_material(client, key, material)
+            done = import_material(settings, client, key, material.data, METHODS[method])
     show_versions(settings, [done], single=True)
 
 
@@ -125,14 +135,14 @@ def import_(
 @click.argument("version", type=click.IntRange(1), required=False)
 @click.option(
     "--public-key",
-    type=click.Path(path_type=Path, dir_okay=False, exists=True),
+    type=options.FileName(),
     help="Public key to wrap the material with (RSA: DER SubjectPublicKeyInfo, ML-KEM: raw).",
 )
 @_method
 @click.option(
     "--for",
     "cloud",
-    type=(click.Choice([cloud.value for cloud in Cloud]), click.Path(dir_okay=False, exists=True)),
+    type=(click.Choice([cloud.value for cloud in Cloud]), options.FileName()),
     metavar="CLOUD FILE",
     help="Wrap for the import into a cloud (aws, azure or gcp) with its public key in FILE.",
 )
@@ -144,7 +154,7 @@ def export(
     settings: Settings,
     key: str,
     version: int | None,
-    public_key: Path | None,
+    public_key: str | None,
     method: str,
     cloud: tuple[str, str] | None,
     kid: str,
@@ -163,34 +173,22 @@ def export(
     """
     if (public_key is None) is (cloud is None):
         raise click.UsageError("give either --public-key or --for")
+    recipient = read_data(cloud[1] if cloud else str(public_key), encoded=False)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target, encoded=encoded)
         version = version or client.get_key(key).primary_version
         if not version:
             raise click.UsageError(f"{key_name(key)} has no primary version: name the version to export")
         if cloud is None:
-            recipient, told_as = read_data(str(public_key), encoded=False), METHODS[method].name
+            told_as = METHODS[method].name
             wrapped = client.export_wrapped(key, version, method=METHODS[method], public_key=recipient)
         else:
-            recipient, told_as = read_data(cloud[1], encoded=False), cloud[0]
+            told_as = cloud[0]
             wrapped = wrap_for(Cloud(cloud[0]), recipient, client.export_version(key, version).material, kid)
         out.write(wrapped)
         if settings.json:
             told = {"key": key, "version": version, "method": told_as, "size": len(wrapped)}
             print_json(told, err=target == STREAM)
-
-
-def _material(data: bytes, passphrase_source: str | None) -> bytes:
-    passphrase = None
-    if needs_passphrase(data):
-        passphrase = read_secret(passphrase_source, "Passphrase of the private key")
-    material = to_pkcs8(data, passphrase)
-    if material == data and data.isascii() and data[-1:] == b"\n" and data[:-1].decode().isprintable():
-        raise click.UsageError(
-            "the secret is a line of text, and its line break would become part of the key: omit the line break "
-            "(printf %s), or give base64 and --base64"
-        )
-    return material
 
 
 TRANSPORT = (import_parameters, import_, export)

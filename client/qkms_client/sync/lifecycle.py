@@ -1,6 +1,7 @@
 """KeyService: disabling, staged versions, compromise, deletion, import and export."""
 
 # Generated from aio/lifecycle.py by `make sync-client`: edit that file.
+from contextlib import suppress
 from uuid import UUID
 
 from qkms.v1 import key_pb2 as pb
@@ -8,10 +9,11 @@ from qkms.wrapping import Method
 from qkms_client.arguments import Octets
 from qkms_client.base import new_request_id
 from qkms_client.consistency import Consistency
+from qkms_client.errors import PermissionDenied, PrivateKeyInvalid
 from qkms_client.flows import keys as flows
 from qkms_client.flows import transport
 from qkms_client.names import key_name, version_name
-from qkms_client.private_keys import to_pkcs8
+from qkms_client.private_keys import is_der, to_pkcs8
 from qkms_client.secret import ExportedMaterial
 from qkms_client.sync.runner import Runner
 from qkms_client.types import Activation, ImportParameters, Key, KeyVersion
@@ -182,9 +184,17 @@ class LifecycleCalls(Runner):
         """Imports a private key from the content of a PEM or DER file, encrypted or not; see
         `qkms_client.private_keys`.
 
-        Raises PrivateKeyInvalid before anything is sent, and the same errors as import_wrapped.
+        Raises PrivateKeyInvalid before the key is sent, and the same errors as import_wrapped.
         """
         material = to_pkcs8(private_key, passphrase)
+        if is_der(material):
+            # A node would accept it as an HMAC key. Importing does not require permission to read the key.
+            with suppress(PermissionDenied):
+                target = self._run(flows.get_key(self._rules, key, None, timeout))
+                if target.algorithm.startswith("HMAC"):
+                    raise PrivateKeyInvalid(
+                        f"{target.name} is for {target.algorithm}; choose a key of the same algorithm"
+                    )
         return self.import_version(key, material, method, timeout=timeout)
 
     def export_wrapped(

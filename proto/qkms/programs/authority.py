@@ -26,7 +26,11 @@ from cryptography.x509.oid import NameOID
 from qkms.certificates import UNREADABLE
 from qkms.programs.files import write_durably
 from qkms.programs.leaf import BOTH_ENDS, host_names, named, sign_leaf, usage, usages_of
+from qkms.programs.passphrases import (
+    list_candidates,
+)
 from qkms.programs.pem import normalize_pem, read_pem
+from qkms.programs.redaction import describe_secret_file
 from qkms.programs.secret_files import exposure
 
 CERTIFICATE, KEY, PASSPHRASE, BUNDLE = "ca.pem", "ca.key", "ca.passphrase", "bundle.pem"
@@ -80,16 +84,12 @@ class Authority:
         """Opens a CA from its files. Raises AuthorityUnusable."""
         try:
             trusted = x509.load_pem_x509_certificates(read_pem(certificates))
-            exposed = exposure(passphrase)
-            secret = passphrase.read_bytes().rstrip(b"\r\n")
             sealed = read_pem(key)
         except OSError as error:
             raise AuthorityUnusable(f"{error.filename}: cannot be read: {error.strerror}") from None
         except UNREADABLE as error:
             raise AuthorityUnusable(f"{certificates} is not a PEM certificate ({type(error).__name__})") from None
-        if exposed or not secret:
-            raise AuthorityUnusable(f"{passphrase}: {exposed or 'is empty'}")
-        opened = _opened(key, sealed, passphrase, secret)
+        opened = _decrypt_key(key, sealed, passphrase)
         try:
             return cls(opened, trusted)
         except AuthorityUnusable:
@@ -182,19 +182,33 @@ def issued(certificate: x509.Certificate, by: x509.Certificate) -> bool:
     return True
 
 
-def _opened(path: Path, sealed: bytes, passphrase: Path, secret: bytes) -> ec.EllipticCurvePrivateKey:
+def _read_passphrases(path: Path) -> list[bytes]:
     try:
-        key = serialization.load_pem_private_key(sealed, secret)
-    except TypeError:
-        raise AuthorityUnusable(
-            f"{path} is not encrypted; encrypt it (openssl pkcs8 -topk8 -v2 aes-256-cbc) and delete the "
-            "unencrypted key"
-        ) from None
-    except UNREADABLE:
-        raise AuthorityUnusable(f"{path} does not open with the passphrase in {passphrase}") from None
-    if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise AuthorityUnusable(f"{path} does not hold an EC private key")
-    return key
+        exposed = exposure(path)
+        candidates = list_candidates(path.read_bytes())
+    except OSError as error:
+        name = path if path.name == PASSPHRASE else describe_secret_file(path)
+        raise AuthorityUnusable(f"passphrase file {name}: cannot be read: {error.strerror}") from None
+    if exposed or not candidates:
+        raise AuthorityUnusable(f"{path}: {exposed or 'is empty'}")
+    return candidates
+
+
+def _decrypt_key(path: Path, encrypted: bytes, passphrase: Path) -> ec.EllipticCurvePrivateKey:
+    for candidate in _read_passphrases(passphrase):
+        try:
+            key = serialization.load_pem_private_key(encrypted, candidate)
+        except TypeError:
+            raise AuthorityUnusable(
+                f"{path} is not encrypted; encrypt it (openssl pkcs8 -topk8 -v2 aes-256-cbc) and delete the "
+                "unencrypted key"
+            ) from None
+        except UNREADABLE:
+            continue
+        if not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise AuthorityUnusable(f"{path} does not hold an EC private key")
+        return key
+    raise AuthorityUnusable(f"{path} does not open with the passphrase in {passphrase}")
 
 
 def certificate_request(subject: Subject) -> tuple[bytes, bytes]:

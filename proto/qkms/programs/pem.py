@@ -13,8 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-# PEM is ASCII, so dropping these bytes decodes it even in a bundle whose parts have different encodings.
-_NOT_PEM = bytes([0, *range(128, 256)])
+from qkms.programs.saved_text import keep_ascii
 
 
 @dataclass(frozen=True, repr=False)
@@ -36,13 +35,13 @@ PemSource = Path | PemText
 
 def normalize_pem(content: bytes) -> bytes:
     """Returns ASCII lines without indentation, each ended by a line feed."""
-    text = content.translate(None, _NOT_PEM).replace(b"----------BEGIN ", b"-----\n-----BEGIN ")
+    text = keep_ascii(content).replace(b"----------BEGIN ", b"-----\n-----BEGIN ")
     return b"".join(line.strip() + b"\n" for line in text.splitlines())
 
 
 def is_pem(content: bytes) -> bool:
     """Whether a PEM block begins somewhere in `content`."""
-    return b"-----BEGIN " in content.translate(None, _NOT_PEM)
+    return b"-----BEGIN " in keep_ascii(content)
 
 
 def read_pem(source: PemSource) -> bytes:

@@ -1,9 +1,12 @@
 """Reads text files as editors save them: Windows puts a byte order mark in front, or writes UTF-16."""
 
 import codecs
+import re
 
 UTF16 = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _UTF32 = (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)
+_NOT_ASCII = bytes([0, *range(128, 256)])
+_CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 
 
 def detect_encoding(start: bytes) -> str:
@@ -24,6 +27,20 @@ def detect_encoding(start: bytes) -> str:
 def decode(content: bytes) -> str:
     """The text without a byte order mark. Raises UnicodeDecodeError, whose repr contains the content."""
     return content.decode(detect_encoding(content))
+
+
+def decode_if_text(content: bytes) -> str | None:
+    """Like `decode`, but returns None for binary content: no valid text, or control characters."""
+    try:
+        text = decode(content)
+    except UnicodeDecodeError:
+        return None
+    return None if _CONTROL.search(text) else text
+
+
+def keep_ascii(content: bytes) -> bytes:
+    """Drops zeros and bytes above 127. This decodes ASCII formats even if parts have different encodings."""
+    return content.translate(None, _NOT_ASCII)
 
 
 def plain(content: bytes) -> bytes:

@@ -14,8 +14,13 @@ from decoders.table import Decoder, text
 from qkms import passphrase
 from qkms.errors import BackupRejected, CiphertextMalformed, CiphertextRejected, InvalidInput, KemRejected
 from qkms.kem import HybridCiphertext
+from qkms.programs.passphrases import (
+    list_unseal_attempts,
+)
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, key_pb2
 from qkms.wrapping import Method
+from qkms_client.errors import PrivateKeyInvalid
+from qkms_client.key_material import Format, decode_material
 from qkms_node import csr
 from qkms_node.access import identity
 from qkms_node.consensus.net import identity as member_identity
@@ -26,7 +31,6 @@ from qkms_node.rpc import audit_servicer, fields, key_fields, paging
 from qkms_node.service.cluster import restore as restoring
 from qkms_node.service.keys import watch as watching
 from qkms_node.service.qkd.monitoring import history_file
-from qkms_node.service.root_store.seals import making
 from qkms_node.service.root_store.seals import passphrase as passphrase_seal
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
 from qkms_node.telemetry import traces
@@ -93,11 +97,25 @@ DECODERS = (
     ),
     Decoder(
         "secret of a seal",
-        ("qkms_node.service.root_store.seals.making",),
-        lambda raw: making.one_line(raw, "file"),
+        ("qkms.programs.passphrases",),
+        lambda raw: [list_unseal_attempts(raw, stored_passphrase=stored) for stored in (True, False)],
         b"secret\n",
-        (SealError,),
+        (InvalidInput,),
         regressions=(b"", b"\n", bytes(5_000)),
+    ),
+    *(
+        Decoder(
+            f"key file to import, {format}",
+            (f"qkms_client.{module}",),
+            lambda raw, format=format: decode_material(raw, format, bytes),
+            sample,
+            (InvalidInput, PrivateKeyInvalid),
+        )
+        for format, module, sample in (
+            (None, "private_jwk", b'{"keys": [{"kty": "oct", "k": "c2VjcmV0"}]}'),
+            (Format.HEX, "key_material", b"0x00:ff\n"),
+            (Format.BASE64, "key_material", b"c2VjcmV0\n"),
+        )
     ),
     Decoder(
         "share of a root",

@@ -139,10 +139,10 @@ def test_a_key_of_openssh_with_a_passphrase_is_read_or_the_advice_helps(tmp_path
     assert to_pkcs8((tmp_path / "COPY").read_bytes())
 
 
-def test_pkcs12_is_named_and_the_advice_helps(tmp_path: Path) -> None:
+def test_unreadable_pkcs12_is_named_and_the_advice_helps(tmp_path: Path) -> None:
     (tmp_path / "pem").write_bytes(private_key("p384"))
     shell(tmp_path, "openssl pkcs12 -export -inkey pem -nocerts -passout pass:secret -out KEY")
-    assert TAKING_OUT in refused((tmp_path / "KEY").read_bytes())
+    assert TAKING_OUT in refused((tmp_path / "KEY").read_bytes(), "wrong".encode("utf-16"))
     shell(tmp_path, f"{TAKING_OUT} -passin pass:secret -passout pass:another")
     assert to_pkcs8((tmp_path / "COPY").read_bytes(), b"another") == expected(private_key("p384"))
 

@@ -15,6 +15,7 @@ import msgspec
 import structlog
 
 from qkms.programs.files import Stamp, stamp
+from qkms.programs.saved_text import plain
 from qkms_node.errors import QkmsError
 
 log = structlog.get_logger(__name__)
@@ -61,7 +62,7 @@ class Credentials:
             if self._path.stat().st_mode & 0o077:
                 raise QkmsError("CONFIG_INVALID", f"{self._path} is readable by others; set its mode to 0600")
             # The text of a decoding error could quote a secret.
-            read = msgspec.toml.decode(self._path.read_bytes(), type=_File)
+            read = msgspec.toml.decode(plain(self._path.read_bytes()), type=_File)
         except (ValueError, RecursionError):
             raise QkmsError(
                 "CONFIG_INVALID", f"{self._path} is not a list of [[credentials]] with valid ids and secrets"

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from qkms.programs import authority
 from qkms.programs.saved_text import decode, plain
 from qkms_client import Profile, load_profile
 from qkms_client.credentials import Credentials
@@ -63,6 +64,15 @@ def test_the_key_of_another_certificate_is_named(files: Material, tmp_path: Path
     files.private_key.write_bytes(other.private_key.read_bytes())
     for message in refusals(files):
         assert f"{files.private_key} is not the key of the certificate" in message
+
+
+def test_ca_saved_on_windows_opens(tmp_path):
+    created = authority.Authority.create(tmp_path / "ca", "test CA")
+    for path in (tmp_path / "ca").iterdir():
+        path.write_text(path.read_text(), encoding="utf-16", newline="\r\n")
+    assert authority.Authority.open(tmp_path / "ca").certificate == created.certificate
+    with pytest.raises(authority.AuthorityUnusable, match="hidden"):
+        authority.Authority.open(tmp_path / "ca", Path("hunter2"))
 
 
 SAVED = {

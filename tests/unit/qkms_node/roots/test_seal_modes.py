@@ -7,17 +7,22 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from tests.unit.qkms_client.conftest import write_profile
+from tests.unit.qkms_client.test_secret_input import BINARY, TEXT_FILES, TYPED
 
 import softhsm
 from local_node import local_node
+from qkms.programs.passphrases import list_unseal_attempts
 from qkms_chaos.canary import search_tree
 from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient
 from qkms_client import errors as e
+from qkms_client.cli.main import main
 from qkms_client.types import NodeStatus
 from qkms_node.config_sections import SealSection
 from qkms_node.pki import Identity
 from qkms_node.service.root_store.roots import RootStoreError
+from qkms_node.service.root_store.seals.making import SealMaker
 from qkms_node.unseal_command import UnsealFailed, unseal
 
 PASSPHRASE = b"correct horse battery staple"
@@ -158,6 +163,52 @@ async def test_another_seal_mode_or_key_file_is_refused_with_a_remedy(tmp_path: 
         with pytest.raises(RootStoreError, match=problem):
             async with local_node(tmp_path):
                 pass
+
+
+def configure_secret(folder, content):
+    (folder / "secret").write_bytes(content)
+    (folder / "secret").chmod(0o600)
+    section = SealSection(
+        mode="passphrase", secret_file=folder / "secret", argon2_memory_kib=8192, argon2_passes=1
+    )
+    return SealMaker(section, "test", "node-1")
+
+
+@pytest.mark.parametrize(
+    ("content", "passphrase"),
+    [*((content, TYPED.encode()) for content in TEXT_FILES.values()), (BINARY, BINARY), (b"a\r\nb\r\n", b"a\nb")],
+)
+def test_secret_file_is_normalized_and_opens_old_stores(tmp_path, content, passphrase):
+    maker = configure_secret(tmp_path, content)
+    new = maker.make(None, b"").seal(b"roots")
+    assert maker.make(new, passphrase).open(new) == b"roots"
+    old = maker.make(None, content.removesuffix(b"\n").removesuffix(b"\r")).seal(b"roots")
+    assert maker.make(old, b"").open(old) == b"roots"
+
+
+@pytest.mark.parametrize("mode", ["passphrase"], indirect=True)
+@pytest.mark.parametrize("content", [TEXT_FILES["UTF-16"], BINARY, BINARY * 200], ids=["text", "binary", "large"])
+async def test_both_unseal_commands_open_old_stores(tmp_path, mode, content):
+    (tmp_path / "typed").write_bytes(content)
+    async with local_node(tmp_path, seal=mode.section) as node, AsyncClient(node.profile()) as kms:
+        await kms.unseal("node-1", content.split(b"\n")[0])
+        await kms.seal("node-1")
+        assert await asyncio.to_thread(unseal, node.config, tmp_path / "typed", None) == "node-1: unsealed"
+        await kms.seal("node-1")
+        profile = write_profile(node.profile(), tmp_path / "profile.toml")
+        command = ["unseal", "--all", "--secret-file", str(tmp_path / "typed"), "--profile", str(profile)]
+        await asyncio.to_thread(main, command, standalone_mode=False)
+        assert not node.roots().sealed
+
+
+@pytest.mark.parametrize("mode", ["pkcs11 with a PIN file"], indirect=True)
+def test_pin_file_in_utf_16_opens_token(mode):
+    mode.section.secret_file.write_text(f"{softhsm.PIN.decode()}\r\n", encoding="utf-16")
+    SealMaker(mode.section, "test", "node-1").make(None, b"").wipe()
+
+
+def test_plain_pin_costs_one_attempt():
+    assert list_unseal_attempts("12é4\r\nnote\r\n".encode(), stored_passphrase=False) == ["12é4".encode()]
 
 
 async def test_only_the_nodes_own_certificate_unseals_it(tmp_path: Path) -> None:

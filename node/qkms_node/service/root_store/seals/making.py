@@ -1,15 +1,20 @@
 """Creates the seal configured in [seal], and reads its secret."""
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
+from qkms.errors import InvalidInput
+from qkms.programs.passphrases import (
+    MAX_SEAL_INPUT_BYTES,
+    list_unseal_attempts,
+)
+from qkms.programs.redaction import describe_secret_file
 from qkms.programs.secret_files import exposure
 from qkms_node.config_sections import SealSection
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.passphrase import PassphraseSeal
-from qkms_node.service.root_store.seals.seal import Seal, SealError, SecretNeeded
-
-MAX_SECRET_BYTES = 4096
+from qkms_node.service.root_store.seals.seal import Seal, SealError, SealRejected, SecretNeeded
 
 
 class SealMaker:
@@ -44,6 +49,11 @@ class SealMaker:
 
         May take as long as Argon2id or the token needs. Raises SealError.
         """
+        if not secret and self.mode in ("passphrase", "pkcs11"):
+            *earlier, secret = self._list_configured(stored)
+            for attempt in earlier:
+                with suppress(SealRejected):
+                    return self.make(stored, attempt)
         section, names = self._section, (self._cluster_id, self._node_id)
         match section.mode:
             case "keyfile":
@@ -56,7 +66,7 @@ class SealMaker:
                 return KeyFileSeal(section.key_file, *names)
             case "passphrase":
                 return PassphraseSeal(
-                    secret or self._configured("passphrase"),
+                    secret,
                     stored,
                     *names,
                     memory_kib=section.argon2_memory_kib,
@@ -64,7 +74,7 @@ class SealMaker:
                     lanes=section.argon2_lanes,
                 )
             case "pkcs11":
-                return self._token(secret or self._configured("PIN"), may_make_key=stored is None)
+                return self._token(secret, may_make_key=stored is None)
             case "peers":
                 raise AssertionError("nothing is sealed in mode peers")
 
@@ -85,7 +95,17 @@ class SealMaker:
             may_make_key=may_make_key,
         )
 
-    def _configured(self, what: str) -> bytes:
+    def _list_configured(self, stored: bytes | None) -> list[bytes]:
+        passphrase = self.mode == "passphrase"
+        content = self._read_configured("passphrase" if passphrase else "PIN")
+        try:
+            return list_unseal_attempts(
+                content, stored_passphrase=passphrase and stored is not None, multiline=passphrase
+            )
+        except InvalidInput as error:
+            raise SealError(f"{self._section.secret_file or 'seal.secret_fd'}: {error}") from None
+
+    def _read_configured(self, what: str) -> bytes:
         if self._section.secret_file is not None:
             return _from_file(self._section.secret_file)
         if self._section.secret_fd is not None and not self._descriptor_read:
@@ -99,24 +119,17 @@ def _from_file(path: Path) -> bytes:
         exposed = exposure(path)
         secret = path.read_bytes()
     except OSError as error:
-        raise SealError(f"{path}: cannot read the secret: {error.strerror}") from error
+        raise SealError(
+            f"seal.secret_file {describe_secret_file(path)}: cannot read the secret: {error.strerror}"
+        ) from None
     if exposed:
         raise SealError(f"{path}: {exposed}")
-    return one_line(secret, str(path))
+    return secret
 
 
 def _from_descriptor(number: int) -> bytes:
     try:
         with os.fdopen(number, "rb") as file:
-            secret = file.read(MAX_SECRET_BYTES + 2)
+            return file.read(MAX_SEAL_INPUT_BYTES)
     except OSError as error:
         raise SealError(f"seal.secret_fd {number}: cannot read the secret: {error.strerror}") from error
-    return one_line(secret, f"descriptor {number}")
-
-
-def one_line(secret: bytes, where: str) -> bytes:
-    """Strips the trailing line break from a secret. Raises SealError."""
-    line = secret.removesuffix(b"\n").removesuffix(b"\r")
-    if not 1 <= len(line) <= MAX_SECRET_BYTES:
-        raise SealError(f"{where}: a secret must have 1 to {MAX_SECRET_BYTES} bytes; this one has {len(line)}")
-    return line

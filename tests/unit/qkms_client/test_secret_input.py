@@ -1,0 +1,236 @@
+"""Passphrases, shares and imported keys, in the forms in which people and programs save them."""
+
+import base64
+import hmac
+import json
+import subprocess
+import sys
+from pathlib import Path
+from unicodedata import normalize
+from uuid import uuid4
+
+import pytest
+import structlog.testing
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from tests.unit.qkms_client.test_private_keys import expected, openssl, private_key
+from tests.unit.qkms_client.test_root_commands import Line
+
+from qkms.errors import InvalidInput
+from qkms_chaos.cluster.waits import patient
+from qkms_client import Client
+from qkms_client.cli.failure import UNTRUSTED, USAGE
+from qkms_client.errors import PrivateKeyInvalid
+from qkms_client.key_material import Format, decode_material
+from qkms_client.testing import MemoryServer
+
+TYPED = "Grüße aus Zürich"
+TEXT_FILES = {
+    "byte order mark": f"{TYPED}\r\n".encode("utf-8-sig"),
+    "UTF-16": f"{TYPED}\r\n".encode("utf-16"),
+    "decomposed": normalize("NFD", f"{TYPED}\n").encode(),
+}
+BINARY = b"a\n" + bytes(range(226, 256))
+SECRET = bytes(range(192, 256))
+
+
+def encode_url(data):
+    data = data.to_bytes(-(-data.bit_length() // 8)) if isinstance(data, int) else data
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+OCT = {"kty": "oct", "k": encode_url(SECRET)}
+
+
+@pytest.fixture(scope="module")
+def server():
+    with structlog.testing.capture_logs(), MemoryServer(timeout_s=patient(15)) as running:
+        yield running
+
+
+@pytest.fixture
+def qkms(server, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Line(server, tmp_path)
+
+
+def run_backup(qkms, verb, passphrase, code=0):
+    return qkms("backup", verb, "backup", "--passphrase-file", "-", data=passphrase, code=code)
+
+
+def save_like_first_release(server, content):
+    passphrase = content.split(b"\n", 1)[0].removesuffix(b"\r")
+    with Client(server.profile("operator")) as client, Path("backup").open("wb") as file:
+        client.save_backup(file.write, passphrase=passphrase, argon2_memory_kib=8192)
+
+
+@pytest.mark.parametrize("content", TEXT_FILES.values(), ids=TEXT_FILES)
+def test_backup_opens_with_typed_passphrase(qkms, content):
+    assert not run_backup(qkms, "save", content).stderr
+    run_backup(qkms, "verify", TYPED)
+
+
+@pytest.mark.parametrize("content", TEXT_FILES.values(), ids=TEXT_FILES)
+def test_old_backup_opens_with_file_and_typed_passphrase(server, qkms, content):
+    save_like_first_release(server, content)
+    assert not run_backup(qkms, "verify", content).stderr
+    run_backup(qkms, "verify", TYPED)
+    run_backup(qkms, "verify", TYPED[:-1], UNTRUSTED)
+
+
+@pytest.mark.parametrize("content", [BINARY, b"-----BEGIN KEY-----\nc2VjcmV0\n-----END KEY-----\n"])
+def test_binary_and_pem_passphrase_files_are_used_whole(qkms, content):
+    assert "whole file" in run_backup(qkms, "save", content).stderr
+    assert not run_backup(qkms, "verify", content).stderr
+    run_backup(qkms, "verify", content.splitlines()[0], UNTRUSTED)
+
+
+def test_old_backup_with_truncated_passphrase_opens_with_warning(server, qkms):
+    save_like_first_release(server, BINARY)
+    assert "save a new backup" in run_backup(qkms, "verify", BINARY).stderr
+
+
+def test_empty_passphrase_is_refused_and_ignored_lines_are_reported(qkms):
+    assert "is empty" in run_backup(qkms, "save", "\ufeff\r\n", USAGE).stderr
+    assert "only the first" in run_backup(qkms, "save", "# backups\nsecret\n").stderr
+
+
+def test_backup_through_pipes(qkms):
+    Path("pass").write_text(TYPED)
+    saved = qkms("backup", "save", "-", "--passphrase-file", "pass", "--json")
+    assert "revision" in json.loads(saved.stderr)
+    assert not Path("-").exists()
+    command = [Path(sys.executable).with_name("qkms"), "backup", "verify", "-", "--passphrase-file", "pass"]
+    assert subprocess.check_output(command, input=saved.stdout_bytes).startswith(b"stdin: intact")
+    both = qkms("backup", "verify", "-", "--passphrase-file", "-", data=saved.stdout_bytes, code=USAGE)
+    assert "only one input" in both.stderr
+
+
+def test_share_files_are_decoded_and_named(qkms):
+    one, two = json.loads(qkms("recovery", "init", "--shares", "2", "--threshold", "2", "--json").stdout)["shares"]
+    files = {
+        "one": f"{one}\r\n".encode("utf-8-sig"),
+        "two": f"{two}\r\n".encode("utf-16"),
+        "notes": b"in the safe",
+    }
+    for name, content in files.items():
+        Path(name).write_bytes(content)
+    command = ["recovery", "verify", *(f"--share-file={name}" for name in files)]
+    assert "skipped notes" in qkms(*command).stderr
+    qkms("recovery", "verify", data=b"".join(files.values()))
+    Path("notes").write_text(two[:-3])
+    assert "share number 1 of notes" in qkms(*command, code=USAGE).stderr
+
+
+@pytest.mark.parametrize(
+    "command", ["backup save b --passphrase-file", "unseal --all --secret-file", "keys import k --in"]
+)
+def test_secret_given_as_file_name_is_not_echoed(qkms, command):
+    output = qkms(*command.split(), "hunter2", code=USAGE).output
+    assert "No such file" in output
+    assert "hunter2" not in output
+
+
+def create_key(qkms, algorithm):
+    key = uuid4().hex
+    qkms("keys", "create", key, "--algorithm", algorithm, "--no-version")
+    return key
+
+
+@pytest.mark.parametrize(
+    ("option", "content", "secret"),
+    [
+        ("", SECRET, SECRET),
+        ("", b"\xff\xfe" + SECRET[:22], b"\xff\xfe" + SECRET[:22]),
+        ("", json.dumps(OCT, indent=2).encode("utf-16"), SECRET),
+        ("--format jwk", json.dumps({"keys": [OCT]}), SECRET),
+        ("--format raw", TEXT_FILES["UTF-16"], TEXT_FILES["UTF-16"]),
+        ("--format hex", f"0x{SECRET.hex()}\r\n".encode("utf-16"), SECRET),
+        ("--format hex", SECRET.hex(":").upper(), SECRET),
+        ("--format base64", encode_url(SECRET).encode("utf-8-sig"), SECRET),
+        ("--base64", base64.encodebytes(SECRET), SECRET),
+    ],
+    ids=range(9),
+)
+def test_imported_secret_reproduces_hmac(qkms, option, content, secret):
+    key = create_key(qkms, "HMAC_SHA256")
+    assert not qkms("keys", "import", key, *option.split(), data=content).stderr
+    qkms("keys", "validate", key, "1")
+    qkms("keys", "activate", key, "1")
+    assert qkms("mac", key, data=b"token").stdout_bytes == hmac.digest(secret, b"token", "sha256")
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "option", "content", "problem"),
+    [
+        ("HMAC_SHA256", "", f"{TYPED}\r\n", "line break"),
+        ("HMAC_SHA256", "", TYPED.encode("utf-8-sig"), "byte order mark"),
+        ("HMAC_SHA256", "", TYPED.encode("utf-16-le"), "UTF-16"),
+        ("HMAC_SHA256", "", base64.encodebytes(SECRET).strip(), "--format base64"),
+        ("HMAC_SHA256", "", '{"SecretString": "0123456789"}', "lacks 'kty'"),
+        ("HMAC_SHA256", "", json.dumps({"keys": [OCT, OCT]}), "exactly one"),
+        ("HMAC_SHA256", "--format pem", SECRET, "not in the format pem"),
+        ("HMAC_SHA256", "--format hex", "0x1, 0x2, " * 16, "pairs"),
+        ("HMAC_SHA256", "--format base64", TYPED, "not base64"),
+        ("HMAC_SHA256", "--format hex --base64", SECRET, "cannot be combined"),
+        ("AES_256_GCM", "", SECRET[:16].hex(), "64 digits"),
+        ("ML_KEM_768", "", json.dumps(OCT), "a symmetric key"),
+    ],
+    ids=range(12),
+)
+def test_input_that_would_become_another_key_is_refused(qkms, algorithm, option, content, problem):
+    key = create_key(qkms, algorithm)
+    assert problem in qkms("keys", "import", key, *option.split(), data=content, code=USAGE).stderr
+    assert json.loads(qkms("keys", "versions", key, "--json").stdout) == []
+
+
+def test_ambiguous_secret_is_imported_with_warning(qkms):
+    assert "--format hex" in qkms("keys", "import", create_key(qkms, "HMAC_SHA256"), data=SECRET.hex()).stderr
+    echoed = base64.b64encode(f"{TYPED}\n".encode())
+    assert "line break" in qkms("keys", "import", create_key(qkms, "HMAC_SHA256"), "--base64", data=echoed).stderr
+
+
+def test_private_key_does_not_become_hmac_key(server, qkms):
+    key, pem = create_key(qkms, "HMAC_SHA256"), private_key("p384")
+    for content in (pem, pem.decode().encode("utf-16"), expected(pem)):
+        assert "an asymmetric key" in qkms("keys", "import", key, data=content, code=USAGE).stderr
+    with Client(server.profile("operator")) as client, pytest.raises(PrivateKeyInvalid, match="HMAC_SHA256"):
+        client.import_private_key(key, pem)
+
+
+@pytest.mark.parametrize("passphrase", ["", TYPED])
+def test_pkcs12_is_decoded(tmp_path, passphrase):
+    (tmp_path / "key").write_bytes(private_key("p384"))
+    content = openssl(
+        "pkcs12", "-export", "-nocerts", "-inkey", str(tmp_path / "key"), "-passout", f"pass:{passphrase}"
+    )
+    assert decode_material(content, Format.PKCS12, lambda: TEXT_FILES["UTF-16"]).data == expected(
+        private_key("p384")
+    )
+
+
+@pytest.mark.parametrize("kind", ["rsa", "p384", "ed25519"])
+def test_private_jwk_is_decoded(kind):
+    key = load_pem_private_key(private_key(kind), None)
+    public = key.public_key()
+    if kind == "rsa":
+        jwk, own = {"kty": "RSA"}, key.private_numbers()
+        members = {"n": own.public_numbers.n, "e": 65537, "d": own.d, "p": own.p, "q": own.q}
+    elif kind == "p384":
+        jwk, own = {"kty": "EC", "crv": "P-384"}, key.private_numbers()
+        members = {"x": own.public_numbers.x, "y": own.public_numbers.y, "d": own.private_value}
+    else:
+        jwk, members = (
+            {"kty": "OKP", "crv": "Ed25519"},
+            {"x": public.public_bytes_raw(), "d": key.private_bytes_raw()},
+        )
+    jwk |= {name: encode_url(value) for name, value in members.items()}
+    assert decode_material(json.dumps(jwk).encode(), None, bytes).data == expected(private_key(kind))
+    with pytest.raises(InvalidInput, match="damaged"):
+        decode_material(json.dumps(jwk | {"d": encode_url(SECRET[:32])}).encode(), None, bytes)
+
+
+def test_wrapping_key_on_stdout_is_not_mixed_with_its_name(qkms):
+    key = create_key(qkms, "AES_256_GCM")
+    result = qkms("keys", "import-parameters", key, "--public-out", "-")
+    assert len(result.stdout_bytes) == 1184
+    assert result.stderr.startswith(f"keys/{key}/")
