@@ -9,12 +9,11 @@ from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 
+from qkms.durations import parse_duration
 from qkms_node.errors import InvalidField
 
 MARK = "vault:v"
 _SEALED = re.compile(r"vault:v([1-9][0-9]{0,8}):(.+)", re.DOTALL)
-_DURATION = re.compile(r"([0-9]+)(ms|s|m|h|d)?")
-_UNITS = {"ms": "milliseconds", "s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 
 Body = Mapping[str, Any]
 
@@ -54,14 +53,15 @@ def number(body: Body, name: str, default: int = 0) -> int:
 
 
 def duration(body: Body, name: str) -> timedelta | None:
-    """A time in seconds, or as text with a unit such as `24h`; None if it is absent."""
+    """A time in seconds, or as text with units such as `1h30m`; None if it is absent."""
     value = body.get(name)
     if value is None or value == "":
         return None
-    found = _DURATION.fullmatch(str(value))
-    if found is None or len(found[1]) > 9:
-        raise InvalidField(name, "must be a number of seconds, or a time such as 24h")
-    return timedelta(**{_UNITS[found[2] or "s"]: int(found[1])})
+    try:
+        seconds = parse_duration(str(value))
+    except ValueError as error:
+        raise InvalidField(name, str(error)) from None
+    return timedelta(seconds=seconds)
 
 
 def message(time: timedelta) -> Duration:

@@ -4,7 +4,7 @@ import pytest
 
 from qkms.v1 import crypto_pb2, key_pb2
 from qkms_node.errors import QkmsError
-from qkms_node.integrations.vault import hashes
+from qkms_node.integrations.vault import fields, hashes
 from qkms_node.integrations.vault.encryption import Encryption
 from qkms_node.integrations.vault.keys import Keys
 from qkms_node.integrations.vault.macs import Macs
@@ -30,6 +30,11 @@ class Calls:
         self.made += requests
         known = self._answers[method.partition("/")[2]]
         return [known.pop(0) if len(known) > 1 else known[0] for _ in requests]
+
+
+@pytest.mark.parametrize("value", [5400, "5400", "90m", "1.5h", "1h30m0s"])
+def test_durations_are_read_as_in_vault(value):
+    assert fields.duration({"increment": value}, "increment").total_seconds() == 5400
 
 
 async def test_two_first_encryptions_at_once_both_succeed():
