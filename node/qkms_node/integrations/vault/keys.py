@@ -15,6 +15,11 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.integrations.vault import fields
 from qkms_node.integrations.vault.answers import Answer
 from qkms_node.integrations.vault.fields import Body
+from qkms_node.keys import algorithms
+from qkms_node.keys.data import derived_key
+from qkms_node.keys.encoding import ENCODINGS
+from qkms_node.keys.forms import Pkcs8
+from qkms_node.keys.secret import VersionSecret
 from qkms_node.rpc.local_calls import LocalCalls
 
 DEFAULT_TYPE = "aes256-gcm96"
@@ -39,8 +44,17 @@ NAMES = {algorithm: name for name, algorithm in TYPES.items()} | _MORE_NAMES
 SYMMETRIC = frozenset({pb.AES_256_GCM, pb.HMAC_SHA256, pb.HMAC_SHA512})
 ENCRYPTING = frozenset({pb.AES_256_GCM, pb.RSA_3072_OAEP_SHA256, pb.RSA_4096_OAEP_SHA256})
 USABLE = (pb.ACTIVE, pb.DEACTIVATED)
-EXPORTS = ("encryption-key", "signing-key", "hmac-key", "public-key")
-SYMMETRIC_BYTES, ED25519_BYTES = (32, 64), 32
+_RSA = {name for name in algorithms.ALGORITHMS if name.startswith("RSA_")}  # in Vault, these sign and encrypt
+EXPORTS = {
+    "encryption-key": {*algorithms.ENCRYPTION, *algorithms.KEMS, *_RSA},
+    "signing-key": {*algorithms.SIGNATURES, *_RSA},
+    "hmac-key": {*algorithms.MACS, *algorithms.SEALING},
+    "public-key": {*algorithms.WITH_PUBLIC_KEY},
+}
+"""The algorithms that have each type of export."""
+HMAC_CONTEXT, HMAC_KEY_BYTES = {"purpose": "hmac"}, 32
+"""How the HMAC key of an encryption key is derived."""
+ED25519_BYTES = 32
 PAGE = 1_000
 ATTEMPTS = 5
 
@@ -156,6 +170,10 @@ class Keys:
         if kind not in EXPORTS:
             raise InvalidField("type", f"must be one of {', '.join(EXPORTS)}")
         key = await self._get(principal, name)
+        algorithm = pb.KeyAlgorithm.Name(key.algorithm)
+        if algorithm not in EXPORTS[kind]:
+            offered = " or ".join(other for other, supported in EXPORTS.items() if algorithm in supported)
+            raise InvalidField("type", f"does not fit: {name} ({algorithm}) has no {kind}; export its {offered}")
         if version in ("", "latest"):
             numbers = (
                 [key.primary_version]
@@ -163,9 +181,12 @@ class Keys:
                 else [found.version async for found in self._versions(principal, key)]
             )
         else:
-            numbers = [fields.number({"version": version}, "version")]
-        read = self._public if kind == "public-key" else self._material
-        keys = {str(number): await read(principal, name, number) for number in numbers}
+            numbers = [fields.number({"version": version.removeprefix("v")}, "version")]
+        if 0 in numbers:
+            raise InvalidField("version", f"names no version of {name}; they are numbered from 1")
+        keys = {
+            str(number): await self._export_version(principal, kind, name, algorithm, number) for number in numbers
+        }
         return Answer({"name": name, "type": NAMES.get(key.algorithm, "other"), "keys": keys})
 
     async def _get(self, principal: str, name: str) -> pb.Key:
@@ -192,14 +213,22 @@ class Keys:
             return fields.encoded(response.public_key[-ED25519_BYTES:])
         return _pem("PUBLIC KEY", response.public_key)
 
-    async def _material(self, principal: str, name: str, number: int) -> str:
+    async def _export_version(self, principal: str, kind: str, name: str, algorithm: str, number: int) -> str:
+        if kind == "public-key":
+            return await self._public(principal, name, number)
         private = WrappingPrivateKey.generate(Method.MLKEM768_AES_KWP)
         request = pb.ExportVersionRequest(
             name=f"{key_name(name)}/versions/{number}", method=key_pb2.MLKEM768_AES_KWP, public_key=private.public
         )
         response = await self._calls.call(principal, "KeyService/ExportVersion", request)
         material = private.unwrap(response.wrapped_material, request.name)
-        return fields.encoded(material) if len(material) in SYMMETRIC_BYTES else _pem("PRIVATE KEY", material)
+        if kind == "hmac-key" and algorithm in algorithms.SEALING:
+            # Not by DeriveKey: an export needs `keys.export` and an exportable key, and nothing else.
+            with VersionSecret(material) as secret:
+                material = derived_key(secret, algorithm, name, number, HMAC_CONTEXT, HMAC_KEY_BYTES)
+        if isinstance(ENCODINGS[algorithm], Pkcs8):
+            return _pem("PRIVATE KEY", material)
+        return fields.encoded(material)
 
 
 def _described(key: pb.Key, versions: dict[str, Any]) -> dict[str, Any]:

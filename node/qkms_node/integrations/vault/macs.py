@@ -14,11 +14,8 @@ from qkms_node.integrations.vault import fields, hashes
 from qkms_node.integrations.vault.answers import Answer
 from qkms_node.integrations.vault.fields import Body
 from qkms_node.integrations.vault.items import Results, answer_each, attempted, call_each
-from qkms_node.integrations.vault.keys import key_name
+from qkms_node.integrations.vault.keys import HMAC_CONTEXT, HMAC_KEY_BYTES, key_name
 from qkms_node.rpc.local_calls import LocalCalls
-
-CONTEXT = {"purpose": "hmac"}
-KEY_BYTES = 32
 
 
 class Macs:
@@ -95,7 +92,9 @@ class Macs:
         return False
 
     async def _derived(self, principal: str, name: str, version: int) -> tuple[bytes, int]:
-        request = pb.DeriveKeyRequest(name=key_name(name), version=version, context=CONTEXT, length=KEY_BYTES)
+        request = pb.DeriveKeyRequest(
+            name=key_name(name), version=version, context=HMAC_CONTEXT, length=HMAC_KEY_BYTES
+        )
         made = await self._calls.call(principal, "CryptoService/DeriveKey", request)
         return made.derived_key, made.version
 
