@@ -8,6 +8,7 @@ from asyncio import to_thread
 from dataclasses import replace
 from pathlib import Path
 
+import httpx
 import pytest
 
 from forwarding import forwarding
@@ -15,7 +16,7 @@ from other_programs import program
 from qkms_chaos.cluster.network import HOST
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient
+from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_client import Client, Grade, load_profile
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -44,7 +45,8 @@ class Vault:
         data.mkdir()
         (folder / "vault.hcl").write_text(SERVER.format(host=HOST, port=port, other=other, folder=data) + seal)
         self._vault = program("vault")
-        self._environment = os.environ | {"VAULT_ADDR": f"http://{HOST}:{port}"}
+        self.address = f"http://{HOST}:{port}"
+        self._environment = os.environ | {"VAULT_ADDR": self.address}
         command = [self._vault, "server", "-config", str(folder / "vault.hcl")]
         self.process = Process("vault", command, folder / "vault.log")
 
@@ -67,6 +69,19 @@ class Vault:
                 raise NotYet(f"the status is {status}")
 
         self.process.wait_ready(check, timeout_s=60)
+
+
+def read_seal(faces, key, address):
+    [seal] = re.findall(r"```hcl\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    for shown, real in (
+        ("https://10.0.0.1:8200", address),
+        ('"unseal"', f'"{key}"'),
+        ("the token from above", faces["vault"]["token"]),
+        ("/etc/vault.d/qkms-ca.pem", faces["vault"]["ca"]),
+    ):
+        assert shown in seal
+        seal = seal.replace(shown, real)
+    return seal
 
 
 def use(world, node, key):
@@ -92,17 +107,8 @@ async def test_a_vault_server_unseals_itself_after_a_rotation_and_without_any_on
         nodes = zip(healthy.nodes, faces["vault"]["addresses"], strict=True)
         return next(int(address.rpartition(":")[2]) for node, address in nodes if node not in down)
 
-    [seal] = re.findall(r"```hcl\n(.*?)```", PAGE.read_text(), re.DOTALL)
     async with forwarding(any_running_node) as balancer:
-        for shown, real in (
-            ("https://10.0.0.1:8200", f"https://{HOST}:{balancer}"),
-            ('"unseal"', f'"{key}"'),
-            ("the token from above", faces["vault"]["token"]),
-            ("/etc/vault.d/qkms-ca.pem", faces["vault"]["ca"]),
-        ):
-            assert shown in seal
-            seal = seal.replace(shown, real)
-        vault = Vault(tmp_path, seal)
+        vault = Vault(tmp_path, read_seal(faces, key, f"https://{HOST}:{balancer}"))
         try:
             await to_thread(vault.start, {"initialized": False})
             assert (await to_thread(vault.run, "operator", "init"))["root_token"]
@@ -119,6 +125,30 @@ async def test_a_vault_server_unseals_itself_after_a_rotation_and_without_any_on
                 down.remove(node)
         finally:
             vault.process.kill()
+
+
+def test_inspect_detects_a_snapshot_taken_without_the_seal(faces, healthy, new_key_id, tmp_path):
+    key, snapshot = new_key_id(), tmp_path / "snapshot"
+    inspect = [program("vault"), "operator", "raft", "snapshot", "inspect", snapshot]
+    healthy.payments.create_key(key)
+    vault = Vault(tmp_path, read_seal(faces, key, faces["vault"]["address"]))
+
+    def take_snapshot(*, valid):
+        url = f"{vault.address}/v1/sys/storage/raft/snapshot"
+        response = httpx.get(url, headers={"X-Vault-Token": token}, trust_env=False, timeout=patient(60))
+        snapshot.write_bytes(response.content)
+        found = response.status_code, subprocess.run(inspect, capture_output=True, check=False).returncode == 0
+        if found != (200, valid):
+            raise NotYet(f"status and validity are {found}")
+
+    try:
+        vault.start({"initialized": False})
+        token = vault.run("operator", "init")["root_token"]
+        wait_for("a valid snapshot", lambda: take_snapshot(valid=True), 60)
+        healthy.payments.disable_key(key)
+        wait_for("a broken snapshot with status 200", lambda: take_snapshot(valid=False), 60)
+    finally:
+        vault.process.kill()
 
 
 @pytest.fixture
