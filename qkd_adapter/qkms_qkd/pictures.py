@@ -1,7 +1,10 @@
 """Pictures as PNG or SVG, drawn by matplotlib, which only the extra `plot` installs."""
 
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
+
+from qkms.programs.arguments import STREAM
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -27,10 +30,19 @@ def new_figure(width: float, height: float) -> "Figure":
     return Figure(figsize=(width, height), dpi=DPI, layout="constrained")
 
 
-def save(figure: "Figure", path: Path) -> None:
-    """Writes the figure in the format that the name ends in. Equal figures give equal files. Raises OSError."""
+def choose_format(name: str) -> str:
+    """Returns the format that the name ends in, or svg for "-", which is stdout. Raises ValueError."""
+    suffix = ".svg" if name == STREAM else Path(name).suffix.lower()
+    if suffix not in FORMATS:
+        raise ValueError(f"{name}: the name of a plot must end in {' or '.join(FORMATS)}")
+    return suffix.removeprefix(".")
+
+
+def save(figure: "Figure", name: str) -> None:
+    """Writes the figure to a file or stdout. Equal figures give equal files. Raises OSError."""
     from matplotlib import rc_context
 
-    kind = path.suffix.lower().removeprefix(".")
+    kind = choose_format(name)
+    target = sys.stdout.buffer if name == STREAM else name
     with rc_context({"svg.hashsalt": "qkms"}):
-        figure.savefig(path, format=kind, metadata={"Date": None} if kind == "svg" else {})
+        figure.savefig(target, format=kind, metadata={"Date": None} if kind == "svg" else {})

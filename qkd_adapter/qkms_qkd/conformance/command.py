@@ -9,11 +9,11 @@ import asyncio
 import sys
 from collections import Counter
 from collections.abc import Sequence
-from pathlib import Path
 from typing import get_args
 
 import msgspec
 
+from qkms.programs.arguments import DurationArgument, parse_disk_path
 from qkms_qkd.conformance.etsi014_table import ETSI014_CASES
 from qkms_qkd.conformance.runner import Bench, Case, Outcome, Party, Verdict, run
 from qkms_qkd.conformance.skip_table import SKIP_CASES
@@ -28,13 +28,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.add_argument("url", metavar="URL", help="the KME to test: https://host:port")
     parser.add_argument("--protocol", required=True, choices=sorted(TABLES))
-    parser.add_argument("--ca", required=True, type=Path, help="PEM file of the CA of the KMEs")
+    parser.add_argument("--ca", required=True, type=parse_disk_path, help="PEM file of the CA of the KMEs")
     parser.add_argument("--local", required=True, metavar="ID", help="SAE id (SKIP: system id) of --certificate")
     parser.add_argument("--peer", required=True, metavar="ID", help="SAE id (SKIP: system id) at the other end")
     parser.add_argument("--peer-url", metavar="URL", help="the KME at the other end")
     for party, whose in (("", "the drawing SAE's"), ("peer-", "the peer's"), ("bystander-", "a third SAE's")):
         for part in _PAIR:
-            parser.add_argument(f"--{party}{part}", type=Path, required=not party, help=f"{whose} PEM file")
+            parser.add_argument(
+                f"--{party}{part}", type=parse_disk_path, required=not party, help=f"{whose} PEM file"
+            )
     for party, which in (("", "the KME"), ("peer-", "the peer's KME")):
         parser.add_argument(
             f"--{party}kme-identity",
@@ -44,7 +46,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "cn:NAME, a URI, or sha256:FINGERPRINT",
         )
     parser.add_argument("--old-ciphers", action="store_true", help="allow old ciphers too, with TLS 1.2")
-    parser.add_argument("--timeout", type=float, default=5.0, metavar="S", help="seconds for each request (5)")
+    parser.add_argument(
+        "--timeout",
+        type=DurationArgument(),
+        default=5.0,
+        metavar="DURATION",
+        help="time limit of each request (5s)",
+    )
     parser.add_argument("--json", action="store_true", help="print the report as one JSON object")
 
 

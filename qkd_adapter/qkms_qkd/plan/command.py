@@ -2,8 +2,8 @@
 
 import argparse
 import sys
-from pathlib import Path
 
+from qkms.programs.arguments import STREAM, describe_input
 from qkms_qkd.kme.toml_files import SettingsError
 
 DESCRIPTION = """\
@@ -20,7 +20,7 @@ A plan:
   [[links]]
   sites = ["berlin", "leipzig"]
   km = 150.0
-  db = 31.5                      # measured loss; default: 0.2 dB per km
+  db = 31.5                      # measured loss of the whole link; default: 0.2 dB per km
   device = "bb84"                # or "mdi", "twin-field", "repeater", or a section [devices.NAME]
 
   [cluster]                      # the nodes of qkms
@@ -36,28 +36,39 @@ docs/planning.md has all fields, and the models behind the rates."""
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
-    parser.add_argument("plan", type=Path, metavar="FILE", help="TOML file of the plan, see below")
+    parser.add_argument("plan", metavar="FILE", help="TOML file of the plan, see below; - for stdin")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
-    parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the network; FILE ends in .png or .svg")
+    parser.add_argument(
+        "--plot", metavar="FILE", help="draw the network; FILE ends in .png or .svg; - for SVG on stdout"
+    )
 
 
 def plan_command(options: argparse.Namespace) -> int:
     """Prints the result."""
     # Imports networkx here, because that takes as long as all other imports together.
-    from qkms_qkd.pictures import FORMATS, PlottingUnavailable
+    from qkms_qkd.pictures import PlottingUnavailable, choose_format
     from qkms_qkd.plan.drawing import draw
     from qkms_qkd.plan.file import read_plan
+    from qkms_qkd.plan.plausibility import find_warnings
     from qkms_qkd.plan.report import as_json, as_text, result_of
 
-    if options.plot is not None and options.plot.suffix.lower() not in FORMATS:
-        print(f"qkms-kme: {options.plot}: the name must end in {' or '.join(FORMATS)}", file=sys.stderr)
-        return 2
+    prefix = f"qkms-kme: {describe_input(options.plan)}"
     try:
-        result = result_of(read_plan(options.plan))
-    except SettingsError as error:
-        print(f"qkms-kme: {options.plan}: {error}", file=sys.stderr)
+        if options.plot is not None:
+            choose_format(options.plot)
+        plan = read_plan(options.plan)
+    except ValueError as error:
+        print(f"qkms-kme: {error}", file=sys.stderr)
         return 2
-    print(as_json(result) if options.json else as_text(result))
+    except SettingsError as error:
+        print(f"{prefix}: {error}", file=sys.stderr)
+        return 2
+    for warning in find_warnings(plan):
+        print(f"{prefix}: warning: {warning}", file=sys.stderr)
+    result = result_of(plan)
+    print(
+        as_json(result) if options.json else as_text(result), file=sys.stderr if options.plot == STREAM else None
+    )
     if options.plot is not None:
         try:
             draw(result, options.plot)

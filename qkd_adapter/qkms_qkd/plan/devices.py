@@ -148,6 +148,8 @@ class Repeater(_Device, frozen=True, kw_only=True, tag="repeater"):
         levels = spans.bit_length() - 1
         one = self.coupling**2 * transmittance(loss_db / spans) / 2  # half of all Bell states are recognised
         success = -math.expm1(self.modes * math.log1p(-one))
+        if success == 0:
+            return Performance(0.0, None)
         attempts = (3 / (2 * self.swap_success)) ** levels / success
         pair_s = attempts * km / spans / LIGHT_KM_PER_S
         kept = math.exp(-pair_s / self.memory_s)

@@ -1,7 +1,6 @@
 """Draws a plan as PNG or SVG: the map of its links, and rate over distance. Needs matplotlib, the extra `plot`."""
 
 import math
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import networkx as nx
@@ -19,7 +18,7 @@ BOUND_HZ = 1.0e9
 """Pulse rate for which the bound is drawn."""
 
 
-def draw(result: Result, path: Path) -> None:
+def draw(result: Result, path: str) -> None:
     """Writes the drawing. Raises PlottingUnavailable, OSError."""
     figure = new_figure(12.0, 6.0)
     where, rates = figure.subplots(1, 2)

@@ -80,7 +80,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
         return self.devices[name] if name in self.devices else BUILT_IN[name]
 
 
-def read_plan(path: Path) -> Plan:
+def read_plan(path: str | Path) -> Plan:
     """Reads a plan from a file. Raises SettingsError."""
     return parse_plan(read_bytes(path))
 
@@ -159,15 +159,7 @@ def _device_problems(at: str, device: Device) -> Iterator[tuple[str, str]]:
     for name, value in msgspec.structs.asdict(device).items():
         if isinstance(value, int | float) and not (0 <= value < 1e15 and math.isfinite(value)):
             yield f"{at}.{name}", f"must be 0 or more, not {value}"
-        share = name in (
-            "detector_efficiency",
-            "dark_counts",
-            "coupling",
-            "fidelity",
-            "swap_success",
-            "swap_quality",
-        )
-        if share and not 0 < value <= 1:
+        if name in _SHARES and not 0 < value <= 1:
             yield f"{at}.{name}", f"must be above 0 and at most 1, not {value}"
         if name == "misalignment" and not value < 0.5:
             yield f"{at}.{name}", f"must be below 0.5, not {value}"

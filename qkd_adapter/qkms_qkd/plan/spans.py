@@ -4,12 +4,17 @@ from collections.abc import Collection
 from pathlib import Path
 
 from qkms_qkd.kme.network.file import SpanSection
+from qkms_qkd.kme.paths import Warn
 from qkms_qkd.plan.capacity import capacities
 from qkms_qkd.plan.file import read_plan
+from qkms_qkd.plan.plausibility import find_warnings
 
 
-def spans_of(plan: Path, sites: Collection[str]) -> list[SpanSection]:
+def spans_of(path: Path, sites: Collection[str], warn: Warn) -> list[SpanSection]:
     """Every link between two of these sites that yields keys. Raises SettingsError."""
+    plan = read_plan(path)
+    for warning in find_warnings(plan):
+        warn(f"{path}: {warning}")
     return [
         SpanSection(
             sites=one.link.sites,
@@ -19,6 +24,6 @@ def spans_of(plan: Path, sites: Collection[str]) -> list[SpanSection]:
             secret_bps=one.secret_bps,
             qber=one.qber or 0.0,
         )
-        for one in capacities(read_plan(plan))
+        for one in capacities(plan)
         if one.secret_bps > 0 and set(one.link.sites) <= set(sites)
     ]

@@ -1,5 +1,6 @@
 """`qkms-kme plan`: routes, failures and stores of a planned network, its drawing, and its simulation."""
 
+import io
 import json
 from pathlib import Path
 
@@ -77,15 +78,47 @@ def test_a_wrong_field_is_named(old, new, field):
     assert refused.value.field == field
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "field", "hint"),
+    [
+        ("db = 9.8", "db = 0.23", "links[0].db", "write db = 9.66"),
+        ("km = 42.0", "km = 42000", "links[0].km", "write km = 42"),
+        ("km = 61.0", 'km = 61000\ndevice = "repeater"\nrepeaters = 1', "links[1].km", "write km = 61"),
+        ("km = 900.0", "km = 900\ndb = 8", "links[4].db", "about 27 dB"),
+        ("1.0e8", "100", "devices.telescope.pulse_rate_hz", "hertz"),
+        ("1.0e8", "1e8\nreconciliation = 0.95", "devices.telescope.reconciliation", "1.16"),
+        ("aperture_m = 1.0", "aperture_m = 30", "devices.telescope.beam.aperture_m", "metres"),
+    ],
+)
+def test_wrong_unit_gets_a_warning(capsys, monkeypatch, old, new, field, hint):
+    text = EXAMPLE.read_text().replace(old, new, 1)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+    _, printed = planned(capsys, "-", "--json")
+    assert json.loads(printed.out)["links"]
+    [warning] = printed.err.splitlines()
+    assert warning.startswith(f"qkms-kme: stdin: warning: {field}: ")
+    assert hint in warning
+
+
+def test_plot_on_stdout_moves_the_report_to_stderr(capsys):
+    _, printed = planned(capsys, EXAMPLE, "--plot", "-")
+    assert printed.out.startswith("<?xml")
+    assert printed.out.endswith("</svg>\n")
+    assert "harbour" in printed.err
+
+
 def test_simulated_kmes_have_the_planned_rates(tmp_path):
     sites = "".join(
         f'[[sites]]\nid = "{name}"\nlisten = "127.0.0.1:{port}"\nlink_listen = "127.0.0.1:{port + 100}"\n'
         for port, name in enumerate(("harbour", "campus", "capital"), 9_301)
     )
-    head = f'data_dir = "{{site}}"\nplan = "{EXAMPLE}"\n[tls]\nca = "a"\ncertificate = "b"\nprivate_key = "c"\n'
+    head = 'data_dir = "{site}"\nplan = "plan.toml"\n[tls]\nca = "a"\ncertificate = "b"\nprivate_key = "c"\n'
     path = tmp_path / "network.toml"
     path.write_text(head + sites)
-    [link] = read_network(path, pytest.fail).settings("capital").links
+    (tmp_path / "plan.toml").write_text(EXAMPLE.read_text().replace("db = 9.8", "db = 0.23"))
+    warnings = []
+    [link] = read_network(path, warnings.append).settings("capital").links
+    assert ["links[0].db" in warning for warning in warnings] == [True]
     assert (link.peer, link.model) == ("campus", "given")
     made = GivenProduction(link.length_km, 1.0, 0.11, since_s=0.0, secret_bps=link.secret_bps, qber=link.qber)
     assert made.take(256, 20_000, 3_600.0) == int(link.secret_bps * 3_600 / 256)

@@ -6,8 +6,9 @@ Exit status: 0 when the run finishes, with or without a key; 2 when the caller m
 import argparse
 import secrets
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING
+
+from qkms.programs.arguments import STREAM
 
 if TYPE_CHECKING:
     from qkms_qkd.bb84.physics.attacks import Attack
@@ -44,7 +45,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--dead-time", type=int, default=0, metavar="N", help="pulses missed after a click (0)")
     parser.add_argument("--json", action="store_true", help="print the report as one JSON object")
     parser.add_argument(
-        "--plot", type=Path, metavar="FILE", help="plot QBER and key rate by distance; FILE ends in .png or .svg"
+        "--plot",
+        metavar="FILE",
+        help="plot QBER and key rate by distance; FILE ends in .png or .svg; - for SVG on stdout",
     )
     parser.add_argument(
         "--benchmark", action="store_true", help="only measure pulses per second, compared with a plain loop"
@@ -58,7 +61,7 @@ def simulate_command(options: argparse.Namespace) -> int:
     from qkms_qkd.bb84.simulate.plot import plot
     from qkms_qkd.bb84.simulate.report import as_json, as_text
     from qkms_qkd.bb84.simulate.run import simulate
-    from qkms_qkd.pictures import FORMATS, PlottingUnavailable
+    from qkms_qkd.pictures import PlottingUnavailable, choose_format
 
     seed = options.seed if options.seed is not None else secrets.randbits(32)
     try:
@@ -72,8 +75,8 @@ def simulate_command(options: argparse.Namespace) -> int:
             dead_time_pulses=options.dead_time,
         )
         attack = attack_named(options.attack, options.eve)
-        if options.plot is not None and options.plot.suffix.lower() not in FORMATS:
-            raise ValueError(f"{options.plot}: the name of a plot must end in {' or '.join(FORMATS)}")
+        if options.plot is not None:
+            choose_format(options.plot)
     except ValueError as error:
         return _refuse(error)
     if options.benchmark:
@@ -82,7 +85,7 @@ def simulate_command(options: argparse.Namespace) -> int:
     progress = _Progress(sys.stderr.isatty())
     run = simulate(setup, attack, options.pulses, seed, progress.show)
     progress.end()
-    print(as_json(run) if options.json else as_text(run))
+    print(as_json(run) if options.json else as_text(run), file=sys.stderr if options.plot == STREAM else None)
     if options.plot is not None:
         try:
             plot(run, options.plot)

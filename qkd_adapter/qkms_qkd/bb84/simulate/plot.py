@@ -6,7 +6,6 @@ decoys and with vacuum and one weak decoy. Needs matplotlib, the extra `plot`.
 """
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -26,7 +25,7 @@ _LEAST_RATE = 1e-8
 _BLUE, _RED, _GREY = "#1f5f99", "#c0392b", "#777777"
 
 
-def plot(run: Simulation, path: Path) -> None:
+def plot(run: Simulation, path: str) -> None:
     """Writes the plot. Raises PlottingUnavailable, OSError."""
     figure = new_figure(8.0, 8.4)
     qber_axes, rate_axes = figure.subplots(2, 1, sharex=True)

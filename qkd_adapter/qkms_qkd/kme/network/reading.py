@@ -18,5 +18,5 @@ def read_network(path: str | Path, warn: Warn) -> NetworkFile:
     from qkms_qkd.plan.spans import spans_of
 
     base = choose_base({"plan": network.plan}, Path(path).parent, warn)
-    planned = spans_of(resolve_path("plan", network.plan, base), network.names())
+    planned = spans_of(resolve_path("plan", network.plan, base), network.names(), warn)
     return checked(replace(network, links=[*network.links, *planned]))
