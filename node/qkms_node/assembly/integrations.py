@@ -45,12 +45,19 @@ class IntegrationMaker:
         if sections.xks is not None:
             yield self._xks()
         if sections.kmip is not None:
-            from qkms_node.integrations.kmip.api import KmipApi
-            from qkms_node.integrations.kmip.server import KmipServer
-            from qkms_node.integrations.listeners import Face
+            yield self._kmip()
 
-            server = KmipServer(KmipApi(self._calls, version("qkms")).answer)
-            yield Face("kmip", sections.kmip, server, ssl.CERT_REQUIRED)
+    def _kmip(self) -> "Face":
+        from qkms_node.integrations.kmip.api import KmipApi
+        from qkms_node.integrations.kmip.objects import Objects
+        from qkms_node.integrations.kmip.server import KmipServer
+        from qkms_node.integrations.kmip.unique_names import UniqueNames
+        from qkms_node.integrations.listeners import Face
+
+        base, section = self._base, self._base.config.integrations.kmip
+        assert section is not None
+        objects = Objects(self._calls, UniqueNames(self._calls, base.store, base.freshness))
+        return Face("kmip", section, KmipServer(KmipApi(objects, version("qkms")).answer), ssl.CERT_REQUIRED)
 
     def _vault(self) -> "Face":
         from qkms_node.integrations.http import HttpServer

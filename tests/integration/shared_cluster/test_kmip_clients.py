@@ -3,11 +3,15 @@
 import hashlib
 import socket
 import ssl
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from pykmip import AttributeFactory, KmipOperationFailure, Name, ProxyKmipClient, SymmetricKey, enums
+from qkms_chaos.cluster.waits import patient
 from qkms_node.integrations.kmip.names import KEY_COMPROMISE, Operation, Reason, State, Tag
 from qkms_node.integrations.kmip.ttlv import Item, Type, decode, encode, structure
 
@@ -91,6 +95,41 @@ def test_keys_of_others_are_taken_in_and_used(client_of):
             refusal(lambda: client.register(SymmetricKey(AES, 128, bytes(16)))) is enums.ResultReason.INVALID_FIELD
         )
         assert refusal(lambda: client.get("absent")) is enums.ResultReason.ITEM_NOT_FOUND
+
+
+@pytest.mark.parametrize("version", [enums.KMIPVersion.KMIP_1_4, enums.KMIPVersion.KMIP_2_0], ids=lambda v: v.name)
+def test_pykmip_pages_through_its_own_objects(client_of, version):
+    info = {"application_namespace": "disks", "application_data": str(uuid4())}
+    sought = [AttributeFactory().create_attribute(enums.AttributeType.APPLICATION_SPECIFIC_INFORMATION, info)]
+    with client_of(version) as client:
+        keys = [
+            SymmetricKey(AES, 256, bytes(range(32)), name=str(uuid4()), app_specific_info=[info]) for _ in range(3)
+        ]
+        first, second, third = map(client.register, keys)
+        client.create(AES, 256)
+        pages = [client.locate(maximum_items=2, offset_items=at, attributes=sought) for at in (0, 2, 3)]
+        assert pages == [[third, second], [first], []]
+        assert client.get_attributes(first)[1][-1].attribute_value == sought[0].attribute_value
+
+
+def test_clients_that_race_for_a_name_at_different_nodes_get_one_key(client_of):
+    names, barrier = [str(uuid4()) for _ in range(3)], threading.Barrier(3, timeout=patient(30))
+
+    def create_or_find(client, name):
+        barrier.wait()
+        try:
+            return [client.create(AES, 256, name=name)]
+        except KmipOperationFailure:
+            return client.locate(attributes=[named(name)])
+
+    def run(node):
+        with client_of(enums.KMIPVersion.KMIP_1_4, node) as client:
+            return [create_or_find(client, name) for name in names]
+
+    with ThreadPoolExecutor(3) as pool:
+        first, second, third = pool.map(run, range(3))
+    assert first == second == third
+    assert [len(uids) for uids in first] == [1, 1, 1]
 
 
 class Wire:

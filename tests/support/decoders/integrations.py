@@ -9,7 +9,7 @@ from decoders.table import NO_TOML, Decoder, file, folder
 from qkms_client import cloud_imports
 from qkms_client.errors import InvalidField
 from qkms_node.errors import QkmsError
-from qkms_node.integrations.kmip import ttlv
+from qkms_node.integrations.kmip import labels, ttlv
 from qkms_node.integrations.vault import api as vault_api
 from qkms_node.integrations.vault import fields
 from qkms_node.integrations.xks import api as xks_api
@@ -51,6 +51,13 @@ DECODERS = (
                 ],
             )
         ),
+        (ttlv.Malformed,),
+    ),
+    Decoder(
+        "labels of a KMIP object",
+        ("qkms_node.integrations.kmip.labels",),
+        lambda raw: labels.decode_labels({f"{labels.METADATA}-0": raw.decode("latin-1")}),
+        b"QgElAQAAABBCAFYHAAAAAWEAAAAAAAAA",
         (ttlv.Malformed,),
     ),
     Decoder(

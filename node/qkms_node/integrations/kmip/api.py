@@ -3,6 +3,7 @@
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any
 
 from cryptography.exceptions import InvalidTag
@@ -10,9 +11,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.integrations.kmip import attributes
+from qkms_node.integrations.kmip.locate import parse_search
 from qkms_node.integrations.kmip.names import (
     AES,
-    ATTRIBUTE_NAMES,
     CONTINUE,
     GCM,
     KEY_COMPROMISE,
@@ -23,10 +24,10 @@ from qkms_node.integrations.kmip.names import (
     Reason,
     State,
     Tag,
+    Version,
 )
 from qkms_node.integrations.kmip.objects import KEY_BYTES, Objects
 from qkms_node.integrations.kmip.ttlv import Item, Malformed, Type, decode, encode, structure
-from qkms_node.rpc.local_calls import LocalCalls
 
 VERSIONS = ((2, 1), (2, 0), (1, 4), (1, 3), (1, 2), (1, 1), (1, 0))
 MAX_OPERATIONS = 100
@@ -43,6 +44,12 @@ _REASONS = {
     "ILLEGAL_TRANSITION": Reason.WRONG_KEY_LIFECYCLE_STATE,
     "VERSION_DESTROYED": Reason.ITEM_NOT_FOUND,
     "VERSION_DISABLED": Reason.ITEM_NOT_FOUND,
+    "KEY_EXISTS": Reason.NON_UNIQUE_NAME_ATTRIBUTE,
+    "NOT_SUPPORTED": Reason.FEATURE_NOT_SUPPORTED,
+}
+_REASONS_OF_VERSION_1 = {
+    Reason.WRONG_KEY_LIFECYCLE_STATE: Reason.PERMISSION_DENIED,
+    Reason.NON_UNIQUE_NAME_ATTRIBUTE: Reason.INVALID_FIELD,
 }
 
 Payload = list[Item | None]
@@ -51,10 +58,10 @@ Payload = list[Item | None]
 class KmipApi:
     """Serves messages of any supported version."""
 
-    def __init__(self, calls: LocalCalls, version: str) -> None:
-        self._objects = Objects(calls)
+    def __init__(self, objects: Objects, version: str) -> None:
+        self._objects = objects
         self._version = version
-        self._operations: dict[Operation, Callable[[str, Item, int], Awaitable[Payload]]] = {
+        self._operations: dict[Operation, Callable[[str, Item, Version], Awaitable[Payload]]] = {
             Operation.CREATE: self._create,
             Operation.REGISTER: self._register,
             Operation.REKEY: self._rekey,
@@ -93,9 +100,9 @@ class KmipApi:
             option = header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, STOP)
         except Malformed as error:
             return _message(major, minor, [_failed(None, Reason.INVALID_MESSAGE, str(error))])
-        return _message(major, minor, await self._each(principal, items, major, option == CONTINUE))
+        return _message(major, minor, await self._each(principal, items, (major, minor), option == CONTINUE))
 
-    async def _each(self, principal: str, items: list[Item], major: int, goes_on: bool) -> list[Item]:
+    async def _each(self, principal: str, items: list[Item], version: Version, goes_on: bool) -> list[Item]:
         """The answers up to the first failure, or to all operations if the batch goes on after one.
 
         An operation that names no object uses that of the one before: KMIP's ID Placeholder.
@@ -103,7 +110,7 @@ class KmipApi:
         answers: list[Item] = []
         last: Item | None = None
         for item in items:
-            answers.append(await self._one(principal, item, major, last))
+            answers.append(await self._one(principal, item, version, last))
             payload = answers[-1].get(Tag.RESPONSE_PAYLOAD)
             if payload is None and not goes_on:
                 break
@@ -111,20 +118,22 @@ class KmipApi:
             last = uids[0] if len(uids) == 1 else None
         return answers
 
-    async def _one(self, principal: str, item: Item, major: int, last: Item | None) -> Item:
+    async def _one(self, principal: str, item: Item, version: Version, last: Item | None) -> Item:
         number = item.read(Tag.OPERATION, Type.ENUMERATION, 0)
         handler = self._operations.get(number)
         if handler is None:
             return _failed(item, Reason.OPERATION_NOT_SUPPORTED, f"operation {number} is not supported")
         try:
             payload = item.get(Tag.REQUEST_PAYLOAD) or structure(Tag.REQUEST_PAYLOAD, [])
-            answer = await handler(principal, _completed(payload, last), major)
+            if number != Operation.LOCATE:
+                payload = _completed(payload, last)
+            answer = await handler(principal, payload, version)
         except Malformed as error:
             return _failed(item, Reason.INVALID_MESSAGE, str(error))
         except QkmsError as error:
             reason = _REASONS.get(error.code, Reason.GENERAL_FAILURE)
-            if reason is Reason.WRONG_KEY_LIFECYCLE_STATE and major < 2:
-                reason = Reason.PERMISSION_DENIED  # as the published test cases of versions 1 expect
+            if version < (2, 0):
+                reason = _REASONS_OF_VERSION_1.get(reason, reason)
             return _failed(item, reason, f"{error.message} ({error.code})")
         return structure(
             Tag.BATCH_ITEM,
@@ -135,12 +144,12 @@ class KmipApi:
             ],
         )
 
-    async def _create(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _create(self, principal: str, payload: Item, version: Version) -> Payload:
         _require_symmetric(payload)
         uid = await self._objects.create(principal, attributes.wanted(payload))
         return [Item(Tag.OBJECT_TYPE, Type.ENUMERATION, SYMMETRIC_KEY_OBJECT), _uid(uid)]
 
-    async def _register(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _register(self, principal: str, payload: Item, version: Version) -> Payload:
         _require_symmetric(payload)
         key = payload.get(Tag.SYMMETRIC_KEY)
         block = key.get(Tag.KEY_BLOCK) if key is not None else None
@@ -152,14 +161,19 @@ class KmipApi:
             raise InvalidField("key material", f"must have {KEY_BYTES} bytes")
         return [_uid(await self._objects.register(principal, material, attributes.wanted(payload)))]
 
-    async def _rekey(self, principal: str, payload: Item, major: int) -> Payload:
-        return [_uid(await self._objects.replace(principal, _named(payload)))]
+    async def _rekey(self, principal: str, payload: Item, version: Version) -> Payload:
+        old = await self._objects.find(principal, _named(payload))
+        inherited = replace(old.given, activated_s=int(time.time()) if old.given.activated_s else 0)
+        given = attributes.wanted(payload, inherited)
+        return [_uid(await self._objects.create(principal, given, old.uid if old.given.name else ""))]
 
-    async def _locate(self, principal: str, payload: Item, major: int) -> Payload:
-        most = payload.read(Tag.MAXIMUM_ITEMS, Type.INTEGER, 0)
-        return [_uid(uid) for uid in await self._objects.locate(principal, attributes.wanted(payload), most)]
+    async def _locate(self, principal: str, payload: Item, version: Version) -> Payload:
+        search = parse_search(payload)
+        uids = search.select(await self._objects.list_candidates(principal, search.name, search.may_match))
+        total = Item(Tag.LOCATED_ITEMS, Type.INTEGER, len(uids)) if version >= (1, 3) else None
+        return [total, *map(_uid, uids[search.page])]
 
-    async def _get(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _get(self, principal: str, payload: Item, version: Version) -> Payload:
         if payload.read(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, RAW) != RAW or payload.get(
             Tag.KEY_WRAPPING_SPECIFICATION
         ):
@@ -178,38 +192,35 @@ class KmipApi:
         kind = Item(Tag.OBJECT_TYPE, Type.ENUMERATION, SYMMETRIC_KEY_OBJECT)
         return [kind, _uid(uid), structure(Tag.SYMMETRIC_KEY, [block])]
 
-    async def _get_attributes(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _get_attributes(self, principal: str, payload: Item, version: Version) -> Payload:
         uid, asked = _named(payload), attributes.asked_for(payload)
         found = attributes.described(await self._objects.find(principal, uid))
         if Tag.DIGEST in asked:  # only then, because it needs the key itself
-            found[Tag.DIGEST] = attributes.digest(await self._objects.material(principal, uid))
-        return [_uid(uid), *attributes.answered(found, asked, major)]
+            found.append(attributes.digest(await self._objects.material(principal, uid)))
+        return [_uid(uid), *attributes.answered(found, asked, version)]
 
-    async def _get_attribute_list(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _get_attribute_list(self, principal: str, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
         found = attributes.described(await self._objects.find(principal, uid))
-        if major >= 2:
-            return [_uid(uid), *(Item(Tag.ATTRIBUTE_REFERENCE, Type.ENUMERATION, int(tag)) for tag in found)]
-        names = [name for name, tag in ATTRIBUTE_NAMES.items() if tag in found]
-        return [_uid(uid), *(Item(Tag.ATTRIBUTE_NAME, Type.TEXT, name) for name in names)]
+        return [_uid(uid), *attributes.list_references(found, version)]
 
-    async def _activate(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _activate(self, principal: str, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
         await self._objects.activate(principal, uid)
         return [_uid(uid)]
 
-    async def _revoke(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _revoke(self, principal: str, payload: Item, version: Version) -> Payload:
         uid, reason = _named(payload), payload.get(Tag.REVOCATION_REASON)
         code = reason.read(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, 0) if reason is not None else 0
         await self._objects.revoke(principal, uid, compromised=code == KEY_COMPROMISE)
         return [_uid(uid)]
 
-    async def _destroy(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _destroy(self, principal: str, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
         await self._objects.destroy(principal, uid)
         return [_uid(uid)]
 
-    async def _query(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _query(self, principal: str, payload: Item, version: Version) -> Payload:
         asked = {item.value for item in payload.all(Tag.QUERY_FUNCTION)}
         answer: Payload = []
         if 1 in asked:
@@ -220,16 +231,16 @@ class KmipApi:
             answer.append(Item(Tag.VENDOR_IDENTIFICATION, Type.TEXT, f"qkms {self._version}"))
         return answer
 
-    async def _discover(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _discover(self, principal: str, payload: Item, version: Version) -> Payload:
         theirs = {
             tuple(
                 item.read(tag, Type.INTEGER, 0) for tag in (Tag.PROTOCOL_VERSION_MAJOR, Tag.PROTOCOL_VERSION_MINOR)
             )
             for item in payload.all(Tag.PROTOCOL_VERSION)
         }
-        return [_protocol(*version) for version in VERSIONS if not theirs or version in theirs]
+        return [_protocol(*each) for each in VERSIONS if not theirs or each in theirs]
 
-    async def _encrypt(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _encrypt(self, principal: str, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
         _require_gcm(payload)
         nonce = payload.read(Tag.IV_COUNTER_NONCE, Type.BYTES) or secrets.token_bytes(NONCE_BYTES)
@@ -248,7 +259,7 @@ class KmipApi:
             Item(Tag.AUTHENTICATED_ENCRYPTION_TAG, Type.BYTES, sealed[-TAG_BYTES:]),
         ]
 
-    async def _decrypt(self, principal: str, payload: Item, major: int) -> Payload:
+    async def _decrypt(self, principal: str, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
         _require_gcm(payload)
         data, nonce, tag, aad = (

@@ -4,9 +4,11 @@ Clients want the key itself, so these keys are exportable. Their material is mad
 and only callers that may `keys.export` get it.
 """
 
+import asyncio
 import time
 import uuid
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from google.protobuf.duration_pb2 import Duration
@@ -15,66 +17,67 @@ from google.protobuf.field_mask_pb2 import FieldMask
 from qkms.v1 import key_pb2 as pb
 from qkms.wrapping import Method, WrappingPrivateKey, wrap
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.integrations.kmip.names import ENCRYPT_AND_DECRYPT, State
+from qkms_node.integrations.kmip.labels import (
+    ACTIVATED,
+    DEACTIVATED,
+    PREFIX,
+    REPLACES,
+    ClientAttributes,
+    decode_labels,
+    encode_labels,
+    read_number,
+    remove_name,
+    select_name,
+)
+from qkms_node.integrations.kmip.names import State
+from qkms_node.integrations.kmip.ttlv import Malformed
+from qkms_node.integrations.kmip.unique_names import ENDED, UniqueNames
 from qkms_node.rpc.local_calls import LocalCalls
 
-PREFIX = "kmip-"
-OWNED = {"kmip": "object"}
-NAME, MASK, ACTIVATED, DEACTIVATED = "kmip-name", "kmip-usage", "kmip-activated", "kmip-deactivated"
-LABEL_CHARACTERS, MAX_NAME = 63, 63 * 8
 KEY_BYTES = 32
+CONCURRENT_READS = 16
 AT_ONCE = Duration(nanos=1_000_000)
-ENDED = frozenset({pb.DESTROYED, pb.DESTROY_SCHEDULED, pb.PRE_ACTIVATION})
-"""States without a key to get. In PRE_ACTIVATION, a Register was broken off: its client has no identifier."""
 
 
 @dataclass(frozen=True)
 class ManagedObject:
-    """A key, as KMIP sees it. Times are in seconds since the Unix epoch; 0: never."""
+    """A key, as KMIP sees it. Times count from the Unix epoch; 0: never."""
 
     uid: str
-    name: str
-    usage: int
+    given: ClientAttributes
     state: State
-    initial_s: int
-    activated_s: int
+    initial_ms: int
     deactivated_s: int
+    compromised_s: int
     changed_s: int
-
-
-@dataclass(frozen=True)
-class Wanted:
-    """Attributes that a caller gives a new object, or seeks; those left out are empty or 0."""
-
-    name: str = ""
-    usage: int = 0
-    activated_s: int = 0
-    state: int = 0
 
 
 class Objects:
     """Creates, finds and ends objects for one caller at a time. Methods raise QkmsError."""
 
-    def __init__(self, calls: LocalCalls) -> None:
+    def __init__(self, calls: LocalCalls, names: UniqueNames) -> None:
         self._calls = calls
+        self._names = names
 
-    async def create(self, principal: str, wanted: Wanted) -> str:
-        """Creates a key in the cluster; returns its identifier."""
+    async def create(self, principal: str, given: ClientAttributes, replaces: str = "") -> str:
+        """Creates a key, which takes over the name of the object that it `replaces`; returns its identifier."""
         uid = f"{PREFIX}{uuid.uuid4()}"
-        request = pb.CreateKeyRequest(
-            key_id=uid, algorithm=pb.AES_256_GCM, exportable=True, labels=_labels(wanted)
-        )
-        await self._calls.change(principal, "KeyService/CreateKey", request)
+        labels = encode_labels(given) | ({REPLACES: replaces} if replaces else {})
+        request = pb.CreateKeyRequest(key_id=uid, algorithm=pb.AES_256_GCM, exportable=True, labels=labels)
+        await self._names.claim(principal, uid, request)
+        if replaces:
+            await self._label(principal, replaces, remove_name)
         return uid
 
-    async def register(self, principal: str, material: bytes, wanted: Wanted) -> str:
-        """Takes in a key that the caller made."""
-        uid = f"{PREFIX}{uuid.uuid4()}"
+    async def register(self, principal: str, material: bytes, given: ClientAttributes) -> str:
+        """Takes in a key that the caller made. It gets its labels last, so an interrupted call blocks no name."""
+        uid, labels = f"{PREFIX}{uuid.uuid4()}", encode_labels(given)
+        if given.name:
+            await self._names.require_free(principal, uid, given.name)
         creation = pb.CreateKeyRequest(
             key_id=uid,
             algorithm=pb.AES_256_GCM,
             exportable=True,
-            labels=_labels(wanted),
             skip_initial_version=True,
             max_staleness=AT_ONCE,  # lets the first version become active at once
         )
@@ -92,8 +95,16 @@ class Objects:
             "KeyService/ActivateVersion",
             pb.ActivateVersionRequest(name=version, expected_primary_version=0),
         )
-        own = pb.UpdateKeyRequest(key=pb.Key(name=name), update_mask=FieldMask(paths=["max_staleness"]))
-        await self._calls.change(principal, "KeyService/UpdateKey", own)
+        mask = FieldMask(paths=["max_staleness", "labels"])
+        try:
+            await self._names.claim(
+                principal, uid, pb.UpdateKeyRequest(key=pb.Key(name=name, labels=labels), update_mask=mask)
+            )
+        except QkmsError as error:
+            if error.code == "KEY_EXISTS":
+                with suppress(QkmsError):  # the caller may lack the permission
+                    await self.destroy(principal, uid)
+            raise
         return uid
 
     async def find(self, principal: str, uid: str) -> ManagedObject:
@@ -101,11 +112,30 @@ class Objects:
         key = (await self._calls.call(principal, "KeyService/GetKey", pb.GetKeyRequest(name=f"keys/{uid}"))).key
         return await self._seen(principal, key)
 
-    async def locate(self, principal: str, wanted: Wanted, most: int) -> list[str]:
-        """The identifiers of the objects with these attributes, the newest first."""
-        found = [one async for one in self._matching(principal, wanted)]
-        found.sort(key=lambda one: one.initial_s, reverse=True)
-        return [one.uid for one in found][: most or None]
+    async def list_candidates(
+        self, principal: str, name: str, keep: Callable[[ManagedObject], bool]
+    ) -> list[ManagedObject]:
+        """Lists the objects that may have this name, or all if it is empty.
+
+        `keep` sees each object before its state is read, which costs a call.
+        """
+        request = pb.ListKeysRequest(page_size=1_000, filter=pb.KeyFilter(labels=select_name(name)))
+        keys: list[pb.Key] = []
+        while True:
+            page = await self._calls.call(principal, "KeyService/ListKeys", request)
+            keys += page.keys
+            request.page_token = page.next_page_token
+            if not request.page_token:
+                break
+        # A name moves when the successor is created, even if the ReKey is interrupted after that.
+        replaced = {f"keys/{key.labels[REPLACES]}" for key in keys if name and REPLACES in key.labels}
+        keys = [key for key in keys if key.name not in replaced and keep(_build_object(key))]
+        found = []
+        for at in range(0, len(keys), CONCURRENT_READS):
+            found += await asyncio.gather(
+                *(self._seen(principal, key) for key in keys[at : at + CONCURRENT_READS])
+            )
+        return found
 
     async def material(self, principal: str, uid: str) -> bytes:
         """The key itself."""
@@ -144,16 +174,6 @@ class Objects:
                 raise
         await self._calls.change(principal, "KeyService/DestroyVersion", pb.DestroyVersionRequest(name=version))
 
-    async def replace(self, principal: str, uid: str) -> str:
-        """Creates the successor of an object, which takes over its name."""
-        old = await self.find(principal, uid)
-        made = await self.create(
-            principal, Wanted(old.name, old.usage, int(time.time()) if old.activated_s else 0)
-        )
-        if old.name:
-            await self._label(principal, uid, _unnamed)
-        return made
-
     async def _mark(self, principal: str, uid: str, label: str) -> None:
         await self._label(principal, uid, lambda labels: labels | {label: str(int(time.time()))})
 
@@ -164,35 +184,27 @@ class Objects:
         request = pb.UpdateKeyRequest(key=changed, update_mask=FieldMask(paths=["labels"]))
         await self._calls.change(principal, "KeyService/UpdateKey", request)
 
-    async def _matching(self, principal: str, wanted: Wanted) -> AsyncIterator[ManagedObject]:
-        labels = OWNED | (_name_labels(wanted.name) if wanted.name else {})
-        request = pb.ListKeysRequest(page_size=1_000, filter=pb.KeyFilter(labels=labels))
-        while True:
-            page = await self._calls.call(principal, "KeyService/ListKeys", request)
-            for key in page.keys:
-                one = await self._seen(principal, key)
-                if wanted.state in (0, one.state) and one.state < State.DESTROYED:
-                    yield one
-            request.page_token = page.next_page_token
-            if not request.page_token:
-                return
-
     async def _seen(self, principal: str, key: pb.Key) -> ManagedObject:
         request = pb.ListVersionsRequest(parent=key.name, page_size=1)
         versions = (await self._calls.call(principal, "KeyService/ListVersions", request)).versions
-        labels = key.labels
-        activated, deactivated = (int(labels.get(name, "0")) for name in (ACTIVATED, DEACTIVATED))
-        changes = [activated, deactivated, *(each.compromise_time.seconds for each in versions)]
-        return ManagedObject(
-            key.name.removeprefix("keys/"),
-            _name_of(labels),
-            int(labels.get(MASK, ENCRYPT_AND_DECRYPT)),
-            _state(versions[0].state if versions else pb.PRE_ACTIVATION, activated, deactivated),
-            key.create_time.seconds,
-            activated,
-            deactivated,
-            max(key.create_time.seconds, *changes),
-        )
+        return _build_object(key, versions[0] if versions else None)
+
+
+def _build_object(key: pb.Key, version: pb.KeyVersion | None = None) -> ManagedObject:
+    try:
+        given, deactivated = decode_labels(key.labels), read_number(key.labels, DEACTIVATED)
+    except Malformed as error:
+        raise InvalidField(key.name, f"has damaged labels ({error}); ask an operator to repair them") from None
+    compromised = version.compromise_time.seconds if version else 0
+    return ManagedObject(
+        key.name.removeprefix("keys/"),
+        given,
+        _state(version.state if version else pb.PRE_ACTIVATION, given.activated_s, deactivated),
+        key.create_time.ToMilliseconds(),
+        deactivated,
+        compromised,
+        max(key.create_time.seconds, given.activated_s, deactivated, compromised),
+    )
 
 
 def _state(version: pb.VersionState.ValueType, activated: int, deactivated: int) -> State:
@@ -203,24 +215,3 @@ def _state(version: pb.VersionState.ValueType, activated: int, deactivated: int)
     if deactivated:
         return State.DEACTIVATED
     return State.ACTIVE if 0 < activated <= time.time() else State.PRE_ACTIVE
-
-
-def _labels(wanted: Wanted) -> dict[str, str]:
-    labels = OWNED | _name_labels(wanted.name) | {MASK: str(wanted.usage or ENCRYPT_AND_DECRYPT)}
-    return labels | ({ACTIVATED: str(wanted.activated_s)} if wanted.activated_s else {})
-
-
-def _name_labels(name: str) -> dict[str, str]:
-    """A name in labels of 63 characters each."""
-    if len(name) > MAX_NAME:
-        raise InvalidField("name", f"has {len(name)} characters, the limit is {MAX_NAME}")
-    parts = [name[at : at + LABEL_CHARACTERS] for at in range(0, len(name), LABEL_CHARACTERS)]
-    return {f"{NAME}-{number}": part for number, part in enumerate(parts)}
-
-
-def _name_of(labels: Mapping[str, str]) -> str:
-    return "".join(labels.get(f"{NAME}-{number}", "") for number in range(MAX_NAME // LABEL_CHARACTERS))
-
-
-def _unnamed(labels: dict[str, str]) -> dict[str, str]:
-    return {label: value for label, value in labels.items() if not label.startswith(f"{NAME}-")}

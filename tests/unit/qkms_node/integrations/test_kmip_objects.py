@@ -1,99 +1,245 @@
-"""Batches of KMIP operations, and what becomes of objects, on keys in memory."""
+"""Batches, Locate and unique names of KMIP objects, at a real node."""
 
-from qkms.v1 import key_pb2 as pb
-from qkms_node.errors import QkmsError
-from qkms_node.integrations.kmip.api import KmipApi
-from qkms_node.integrations.kmip.names import CONTINUE, Operation, Reason, Tag
-from qkms_node.integrations.kmip.ttlv import Item, Type, decode, encode, structure
+import asyncio
 
-SYMMETRIC = Item(Tag.OBJECT_TYPE, Type.ENUMERATION, 2)
+import pytest
+
+from kmip_node import SYMMETRIC, attribute, creation, kmip_node, named
+from local_node import BOB
+from qkms_node.integrations.kmip.names import CONTINUE, KEY_COMPROMISE, RAW, Operation, Reason, State, Tag
+from qkms_node.integrations.kmip.ttlv import Item, Type, structure
+from qkms_node.integrations.kmip.unique_names import UniqueNames
+from qkms_node.pki import Identity
+
 ABSENT = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "absent")
+GROUP, OTHER_GROUP = attribute("Object Group", "a"), attribute("Object Group", "b")
+CUSTOM = attribute("x-db", "orders")
+OLD_LABELS = {"kmip": "object", "kmip-name-0": "master", "kmip-usage": "12"}
+"""As release 0.1.0 wrote them."""
 
 
-class Keys:
-    """What KMIP needs of a node's calls."""
-
-    def __init__(self):
-        self.keys = {}
-        self.state = pb.ACTIVE
-
-    async def call(self, principal, method, request):
-        match method:
-            case "KeyService/GetKey" if request.name in self.keys:
-                return pb.GetKeyResponse(key=self.keys[request.name])
-            case "KeyService/ListKeys":
-                return pb.ListKeysResponse(keys=self.keys.values())
-            case "KeyService/ListVersions":
-                return pb.ListVersionsResponse(versions=[pb.KeyVersion(version=1, state=self.state)])
-        raise QkmsError("KEY_NOT_FOUND", "there is no such key")
-
-    async def change(self, principal, method, request):
-        if method == "KeyService/CreateKey":
-            name = f"keys/{request.key_id}"
-            self.keys[name] = pb.Key(name=name, labels=request.labels)
-        else:
-            assert method == "KeyService/UpdateKey"
-            self.keys[request.key.name] = request.key
+@pytest.fixture
+async def kmip(tmp_path):
+    async with kmip_node(tmp_path) as client:
+        yield client
 
 
-async def answers(keys, *operations, option=None):
-    """The reason of each answer, None if it succeeded. An operation is its number and what its payload holds."""
-    numbers = [
-        Item(tag, Type.INTEGER, number)
-        for tag, number in ((Tag.PROTOCOL_VERSION_MAJOR, 1), (Tag.PROTOCOL_VERSION_MINOR, 4))
+def integer(tag, value):
+    return Item(tag, Type.INTEGER, value)
+
+
+def activated(*times):
+    return [attribute("Activation Date", time, Type.TIME) for time in times]
+
+
+def registration(*attributes):
+    value = structure(Tag.KEY_VALUE, [Item(Tag.KEY_MATERIAL, Type.BYTES, bytes(range(32)))])
+    block = structure(Tag.KEY_BLOCK, [Item(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, RAW), value])
+    return Operation.REGISTER, *creation(*attributes)[1:], structure(Tag.SYMMETRIC_KEY, [block])
+
+
+async def test_a_batch_ends_at_its_first_failure_unless_it_shall_go_on(kmip):
+    batch = (Operation.GET, ABSENT), creation()
+    assert await kmip.attempt(*batch) == [Reason.ITEM_NOT_FOUND]
+    assert not await kmip.locate()
+    assert await kmip.attempt(*batch, option=CONTINUE) == [Reason.ITEM_NOT_FOUND, None]
+    assert len(await kmip.locate()) == 1
+
+
+async def test_an_operation_without_identifier_concerns_the_object_of_the_one_before(kmip):
+    assert await kmip.attempt(creation(), (Operation.ACTIVATE,)) == [None, None]
+    assert await kmip.locate(attribute("State", State.ACTIVE, Type.ENUMERATION))
+    both = await kmip.attempt(creation(), (Operation.LOCATE,), (Operation.ACTIVATE,))
+    assert both == [None, None, Reason.INVALID_FIELD], "two objects were found"
+
+
+async def test_a_revoked_object_encrypts_nothing_new(kmip):
+    steps = creation(), (Operation.ACTIVATE,), (Operation.REVOKE,), (Operation.ENCRYPT,)
+    assert await kmip.attempt(*steps) == [None, None, None, Reason.PERMISSION_DENIED]
+
+
+async def test_interrupted_registration_is_not_found_and_holds_no_name(kmip):
+    await kmip.sdk.create_key("kmip-half", labels=OLD_LABELS, skip_initial_version=True)
+    assert not await kmip.locate()
+    await kmip.create(named("master"))
+
+
+async def test_every_attribute_must_match(kmip):
+    namespace, data = Item(0x420003, Type.TEXT, "ssl"), Item(0x420002, Type.TEXT, "host")
+
+    def info(*fields):
+        return attribute("Application Specific Information", fields, Type.STRUCTURE)
+
+    def usage(mask):
+        return attribute("Cryptographic Usage Mask", mask, Type.INTEGER)
+
+    a = await kmip.create(named("n" * 63), GROUP, OTHER_GROUP, CUSTOM, info(namespace, data), *activated(100))
+    b = await kmip.create(named("n" * 64, 2), OTHER_GROUP, attribute("x-db", 7, Type.INTEGER), usage(4))
+    cases = [
+        ([GROUP], {a}),
+        ([OTHER_GROUP, SYMMETRIC], {a, b}),
+        ([GROUP, OTHER_GROUP], {a}),
+        ([CUSTOM], {a}),
+        ([attribute("x-db", 7, Type.INTEGER)], {b}),
+        ([attribute("x-other", "orders")], set()),
+        ([attribute("Lease Time", 1, Type.INTERVAL)], set()),
+        ([attribute("Unique Identifier", b.value)], {b}),
+        ([b], {b}),
+        ([b, GROUP], set()),
+        ([named("n" * 63)], {a}),
+        ([named("n" * 64, 2)], {b}),
+        ([named("n" * 64, 2), GROUP], set()),
+        *(([named("n" * length)], set()) for length in (0, 64, 5_000)),
+        ([info(namespace)], {a}),
+        ([usage(4)], {a, b}),
+        ([usage(12)], {a}),
+        (activated(100), {a}),
+        (activated(101), set()),
+        (activated(200, 100), {a}),
+        (activated(2**63 - 1), {b}),
+        ([attribute("Object Type", 7, Type.ENUMERATION)], set()),
+        ([attribute("Extractable", True, Type.BOOLEAN)], {a, b}),
     ]
-    chosen = Item(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, option) if option else None
-    header = structure(Tag.REQUEST_HEADER, [structure(Tag.PROTOCOL_VERSION, numbers), chosen])
-    items = [
-        structure(
-            Tag.BATCH_ITEM,
-            [Item(Tag.OPERATION, Type.ENUMERATION, number), structure(Tag.REQUEST_PAYLOAD, payload)],
-        )
-        for number, *payload in operations
-    ]
-    message = encode(structure(Tag.REQUEST_MESSAGE, [header, *items]))
-    answer = decode(await KmipApi(keys, "1").answer("alice", message))
-    return [item.read(Tag.RESULT_REASON, Type.ENUMERATION) for item in answer.all(Tag.BATCH_ITEM)]
+    for number, (fields, expected) in enumerate(cases):
+        assert set(await kmip.locate(*fields)) == expected, number
 
 
-async def test_a_batch_ends_at_its_first_failure_unless_it_shall_go_on():
-    keys, batch = Keys(), ((Operation.GET, ABSENT), (Operation.CREATE, SYMMETRIC))
-    assert await answers(keys, *batch) == [Reason.ITEM_NOT_FOUND]
-    assert not keys.keys
-    assert await answers(keys, *batch, option=CONTINUE) == [Reason.ITEM_NOT_FOUND, None]
-    assert len(keys.keys) == 1
+async def test_attributes_cross_versions(kmip):
+    uid = await kmip.create(GROUP, OTHER_GROUP, CUSTOM, attribute("Comment", "since 1.4"))
+    await kmip.create()
+    custom = structure(
+        Tag.ATTRIBUTE, [Item(Tag.VENDOR_IDENTIFICATION, Type.TEXT, "x"), *attribute("db", "orders").value]
+    )
+    for item in (custom, Item(Tag.OBJECT_GROUP, Type.TEXT, "a")):
+        assert await kmip.locate(structure(Tag.ATTRIBUTES, [item]), version=(2, 1)) == [uid]
+    listed = await kmip.call(Operation.GET_ATTRIBUTE_LIST, uid, version=(2, 1))
+    assert (
+        custom
+        in (await kmip.call(Operation.GET_ATTRIBUTES, *listed.value, version=(2, 1))).get(Tag.ATTRIBUTES).value
+    )
+    *_, first, second, last = (await kmip.call(Operation.GET_ATTRIBUTES, uid, version=(1, 0))).value
+    assert (first, second.read(Tag.ATTRIBUTE_INDEX, Type.INTEGER), last) == (GROUP, 1, CUSTOM)
+    assert (await kmip.call(Operation.GET_ATTRIBUTES, uid, Item(Tag.ATTRIBUTE_NAME, Type.TEXT, "x-no"))).value == (
+        uid,
+    )
 
 
-async def test_an_operation_without_identifier_concerns_the_object_of_the_one_before():
-    keys = Keys()
-    assert await answers(keys, (Operation.CREATE, SYMMETRIC), (Operation.ACTIVATE,)) == [None, None]
-    [key] = keys.keys.values()
-    assert "kmip-activated" in key.labels
-    keys.keys["keys/another"] = pb.Key(name="keys/another")
-    both = await answers(keys, (Operation.LOCATE,), (Operation.ACTIVATE,))
-    assert both == [None, Reason.INVALID_FIELD], "two objects were found"
+async def test_pages_are_newest_first_and_count_all_matches(kmip):
+    uids = [await kmip.create(GROUP) for _ in range(5)][::-1]
+    await kmip.create()
+    for offset, limit in ((0, 2), (2, 2), (4, 2), (5, 2), (0, 0)):
+        request = Operation.LOCATE, integer(Tag.MAXIMUM_ITEMS, limit), integer(Tag.OFFSET_ITEMS, offset), GROUP
+        page = tuple(uids[offset : offset + limit])
+        assert (await kmip.call(*request)).value == (integer(Tag.LOCATED_ITEMS, 5), *page)
+        assert (await kmip.call(*request, version=(1, 0))).value == page, "MySQL's keyring pages with version 1.0"
+    assert await kmip.locate(Item(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION, 2), GROUP) == uids[:1]
 
 
-async def test_a_revoked_object_encrypts_nothing_new():
-    steps = (Operation.CREATE, SYMMETRIC), (Operation.ACTIVATE,), (Operation.REVOKE,), (Operation.ENCRYPT,)
-    assert await answers(Keys(), *steps) == [None, None, None, Reason.PERMISSION_DENIED]
+async def test_storage_status_selects_destroyed_objects(kmip):
+    kept, gone = await kmip.create(), await kmip.create()
+    reason = structure(Tag.REVOCATION_REASON, [Item(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, KEY_COMPROMISE)])
+    await kmip.call(Operation.REVOKE, gone, reason)
+    assert await kmip.locate(*(attribute("Compromise Date", time, Type.TIME) for time in (0, 2**40))) == [gone]
+    await kmip.call(Operation.DESTROY, gone)
+    for mask, expected in ((1, {kept}), (2, set()), (4, {gone}), (7, {kept, gone})):
+        assert set(await kmip.locate(integer(Tag.STORAGE_STATUS_MASK, mask))) == expected
 
 
-async def test_an_object_whose_registration_was_broken_off_is_not_found():
-    keys = Keys()
-    keys.keys["keys/half"] = pb.Key(name="keys/half")
-    steps = (Operation.LOCATE,), (Operation.GET_ATTRIBUTES,)
-    assert await answers(keys, *steps) == [None, None]
-    keys.state = pb.PRE_ACTIVATION
-    assert await answers(keys, *steps) == [None, Reason.INVALID_FIELD]
+async def test_invalid_requests_are_refused_and_change_nothing(kmip):
+    malformed = (
+        attribute("Name", "master"),
+        attribute("Name", (), Type.STRUCTURE),
+        named("master", 9),
+        attribute("Activation Date", "tomorrow"),
+        structure(Tag.ATTRIBUTE, GROUP.value[:1]),
+        structure(Tag.ATTRIBUTE, GROUP.value[1:]),
+    )
+    refused = {
+        Reason.INVALID_MESSAGE: [
+            *map(creation, malformed),
+            *((Operation.LOCATE, field) for field in (*malformed, integer(Tag.ATTRIBUTES, 1))),
+        ],
+        Reason.INVALID_FIELD: [
+            creation(named("a"), named("b")),
+            creation(structure(Tag.NAME, [])),
+            registration(attribute("x-large", "x" * 2_048)),
+            (Operation.LOCATE, integer(Tag.OFFSET_ITEMS, -1)),
+            (Operation.LOCATE, Item(Tag.NAME_VALUE, Type.TEXT, "master")),
+            (Operation.LOCATE, Item(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION, 2)),
+            (Operation.LOCATE, *activated(1, 2, 3)),
+        ],
+        Reason.FEATURE_NOT_SUPPORTED: [
+            (Operation.LOCATE, Item(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION, 1), GROUP)
+        ],
+    }
+    for reason, operations in refused.items():
+        assert await kmip.attempt(*operations, option=CONTINUE) == [reason] * len(operations)
+    assert not [key async for key in kmip.sdk.list_keys()]
 
 
-async def test_an_attribute_of_a_wrong_type_is_refused_before_it_is_kept():
-    keys = Keys()
-    date = [
-        Item(Tag.ATTRIBUTE_NAME, Type.TEXT, "Activation Date"),
-        Item(Tag.ATTRIBUTE_VALUE, Type.TEXT, "tomorrow"),
-    ]
-    template = structure(Tag.TEMPLATE_ATTRIBUTE, [structure(Tag.ATTRIBUTE, date)])
-    assert await answers(keys, (Operation.CREATE, SYMMETRIC, template)) == [Reason.INVALID_MESSAGE]
-    assert not keys.keys
+async def test_largest_attributes_survive_rekey(kmip):
+    largest = named("é" * 504, 2), attribute("x-large", "x" * 1_992)
+    steps = registration(*largest), (Operation.ACTIVATE,), (Operation.REKEY,), (Operation.REVOKE,)
+    heir = (await kmip.send(*steps))[3].get(Tag.RESPONSE_PAYLOAD).get(Tag.UNIQUE_IDENTIFIER)
+    assert await kmip.locate(*largest) == [heir]
+
+
+async def test_name_is_taken_until_its_object_is_destroyed_or_relabelled(kmip):
+    again = creation(named("n" * 63))
+    await kmip.create(named("n" * 64))
+    uid = await kmip.create(named("n" * 63))
+    assert await kmip.attempt(registration(named("n" * 63))) == [Reason.INVALID_FIELD]
+    assert await kmip.attempt(again, version=(2, 0), caller=BOB) == [Reason.NON_UNIQUE_NAME_ATTRIBUTE]
+    assert await kmip.attempt(again, caller=Identity("service", "eve")) == [Reason.PERMISSION_DENIED]
+    assert len([key async for key in kmip.sdk.list_keys()]) == 2
+    await kmip.sdk.update_key(uid.value, labels={})
+    assert await kmip.attempt(again, (Operation.DESTROY,)) == [None, None]
+    assert await kmip.attempt(again, caller=BOB) == [None], "keys.create is enough"
+
+
+@pytest.mark.parametrize("operation", ["create", "register", "rekey"])
+async def test_one_of_concurrent_claims_wins(kmip, monkeypatch, operation):
+    name = named("master")
+    request = creation(name) if operation == "create" else registration(name)
+    if operation == "rekey":
+        request = Operation.REKEY, await kmip.create(name)
+    barrier, find, before = (
+        asyncio.Barrier(3),
+        UniqueNames._find_holders,
+        {uid.value for uid in await kmip.locate()},
+    )
+
+    async def find_together(self, name):
+        holders = await find(self, name)
+        if set(holders) == before:
+            await barrier.wait()
+        return holders
+
+    monkeypatch.setattr(UniqueNames, "_find_holders", find_together)
+    results = await asyncio.gather(*(kmip.attempt(request) for _ in range(3)))
+    assert (results.count([None]), results.count([Reason.INVALID_FIELD])) == (1, 2)
+    assert len(await kmip.locate(name)) == 1
+    states = [each.state.name async for key in kmip.sdk.list_keys() for each in await kmip.sdk.list_versions(key)]
+    assert states.count("ACTIVE") == len(before) + 1, "the losers leave no usable key"
+
+
+async def test_interrupted_rekey_leaves_the_name_with_the_successor(kmip):
+    old = await kmip.create(named("master"))
+    labels = (await kmip.sdk.get_key(old.value)).labels
+    heir = (await kmip.call(Operation.REKEY, old)).get(Tag.UNIQUE_IDENTIFIER)
+    await kmip.sdk.update_key(old.value, labels=labels)
+    assert await kmip.locate(named("master")) == [heir]
+
+
+async def test_object_of_the_last_release_is_found_by_name_but_not_by_any_group(kmip):
+    uid = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "kmip-old")
+    await kmip.sdk.create_key(uid.value, labels=OLD_LABELS, exportable=True)
+    for fields in ([], [named("master", 2)], [named("master"), GROUP, CUSTOM], [uid, GROUP]):
+        assert await kmip.locate(*fields) == [uid]
+    assert not await kmip.locate(GROUP)
+    assert await kmip.attempt(creation(named("master"))) == [Reason.INVALID_FIELD]
+    await kmip.sdk.update_key(uid.value, labels=OLD_LABELS | {"kmip-group": "a", "kmip-x-db": "orders"})
+    assert await kmip.locate(GROUP, CUSTOM) == [uid]
+    assert not await kmip.locate(named("master"), OTHER_GROUP)
+    await kmip.call(Operation.REKEY, uid)
+    assert await kmip.locate(named("master"), GROUP, attribute("x-never-stored", "1"))

@@ -33,7 +33,7 @@ def result(answer):
 
 @pytest.fixture
 def api():
-    return KmipApi(calls=None, version="1")
+    return KmipApi(objects=None, version="1")
 
 
 async def test_versions_are_agreed_on(api):
