@@ -2,10 +2,9 @@
 
 from collections.abc import Iterable
 
-import click
-
 from qkms.access_patterns import check_principal, find_problems
 from qkms_client.access_types import Policy
+from qkms_client.cli.output import warn
 
 
 def warn_about_policy(policy: Policy) -> None:
@@ -33,7 +32,3 @@ def warn_about_context_keys(where: str, names: Iterable[str]) -> None:
     for name in names:
         if "," in name or "=" in name or name != name.strip():
             warn(f"{where}: {name!r} is one context key; give each name separately, without a value or spaces")
-
-
-def warn(text: str) -> None:
-    click.echo(f"warning: {text}", err=True)

@@ -11,7 +11,7 @@ from qkms_client.cli import options
 from qkms_client.cli.access_warnings import warn_about_context_keys, warn_about_policy
 from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.options import GRADES, Settings
-from qkms_client.cli.output import deleted, print_json, table
+from qkms_client.cli.output import deleted, print_json, print_lines, table
 from qkms_client.cli.rules import rule_options, rules_of
 
 
@@ -142,12 +142,12 @@ def explain(
     if settings.json:
         print_json(found)
     else:
-        click.echo(_told(found))
+        _print_explanation(found)
     if not found.allowed:
         raise click.exceptions.Exit(REFUSED)
 
 
-def _told(found: Explanation) -> str:
+def _print_explanation(found: Explanation) -> None:
     answer = "allowed" if found.allowed else "refused"
     lines = [f"{answer}: {found.reason}{f' ({found.rule})' if found.rule else ''}"]
     if found.rate_limited_by:
@@ -156,8 +156,8 @@ def _told(found: Explanation) -> str:
         (each.rule, "allow" if each.allow else "deny", "matches" if each.matches else each.mismatch)
         for each in found.considered
     ]
-    lines.append(table(("rule", "effect", "this call"), rows) if rows else "no rule applies to the principal")
-    return "\n".join(lines)
+    print_lines(*lines)
+    click.echo(table(("rule", "effect", "this call"), rows) if rows else "no rule applies to the principal")
 
 
 def _show_policies(settings: Settings, policies: list[Policy], *, single: bool = False) -> None:

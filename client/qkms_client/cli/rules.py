@@ -9,9 +9,9 @@ import click
 from qkms.programs.arguments import describe_input
 from qkms.programs.saved_text import decode
 from qkms_client.access_types import RateLimit, Rule
-from qkms_client.cli.access_warnings import warn
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import GRADES, Command, FileName
+from qkms_client.cli.output import warn
 
 _NUMBER = re.compile("[0-9]{1,9}")
 _RULE_FIELDS = {"effect", "actions", "keys", "context_keys", "grades", "per_minute", "burst"}

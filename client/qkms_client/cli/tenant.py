@@ -8,9 +8,9 @@ import click
 
 from qkms_client.access_types import Grant, Tenant
 from qkms_client.cli import options
-from qkms_client.cli.access_warnings import warn, warn_about_context_keys, warn_about_principals
+from qkms_client.cli.access_warnings import warn_about_context_keys, warn_about_principals
 from qkms_client.cli.options import Command, Settings
-from qkms_client.cli.output import print_json, table
+from qkms_client.cli.output import print_json, table, warn
 from qkms_client.cli.parameters import Duration
 
 
