@@ -17,6 +17,7 @@ from contextlib import suppress
 import grpc
 
 from qkms.programs.nodes import NoConnection, NotANode, node_certificate
+from qkms.programs.pem import is_pem
 from qkms.programs.pem_pair import PairInvalid, check_pair
 from qkms_client.errors import ProfileInvalid
 from qkms_client.expiry import Expiry
@@ -96,4 +97,6 @@ def read(profile: Profile) -> tuple[bytes, bytes, bytes]:
         check_pair(certificate, private_key)
     except PairInvalid as error:
         raise ProfileInvalid(f"{error.field}: {getattr(profile, error.field)} {error.problem}") from None
+    if not is_pem(ca):
+        raise ProfileInvalid(f"ca: {profile.ca} is not a PEM certificate; give the cluster's ca.pem")
     return ca, certificate, private_key

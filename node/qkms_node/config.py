@@ -5,6 +5,7 @@ Unknown fields are errors, so that a misspelt limit does not silently keep its d
 """
 
 import ipaddress
+import re
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -76,7 +77,7 @@ def load(path: Path) -> Config:
     try:
         config = msgspec.toml.decode(text, type=Config, dec_hook=lambda _, value: configured_path(base, value))
     except msgspec.MsgspecError as error:
-        raise ConfigError(f"{path}: {_field_first(str(error))}") from error
+        raise ConfigError(f"{path}: {_field_first(str(error))}") from None
     except UnicodeDecodeError as error:
         raise ConfigError(f"{path}: is not UTF-8: {error.reason} at byte {error.start}") from error
     except RecursionError:
@@ -158,5 +159,6 @@ def _is_loopback(host: str) -> bool:
 def _field_first(message: str) -> str:
     """Converts msgspec's "problem - at `$.a.b`" to "a.b: problem"."""
     problem, _, where = message.partition(" - at `$")
+    problem = re.sub(r"(?<=^Invalid enum value ').*(?='$)", lambda value: redact(value[0]), problem)
     field = where.rstrip("`").lstrip(".")
     return f"{field}: {problem}" if field else problem

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from qkms.programs.pem import load_tls
+from qkms.programs.redaction import redact
 from qkms_qkd.identity import identities, normal_identity
 
 OLD_CIPHERS = "DEFAULT:@SECLEVEL=1"
@@ -89,8 +90,9 @@ def _loaded(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
     except (OSError, ssl.SSLError) as error:
         raise TlsFilesError(
             f"cannot load the TLS files ca={files.ca}, certificate={files.certificate}, "
-            f"private_key={files.private_key}: {error}; check that they exist and belong together"
-        ) from error
+            f"private_key={redact(str(files.private_key))}: {error.strerror or error}; "
+            "check that they exist and belong together"
+        ) from None
     return context
 
 

@@ -31,7 +31,7 @@ def backup() -> None:
     """
 
 
-@backup.command()
+@backup.command(cls=secrets.SecretCommand)
 @click.argument("file", type=options.FileName())
 @click.option(
     "--passphrase", "by_passphrase", is_flag=True, help="Encrypt with a passphrase instead of the recovery key."
@@ -66,7 +66,7 @@ def save(
     _show(settings, info, f"{'stdout' if to_stdout else file}: {summary}", err=to_stdout)
 
 
-@backup.command()
+@backup.command(cls=secrets.SecretCommand)
 @click.argument("file", type=options.FileName())
 @secrets.passphrase_file
 @secrets.share_files
@@ -93,7 +93,7 @@ def verify(settings: Settings, file: str, passphrase_file: str | None, share_fil
     )
 
 
-@backup.command()
+@backup.command(cls=secrets.SecretCommand)
 @click.argument("file", type=options.FileName())
 @click.option("--node", help="Restore through this node. Default: the first of the profile.")
 @secrets.passphrase_file

@@ -43,7 +43,7 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
     _show(settings, answers)
 
 
-@click.command()
+@click.command(cls=secrets.SecretCommand)
 @click.option("--node", help="The node to unseal.")
 @click.option(
     "--all", "everywhere", is_flag=True, help="Unseal every sealed node of the profile, with the same secret."

@@ -27,6 +27,18 @@ from qkms_client.errors import RecoveryFailed
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
+class SecretCommand(click.Command):
+    """A command that reads a secret. It does not repeat an extra argument, which is probably that secret."""
+
+    allow_extra_args = True
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """See click.Command."""
+        if super().parse_args(ctx, args) and not ctx.resilient_parsing:
+            ctx.fail("unexpected extra argument; give a secret in a file, on stdin or at the prompt")
+        return []
+
+
 def passphrase_file(command: Command) -> Command:
     """Adds --passphrase-file."""
     return click.option(

@@ -12,7 +12,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.outputs import STREAM, Outputs
 from qkms_client.cli.records import show_versions
-from qkms_client.cli.secrets import passphrase_file
+from qkms_client.cli.secrets import SecretCommand, passphrase_file
 from qkms_client.cloud_imports import Cloud, wrap_for
 from qkms_client.key_material import Format
 from qkms_client.names import key_name
@@ -69,7 +69,7 @@ def import_parameters(settings: Settings, key: str, method: str, public_out: str
             click.echo(parameters.name, err=public_out == STREAM)
 
 
-@click.command("import")
+@click.command("import", cls=SecretCommand)
 @click.argument("key")
 @options.input_file
 @options.encoded

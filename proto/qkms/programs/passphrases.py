@@ -52,7 +52,9 @@ def list_candidates(content: bytes) -> list[bytes]:
         content.partition(b"\n")[0],  # openssl -passout file:
     ]
     if text := decode_if_text(content):
-        candidates.append(normalize("NFD", _split_lines(text)[0]).encode())
+        line = _split_lines(text)[0]
+        candidates.append(normalize("NFD", line).encode())  # set by 0.1.0 with decomposed accents
+        candidates.append(normalize("NFC", line.replace("\xa0", " ").strip()).encode())  # pasted from a document
     return _drop_repeats(candidates)
 
 

@@ -67,6 +67,7 @@ def save_like_first_release(server, content):
 def test_backup_opens_with_typed_passphrase(qkms, content):
     assert not run_backup(qkms, "save", content).stderr
     run_backup(qkms, "verify", TYPED)
+    run_backup(qkms, "verify", TYPED.replace(" ", "\xa0") + " \n")
 
 
 @pytest.mark.parametrize("content", TEXT_FILES.values(), ids=TEXT_FILES)
@@ -127,6 +128,13 @@ def test_share_files_are_decoded_and_named(qkms):
 def test_secret_given_as_file_name_is_not_echoed(qkms, command):
     output = qkms(*command.split(), "hunter2", code=USAGE).output
     assert "No such file" in output
+    assert "hunter2" not in output
+
+
+@pytest.mark.parametrize("command", ["backup save b --passphrase", "unseal --all", "keys import k"])
+def test_secret_given_as_argument_is_not_echoed(qkms, command):
+    output = qkms(*command.split(), "hunter2", code=USAGE).output
+    assert "extra argument" in output
     assert "hunter2" not in output
 
 

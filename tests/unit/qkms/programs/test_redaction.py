@@ -18,6 +18,8 @@ from qkms_client import Client, Profile, load_profile
 from qkms_client.errors import ProfileInvalid
 from qkms_client.renewal import renew
 from qkms_client.testing import MemoryServer
+from qkms_node import config
+from qkms_qkd.tls import TlsFiles, TlsFilesError, client_context
 
 PEM = private_pem(ec.derive_private_key(3**150, ec.SECP256R1())).decode()
 BODY = PEM.splitlines()[2]
@@ -56,7 +58,10 @@ def test_pem_text_is_not_renewed():
 @pytest.mark.parametrize("secret", SECRETS.values(), ids=SECRETS)
 def test_errors_hide_misplaced_secret(secret, tmp_path, monkeypatch):
     monkeypatch.setenv("QKMS_PROFILE", secret)
+    (tmp_path / "node.toml").write_text(f'seal.mode = "{secret}"')
     for misuse in (
+        lambda: config.load(tmp_path / "node.toml"),
+        lambda: client_context(TlsFiles(Path("ca.pem"), Path("me.pem"), Path(secret))),
         lambda: replace(PROFILE, private_key=secret),
         lambda: replace(PROFILE, private_key=secret.encode()),
         lambda: replace(PROFILE, proxy=secret),
@@ -64,7 +69,7 @@ def test_errors_hide_misplaced_secret(secret, tmp_path, monkeypatch):
         lambda: configured_path(tmp_path, secret),
         load_profile,
     ):
-        with pytest.raises((ProfileInvalid, ValueError)) as refused:
+        with pytest.raises((ProfileInvalid, ValueError, config.ConfigError, TlsFilesError)) as refused:
             misuse()
         assert secret[10:30] not in "".join(traceback.format_exception(refused.value))
 

@@ -66,6 +66,12 @@ def test_the_key_of_another_certificate_is_named(files: Material, tmp_path: Path
         assert f"{files.private_key} is not the key of the certificate" in message
 
 
+def test_empty_ca_file_is_named(files):
+    files.ca.write_bytes(b"")
+    with pytest.raises(ProfileInvalid, match=r"ca\.pem is not a PEM certificate"):
+        Credentials(Profile({"node-1": "127.0.0.1:9201"}, files.ca, files.certificate, files.private_key))
+
+
 def test_ca_saved_on_windows_opens(tmp_path):
     created = authority.Authority.create(tmp_path / "ca", "test CA")
     for path in (tmp_path / "ca").iterdir():
