@@ -29,7 +29,8 @@ _IDS = (
     ("grant_id", "grants"),
     ("node_id", "nodes"),
 )
-_NAME = re.compile(r"[A-Za-z]{1,32}/[A-Za-z0-9._/-]{1,160}")
+# A caller may send a token in place of its name.
+_NAME = re.compile(r"(?!tokens/(?![0-9a-f]{32}$))[A-Za-z]{1,32}/[A-Za-z0-9._/-]{1,160}")
 _ID = re.compile(r"[A-Za-z0-9._-]{1,80}")
 
 

@@ -13,12 +13,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from qkms.programs.authority import private_pem
 from qkms.programs.paths import configured_path
 from qkms.programs.redaction import redact
+from qkms.v1.policy_pb2 import RevokeTokenRequest
 from qkms_chaos.cluster.waits import patient
 from qkms_client import Client, Profile, load_profile
 from qkms_client.errors import ProfileInvalid
 from qkms_client.renewal import renew
 from qkms_client.testing import MemoryServer
 from qkms_node import config
+from qkms_node.rpc import call_audit
 from qkms_qkd.tls import TlsFiles, TlsFilesError, client_context
 
 PEM = private_pem(ec.derive_private_key(3**150, ec.SECP256R1())).decode()
@@ -86,6 +88,12 @@ def test_errors_hide_misplaced_secret(secret, tmp_path, monkeypatch):
 )
 def test_file_names_are_shown(name):
     assert redact(name) == name
+
+
+def test_token_sent_as_its_name_stays_out_of_audit_log():
+    name = "tokens/" + "ab" * 16
+    assert call_audit.resource_of(RevokeTokenRequest(name=name)) == name
+    assert not call_audit.resource_of(RevokeTokenRequest(name="tokens/" + SECRETS["token"]))
 
 
 def test_existing_file_may_have_any_name(tmp_path):
