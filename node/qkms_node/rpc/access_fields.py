@@ -73,7 +73,9 @@ def token_name(field: str, value: str) -> str:
     """The token_id in `tokens/{token_id}`, or alone."""
     name = value.removeprefix("tokens/")
     if not _TOKEN_ID.fullmatch(name):
-        raise InvalidField(field, f"is {value[:80]!r}; the name of a token is tokens/ and 32 hexadecimal digits")
+        raise InvalidField(
+            field, "must be the name of a token (tokens/ and 32 hexadecimal digits), not its secret"
+        )
     return name
 
 

@@ -382,3 +382,9 @@ def test_an_export_that_begins_after_its_anchors_is_broken(
         path.write_bytes(forged + b"\n")
         assert not {v.chain: v for v in audit_export.check(tmp_path / "export")}[chain].intact
         path.write_bytes(whole)
+
+
+def test_token_given_as_a_name_is_not_echoed(server, tmp_path):
+    result = Line(server, tmp_path)("token", "revoke", "qkms.top-secret")
+    assert result.exit_code
+    assert "top-secret" not in result.output
