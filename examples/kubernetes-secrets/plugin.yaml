@@ -25,7 +25,7 @@ spec:
         drop: [ALL]
     volumeMounts:
     - {name: profile, mountPath: /etc/kubernetes/qkms/etcd}  # writable, to renew the certificate
-    - {name: socket, mountPath: /run/qkms}
+    - {name: socket, mountPath: /run/qkms}  # also keeps kms.sock.keys across restarts
   volumes:
   - name: profile
     hostPath: {path: /etc/kubernetes/qkms/etcd, type: Directory}

@@ -17,10 +17,12 @@ from qkms.kubernetes import kms_pb2, kms_pb2_grpc
 from qkms_chaos.cluster.network import HOST
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, wait_for
+from qkms_chaos.cluster.waits import NotYet, patient, wait_for
+from qkms_client import VersionState
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples" / "kubernetes-secrets"
+PAGE = EXAMPLES.parents[1] / "docs" / "kubernetes.md"
 TOKEN = "a-token-of-this-test-alone"
 PREFIX = b"k8s:enc:kms:v2:qkms:"
 
@@ -99,7 +101,8 @@ class Kubernetes:
     def require_version_2(self):
         """Raises NotYet until the plugin encrypts with version 2 of the key."""
         with grpc.insecure_channel(f"unix:{self.socket}") as channel:
-            status = kms_pb2_grpc.KeyManagementServiceStub(channel).Status(kms_pb2.StatusRequest())
+            stub = kms_pb2_grpc.KeyManagementServiceStub(channel)
+            status = stub.Status(kms_pb2.StatusRequest(), wait_for_ready=True, timeout=patient(30))
         if status.key_id != f"{self.key}/2":
             raise NotYet(str(status))
 
@@ -107,6 +110,19 @@ class Kubernetes:
         """What etcd holds for a secret."""
         command = [self._etcdctl, "--endpoints", self._etcd_url, "get", f"/registry/secrets/default/{name}"]
         return subprocess.run([*command, "--print-value-only"], capture_output=True, check=True).stdout
+
+    def count_versions(self):
+        """Runs the page's command; returns the number of secrets by version."""
+        (command,) = (line for line in PAGE.read_text().splitlines() if "etcdctl get" in line)
+        command = command.replace("etcd/", f"{self.key}/").replace("etcdctl", str(self._etcdctl))
+        environment = os.environ | {"ETCDCTL_ENDPOINTS": self._etcd_url}
+        output = subprocess.check_output(["/bin/sh", "-c", command], env=environment, text=True)
+        return {key_id.partition("/")[2]: int(count) for count, key_id in map(str.split, output.splitlines())}
+
+    def restart_plugin(self):
+        self.plugin.kill()
+        self.plugin.start()
+        wait_for("the restarted plugin", self.require_version_2, 30)
 
     def secret(self, name):
         return json.loads(self.kubectl("get", "secret", name, "--output", "json"))["data"]
@@ -138,6 +154,7 @@ def test_secrets_are_sealed_through_a_rotation_and_an_outage(kubernetes, healthy
     kubernetes.server.kill()
     healthy.payments.rotate_key(kubernetes.key)
     wait_for("the plugin to use the new version", kubernetes.require_version_2, 30)
+    kubernetes.restart_plugin()
     for node in healthy.nodes:
         healthy.cluster.member(node).kill()
     kubernetes.start_server()
@@ -145,3 +162,36 @@ def test_secrets_are_sealed_through_a_rotation_and_an_outage(kubernetes, healthy
     kubernetes.kubectl("create", "secret", "generic", "second", "--from-literal=password=again")
     assert f"{kubernetes.key}/1".encode() in kubernetes.stored("first")
     assert f"{kubernetes.key}/2".encode() in kubernetes.stored("second")
+    assert kubernetes.count_versions() == {"1": 1, "2": 1}
+
+
+def test_a_version_is_retired_only_after_its_secrets_are_rewritten(kubernetes, healthy):
+    def retire():
+        return healthy.operator.retire_version(kubernetes.key, 1, quiet=timedelta(0))
+
+    def require_reported_use():
+        if not healthy.operator.retire_version(kubernetes.key, 1).wanted:
+            raise NotYet("no use was reported")
+
+    kubernetes.etcd.start()
+    kubernetes.plugin.start()
+    kubernetes.start_server()
+    kubernetes.kubectl("create", "secret", "generic", "first", "--from-literal=password=attack-at-dawn")
+    healthy.payments.rotate_key(kubernetes.key)
+    wait_for("the plugin to use the new version", kubernetes.require_version_2, 30)
+    wait_for("retire to see the plugin's use", require_reported_use, 30)
+    assert retire().version.state is VersionState.SUSPENDED
+    healthy.operator.enable_version(kubernetes.key, 1)
+    assert kubernetes.count_versions() == {"1": 1}
+
+    kubernetes.server.kill()  # faster than waiting until it polls the key_id
+    kubernetes.start_server()
+    secrets = kubernetes.kubectl("get", "secrets", "--all-namespaces", "--output", "json")
+    kubernetes.kubectl("replace", "--filename", "-", data=secrets)
+    assert kubernetes.count_versions() == {"2": 1}
+    kubernetes.server.kill()
+    kubernetes.restart_plugin()
+    retire()
+    kubernetes.start_server()
+    assert retire().version.state is VersionState.DESTROY_SCHEDULED
+    assert kubernetes.secret("first")["password"] == "YXR0YWNrLWF0LWRhd24="

@@ -34,6 +34,7 @@ from qkms_client import (
 from qkms_client.access_types import AuditAnchor, AuditHeads, AuditKey
 from qkms_client.age import files
 from qkms_client.age.plugin import key_of, recipient
+from qkms_client.agent.kubernetes.key_file import read_keys
 from qkms_client.authentication import Authenticator
 from qkms_client.cli import data, keys, lines, rewrap_file, rules, secrets
 from qkms_client.cli.audit import TimeType
@@ -266,6 +267,7 @@ def _verified(raw: bytes) -> object:
     return backup_file.verify(io.BytesIO(raw), opened)
 
 
+WRAPPING_KEYS = folder("kubernetes") / "kms.sock.keys"
 PEER = Authenticator(session_relay.profile("payments"), required=True)
 INPUT = folder("input")
 RULES = b'[[rules]]\nactions = ["crypto.*"]\ngrades = ["qkd+pqc"]\nper_minute = 60\nburst = 5\n'
@@ -497,6 +499,13 @@ DECODERS = (
         lambda raw: PEER.check(session_relay.PAYMENTS, KEY, raw),
         PEER.prove(KEY),
         (SessionNotAuthenticated,),
+    ),
+    Decoder(
+        "wrapping keys of the Kubernetes plugin",
+        ("qkms_client.agent.kubernetes.key_file",),
+        file(WRAPPING_KEYS, lambda: read_keys(WRAPPING_KEYS, "etcd")),
+        b"etcd 0100000001" + b"00" * 104 + b"\n",
+        (ValueError,),
     ),
     Decoder(
         "time on the command line",

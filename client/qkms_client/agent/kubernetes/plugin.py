@@ -41,9 +41,7 @@ class Plugin(kms_pb2_grpc.KeyManagementServiceServicer):
             ciphertext, used = self._keys.encrypt(request.plaintext)
         except NotReady as reason:
             context.abort(grpc.StatusCode.UNAVAILABLE, str(reason))
-        return pb.EncryptResponse(
-            ciphertext=ciphertext, key_id=self._keys.id_of(used), annotations={ANNOTATION: used.sealed}
-        )
+        return pb.EncryptResponse(ciphertext=ciphertext, key_id=used.key_id, annotations={ANNOTATION: used.sealed})
 
     def Decrypt(self, request: pb.DecryptRequest, context: grpc.ServicerContext) -> pb.DecryptResponse:  # noqa: N802
         """Decrypts what any plugin for the same key has encrypted."""

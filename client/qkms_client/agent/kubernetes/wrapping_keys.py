@@ -1,33 +1,40 @@
 """The keys with which the plugin encrypts, each itself encrypted by the cluster.
 
 An API server asks for little, but it must get an answer when it starts, even while the cluster is away. So the
-plugin draws a wrapping key, has the cluster encrypt it once, and keeps it in memory. Every answer carries the
-encrypted wrapping key as an annotation, for the plugins of other API servers.
+plugin encrypts with a wrapping key, and every answer carries the encrypted wrapping key as an annotation. The
+cluster decides and audits each use; only while it is unavailable does the plugin answer from `key_cache`.
 
 A wrapping key belongs to one version of the cluster's key, whose number is in the key_id. After a rotation, the
 old one goes on until the new version is at least as old as the key's `max_staleness`: then every node that answers
 has the new version.
+
+Every call names its consistency. By default, the SDK would wait for a revision that a restored cluster has lost.
+STALE_OK is still bounded by the key's `max_staleness`.
 """
 
 import secrets
-import threading
 import time
-from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qkms_client.errors import CiphertextRejected, QkmsError
+from qkms.errors import CiphertextMalformed
+from qkms_client.agent.kubernetes.key_cache import CONTEXT, KeyCache
+from qkms_client.agent.reports import Told
+from qkms_client.consistency import STALE_OK, Consistency, linearizable
+from qkms_client.errors import CiphertextRejected, PermissionDenied, QkmsError
 from qkms_client.retry import Verdict, verdict
 from qkms_client.sync.client import Client
+from qkms_client.types import Encrypted, Key, KeyVersion, VersionState
 
 ANNOTATION = "wrapping-key.qkms.dev"
-CONTEXT = {"purpose": "kubernetes"}
 NONCE_BYTES = 12
-KEPT = 1_000
-"""Wrapping keys in memory; a cluster has one for each version and start of a plugin."""
+FALLBACK_S = 1.0
+"""Time limit of a call that the cache can replace; an API server waits 3 s by default."""
 
 
 class NotReady(Exception):
@@ -36,17 +43,18 @@ class NotReady(Exception):
 
 @dataclass(frozen=True, repr=False)
 class WrappingKey:
-    """A key in clear, as the cluster encrypted it, and the version that did."""
+    """A key in clear, as the cluster encrypted it, the version that did, and its name for the API server."""
 
     key: bytes
     sealed: bytes
     version: int
+    key_id: str
 
 
 class WrappingKeys:
-    """Keeps the current wrapping key, and those that were needed to decrypt.
+    """Encrypts with the current wrapping key, and decrypts with any. Safe for several threads.
 
-    `offline_s`: how long the plugin works without having heard from the cluster. Safe for several threads.
+    `offline_s`: how long the plugin works without having heard from the cluster. `path`: see `key_file`.
     """
 
     def __init__(
@@ -55,106 +63,166 @@ class WrappingKeys:
         name: str,
         offline_s: float,
         now_s: Callable[[], float] = time.time,
+        *,
+        path: Path | None = None,
+        report: Told = lambda *_, **__: None,
     ) -> None:
         self._client = client
         self._name = name
         self._offline_s = offline_s
         self._now_s = now_s
-        self._lock = threading.Lock()
+        self._report = report
+        self._cache = KeyCache(client, name, path, report)
         self._current: WrappingKey | None = None
-        self._known: OrderedDict[bytes, bytes] = OrderedDict()
+        self._starting = True
         self._heard_s = float("-inf")
+        self._unavailable = False
         self._trouble = "the plugin has not reached the cluster yet"
+        self._reported = ("", "")
 
     @property
     def key_id(self) -> str:
-        """Names the key version that encrypts; empty before the first contact."""
+        """Names the key version that encrypts; empty if none does."""
         current = self._current
-        return self.id_of(current) if current is not None else ""
-
-    def id_of(self, key: WrappingKey) -> str:
-        """The key_id of what this key encrypts."""
-        return f"{self._name}/{key.version}"
+        return current.key_id if current is not None else ""
 
     @property
     def trouble(self) -> str:
         """Why nothing can be encrypted; empty if all is well."""
-        if self._current is None:
-            return self._trouble
-        silent_s = self._now_s() - self._heard_s
-        if silent_s > self._offline_s:
-            return f"no contact to the cluster for {silent_s:.0f} s: {self._trouble}"
-        return ""
+        if self._unavailable and self._expired and not self._starting:
+            return f"no contact to the cluster for {self._now_s() - self._heard_s:.0f} s: {self._trouble}"
+        return self._trouble if self._current is None else ""
 
     def check(self) -> None:
-        """Asks the cluster whether the key may still be used, and follows its rotations. Call it regularly."""
+        """Renews the leases of all keys, and follows rotations. Call it regularly."""
         try:
-            self._follow()
+            key, versions = self._read_records()
+            self._cache.renew(key, versions)
+            self._heard_s, self._unavailable = self._now_s(), False
+            self._follow(key, versions)
         except QkmsError as error:
-            self._trouble = str(error)
-            if verdict(error) is Verdict.REFUSED:
-                # The key was disabled or the right withdrawn: what is in memory must not outlive that.
-                with self._lock:
-                    self._current = None
-                    self._known.clear()
+            self._record_failure(error)
         except NotReady as reason:
             self._trouble = str(reason)
-        else:
-            self._heard_s, self._trouble = self._now_s(), ""
+        if self._unavailable and self._expired:
+            self._current = None
+            self._cache.drop_keys()
+        self._report_change()
 
     def encrypt(self, plaintext: bytes) -> tuple[bytes, WrappingKey]:
         """Encrypts under the current wrapping key. Raises NotReady."""
         current = self._current
-        if self.trouble or current is None:
-            raise NotReady(self.trouble)
+        if current is not None and not self._unavailable:
+            try:
+                self._cache.unwrap(current.sealed, STALE_OK, FALLBACK_S)
+                self._wrap(b"", STALE_OK, FALLBACK_S)  # encryption has stricter conditions
+            except QkmsError as error:
+                self._record_failure(error)
+        if self.trouble or current is None or not self._cache.holds(current.sealed):
+            raise NotReady(self.trouble or "the cluster has ended the lease of the wrapping key")
+        self._record_use(current.sealed, current.key)
         nonce = secrets.token_bytes(NONCE_BYTES)
         return nonce + AESGCM(current.key).encrypt(nonce, plaintext, None), current
 
     def decrypt(self, ciphertext: bytes, sealed: bytes) -> bytes:
         """Decrypts with the wrapping key that was stored with the data. Raises QkmsError."""
+        found = None
+        with suppress(CiphertextMalformed):  # the cluster names the problem
+            found = None if self._expired else _try_keys(self._cache.find_keys(sealed), ciphertext)
+        if found is None or not self._unavailable:
+            try:
+                key = self._cache.unwrap(sealed, STALE_OK, FALLBACK_S if found else None)
+                found = _try_keys([key], ciphertext)
+            except QkmsError as error:
+                if found is None or verdict(error) is Verdict.REFUSED:
+                    raise
+                self._record_failure(error)
+        if found is None:
+            raise CiphertextRejected("the ciphertext does not verify: it was altered")
+        key, plaintext = found
+        self._record_use(sealed, key)
+        return plaintext
+
+    @property
+    def _expired(self) -> bool:
+        return self._now_s() - self._heard_s > self._offline_s
+
+    def _read_records(self) -> tuple[Key, dict[int, KeyVersion]]:
         try:
-            return AESGCM(self._opened(sealed)).decrypt(ciphertext[:NONCE_BYTES], ciphertext[NONCE_BYTES:], None)
-        except (InvalidTag, ValueError):
-            raise CiphertextRejected("the ciphertext does not verify: it was altered") from None
+            key = self._client.get_key(self._name, consistency=linearizable())
+            versions = self._client.list_versions(self._name, consistency=linearizable())
+        except QkmsError as error:
+            if verdict(error) is Verdict.REFUSED:
+                self._cache.drop_keys()
+            raise
+        return key, {version.version: version for version in versions}
 
-    def _follow(self) -> None:
-        key, current = self._client.get_key(self._name), self._current
-        if current is not None and key.primary_version == current.version:
-            # Not from memory: the cluster decides whether this version may still decrypt.
-            self._client.decrypt(self._name, current.sealed, context=CONTEXT)
-            return
-        wait_s = self._wait_s(key.primary_version, key.max_staleness.total_seconds() if key.max_staleness else 0)
-        if wait_s > 0:
-            if current is None:
-                raise NotReady(
-                    f"version {key.primary_version} of {self._name} is new; all nodes have it in {wait_s:.0f} s"
-                )
-            return
-        drawn = secrets.token_bytes(32)
-        sealed = self._client.encrypt(self._name, drawn, context=CONTEXT)
-        if current is None or sealed.version > current.version:
-            self._remember(sealed.ciphertext, drawn)
-            self._current = WrappingKey(drawn, sealed.ciphertext, sealed.version)
+    def _follow(self, key: Key, versions: Mapping[int, KeyVersion]) -> None:
+        current, wait_s = self._current, _usable_from(key, versions) - self._now_s()
+        if current is not None:
+            if not self._cache.holds(current.sealed) or not _may_encrypt(key, versions.get(current.version)):
+                self._trouble, self._current = f"{current.key_id} may no longer encrypt", None
+            elif current.version == key.primary_version or wait_s > 0:
+                self._wrap(b"", linearizable())  # checks the permission
+                return
+        if self._starting and wait_s > 0:
+            raise NotReady(
+                f"version {key.primary_version} of {self._name} is new; all nodes have it in {wait_s:.0f} s"
+            )
+        self._current, self._starting = self._make_key(key, versions), False
 
-    def _wait_s(self, version: int, staleness_s: float) -> float:
-        """Time until every node that answers has this version."""
-        if version == 1:
-            return 0.0
-        for found in self._client.list_versions(self._name):
-            if found.version == version and found.activate_time is not None:
-                return found.activate_time.timestamp() + staleness_s - self._now_s()
-        return 0.0
+    def _make_key(self, key: Key, versions: Mapping[int, KeyVersion]) -> WrappingKey:
+        try:
+            # The same in all plugins, so that each can read during an outage what the others write.
+            secret = self._client.derive_key(self._name, CONTEXT, consistency=linearizable()).key
+        except PermissionDenied:
+            secret = secrets.token_bytes(32)
+        sealed = self._wrap(secret, linearizable())
+        if sealed.version != key.primary_version:
+            raise NotReady(f"{self._name} has just been rotated")
+        self._cache.unwrap(sealed.ciphertext, linearizable())  # never encrypt what may not be decrypted
+        self._cache.add(sealed.ciphertext, secret)
+        key_id = f"{self._name}/{sealed.version}"
+        if self._cache.was_replaced(sealed.version):
+            # An API server keeps its data key, and the annotation of the lost material, until the key_id changes.
+            key_id += f"-{versions[sealed.version].create_time:%Y%m%dT%H%M%S}"
+        return WrappingKey(secret, sealed.ciphertext, sealed.version, key_id)
 
-    def _opened(self, sealed: bytes) -> bytes:
-        with self._lock:
-            known = self._known.get(sealed)
-        if known is None:
-            known = self._client.decrypt(self._name, sealed, context=CONTEXT).plaintext
-            self._remember(sealed, known)
-        return known
+    def _wrap(self, secret: bytes, consistency: Consistency, timeout: float | None = None) -> Encrypted:
+        return self._client.encrypt(self._name, secret, context=CONTEXT, consistency=consistency, timeout=timeout)
 
-    def _remember(self, sealed: bytes, key: bytes) -> None:
-        with self._lock:
-            self._known[sealed] = key
-            while len(self._known) > KEPT:
-                self._known.popitem(last=False)
+    def _record_use(self, sealed: bytes, key: bytes) -> None:
+        self._cache.add(sealed, key)
+        self._cache.save()
+
+    def _record_failure(self, error: QkmsError) -> None:
+        self._trouble, self._unavailable = str(error), verdict(error) is not Verdict.REFUSED
+        if not self._unavailable:
+            self._current = None
+
+    def _report_change(self) -> None:
+        event = "unhealthy" if self.trouble else "offline" if self._unavailable else "ready"
+        if (event, self.key_id) != self._reported:
+            self._reported = event, self.key_id
+            fields = {"key_id": self.key_id} if event == "ready" else {"problem": self.trouble or self._trouble}
+            self._report(event, **fields)
+
+
+def _may_encrypt(key: Key, version: KeyVersion | None) -> bool:
+    """Whether a version is active, or merely superseded by a rotation."""
+    states = (VersionState.ACTIVE, VersionState.DEACTIVATED)
+    return version is not None and version.state in states and version.version >= key.min_encrypt_version
+
+
+def _usable_from(key: Key, versions: Mapping[int, KeyVersion]) -> float:
+    """The time from which every node that answers has the primary version."""
+    activated = versions[key.primary_version].activate_time if key.primary_version > 1 else None
+    return (activated + key.max_staleness).timestamp() if activated else 0.0
+
+
+def _try_keys(keys: Iterable[bytes], ciphertext: bytes) -> tuple[bytes, bytes] | None:
+    """Returns the key that decrypts the ciphertext, and the plaintext."""
+    for key in keys:
+        with suppress(InvalidTag, ValueError):
+            return key, AESGCM(key).decrypt(ciphertext[:NONCE_BYTES], ciphertext[NONCE_BYTES:], None)
+    return None

@@ -1,0 +1,133 @@
+"""Caches wrapping keys as leases: a key stays in memory only while the cluster would decrypt it.
+
+An entry is identified by its ciphertext, which only the right material decrypts, whatever its version number.
+
+An API server caches what it gets from the plugin and does not ask again. So a key counts as in use from its first
+use on. When its version is disabled, the refused renewal tells `qkms keys retire` that it is still needed.
+"""
+
+import threading
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from qkms.ciphertext import ciphertext_version
+from qkms_client import errors as e
+from qkms_client.agent.kubernetes.key_file import read_keys, write_keys
+from qkms_client.agent.reports import Told
+from qkms_client.consistency import Consistency, linearizable
+from qkms_client.retry import Verdict, verdict
+from qkms_client.sync.client import Client
+from qkms_client.types import Key, KeyVersion, VersionState
+
+CONTEXT = {"purpose": "kubernetes"}
+MAX_KEYS = 1_000
+"""There is one ciphertext for each version and start of a plugin."""
+_RETIRED = (VersionState.SUSPENDED, VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
+
+
+@dataclass(repr=False)
+class _Entry:
+    version: int
+    key: bytes | None = None
+    in_use: bool = False
+    lost: bool = False
+    """The version's number now belongs to different material."""
+    checked: tuple[Key, KeyVersion | None] | None = None
+    """The records under which the cluster last granted or refused the lease; None: ask again."""
+
+
+class KeyCache:
+    """The wrapping keys under the key `name`; `path`: see `key_file`. Safe for several threads."""
+
+    def __init__(self, client: Client, name: str, path: Path | None, report: Told) -> None:
+        self._client = client
+        self._name = name
+        self._path = path
+        self._report = report
+        self._lock = threading.Lock()
+        self._saved: list[bytes] = []
+        try:
+            self._saved = read_keys(path, name) if path else []
+        except (OSError, ValueError) as error:
+            report("warning", problem=f"cannot read {path}: {error}; restart the API server to rebuild it")
+        self._entries = {sealed: _Entry(ciphertext_version(sealed)) for sealed in self._saved}
+
+    def add(self, sealed: bytes, key: bytes) -> None:
+        """Records a use of a key; the next renewal reports it."""
+        with self._lock:
+            self._entries.pop(sealed, None)
+            self._entries[sealed] = _Entry(ciphertext_version(sealed), key, in_use=True)
+            if len(self._entries) > MAX_KEYS:
+                del self._entries[next(iter(self._entries))]
+
+    def save(self) -> None:
+        """Writes the file if the entries have changed."""
+        with self._lock:
+            if self._path is None or self._entries.keys() == set(self._saved):
+                return
+            try:
+                write_keys(self._path, self._name, list(self._entries))
+            except OSError as error:
+                self._report("warning", problem=f"cannot write {self._path}: {error.strerror}")
+            else:
+                self._saved = list(self._entries)
+
+    def holds(self, sealed: bytes) -> bool:
+        """Whether this key is in memory."""
+        entry = self._entries.get(sealed)
+        return entry is not None and entry.key is not None
+
+    def find_keys(self, sealed: bytes) -> set[bytes]:
+        """Returns the keys in memory that `sealed` may hold: plugins that derive them share one per version."""
+        version = ciphertext_version(sealed)
+        return {key for _, entry in self._list() if entry.version == version and (key := entry.key)}
+
+    def was_replaced(self, version: int) -> bool:
+        """Whether this version number once belonged to material that is lost."""
+        return any(entry.lost and entry.version == version for _, entry in self._list())
+
+    def unwrap(self, sealed: bytes, consistency: Consistency, timeout: float | None = None) -> bytes:
+        """Has the cluster decrypt a key; a refusal ends its lease. Raises QkmsError."""
+        try:
+            return self._client.decrypt(
+                self._name, sealed, context=CONTEXT, consistency=consistency, timeout=timeout
+            ).plaintext
+        except e.QkmsError as error:
+            entry = self._entries.get(sealed)
+            if entry is not None and verdict(error) is Verdict.REFUSED:
+                if entry.key is not None:
+                    self._report("dropped", version=entry.version, problem=str(error))
+                entry.key = entry.checked = None
+                entry.lost |= isinstance(error, e.CiphertextRejected)
+                entry.in_use &= not isinstance(error, e.VersionDisabled)
+            raise
+
+    def renew(self, key: Key, versions: Mapping[int, KeyVersion]) -> None:
+        """Loads, renews or drops every key. Raises QkmsError if the cluster is unavailable.
+
+        Asks for the keys that were used or whose records changed, and for at least one, to check the permission.
+        """
+        permitted = False
+        for sealed, entry in reversed(self._list()):
+            version = versions.get(entry.version)
+            if version is not None and version.state in _RETIRED and not entry.in_use:
+                entry.key = entry.checked = None  # without a call, which would count as a use
+            elif entry.checked != (key, version) or (entry.key is not None and not permitted):
+                try:
+                    entry.key, permitted = self.unwrap(sealed, linearizable()), True
+                except (e.PermissionDenied, e.InternalError):
+                    continue  # may end without a change of the records
+                except e.QkmsError as error:
+                    if verdict(error) is not Verdict.REFUSED:
+                        raise
+                entry.checked = key, version
+
+    def drop_keys(self) -> None:
+        """Ends all leases; the next renewal asks for them again."""
+        for _, entry in self._list():
+            entry.key = entry.checked = None
+
+    def _list(self) -> list[tuple[bytes, _Entry]]:
+        with self._lock:
+            return list(self._entries.items())
