@@ -1,6 +1,7 @@
 """The entry point of `qkms-agent`: one command for each kind of tunnel."""
 
 import json
+import signal
 import threading
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -11,12 +12,14 @@ import click
 
 from qkms_client.agent.agent import Agent
 from qkms_client.agent.file import ENCODINGS, FileTarget
+from qkms_client.agent.reports import Told
 from qkms_client.agent.rotation import Tunnel
 from qkms_client.agent.strongswan import DEFAULT_SOCKET, StrongswanTarget
 from qkms_client.agent.target import Target
 from qkms_client.agent.wireguard import WireGuardTarget
 from qkms_client.cli.failure import UNAVAILABLE, UNKNOWN, exit_code, explanation
 from qkms_client.cli.options import GRADES, shared_option
+from qkms_client.cli.parameters import DiskPath, Duration
 from qkms_client.cli.program import Program
 from qkms_client.errors import QkmsError
 from qkms_client.profile import load_profile
@@ -37,10 +40,9 @@ COMMON = (
     ),
     click.option(
         "--period",
-        type=click.FloatRange(MIN_PERIOD_S, MAX_PERIOD_S),
-        default=120.0,
+        type=Duration(MIN_PERIOD_S, MAX_PERIOD_S),
+        default="2m",
         show_default=True,
-        metavar="SECONDS",
         help="Interval between new keys; the same at both ends. Their clocks may differ by a tenth of it.",
     ),
     click.option(
@@ -48,10 +50,9 @@ COMMON = (
     ),
     click.option(
         "--attempt",
-        type=click.FloatRange(1, 300),
-        default=15.0,
+        type=Duration(1, 300),
+        default="15s",
         show_default=True,
-        metavar="SECONDS",
         help="Time limit for the other end's part of an attempt.",
     ),
     click.option("--once", is_flag=True, help="Exit after the first key is installed."),
@@ -62,7 +63,7 @@ def in_front(command: Callable[..., None], *, expose_value: bool = False) -> Cal
     """Adds --profile and --json to a command, or to a group for its commands."""
     profile = shared_option(
         "--profile",
-        type=click.Path(path_type=Path, dir_okay=False),
+        type=DiskPath(dir_okay=False),
         envvar="QKMS_PROFILE",
         expose_value=expose_value,
         help="Profile file. Default: $QKMS_PROFILE, else ~/.config/qkms/profile.toml.",
@@ -111,7 +112,7 @@ def main() -> None:
 
 
 @main.command()
-@click.argument("path", type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("path", type=DiskPath(dir_okay=False))
 @click.argument("command", nargs=-1)
 @click.option("--encoding", type=click.Choice(sorted(ENCODINGS)), default="base64", show_default=True)
 @common
@@ -145,39 +146,44 @@ def wireguard(interface: str, public_key: str, program: str, **given: Any) -> No
 @main.command()
 @click.argument("ppk_id")
 @click.option("--connection", help="Connection to reauthenticate with each new key. Default: none.")
-@click.option("--socket", default=DEFAULT_SOCKET, show_default=True, help="Socket of charon's vici plugin.")
+@click.option(
+    "--socket",
+    type=DiskPath(readable=False),
+    default=DEFAULT_SOCKET,
+    show_default=True,
+    help="Socket of charon's vici plugin.",
+)
 @common
-def strongswan(ppk_id: str, connection: str | None, socket: str, **given: Any) -> None:
+def strongswan(ppk_id: str, connection: str | None, socket: Path, **given: Any) -> None:
     """Set a postquantum pre-shared key of strongSwan.
 
     PPK_ID is the identifier of the key (RFC 8784).
     """
-    _run(StrongswanTarget(ppk_id, connection, socket), **given)
+    _run(StrongswanTarget(ppk_id, connection, str(socket)), **given)
 
 
 @main.command()
 @click.option("--key", required=True, help="Key that encrypts what the API server stores; AES_256_GCM.")
 @click.option(
     "--socket",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=DiskPath(dir_okay=False),
     default=Path("/run/qkms/kms.sock"),
     show_default=True,
-    help="Unix socket for the API server; mode 0600.",
+    help="Unix socket for the API server; mode 0600. SOCKET.keys lists the encrypted keys in use.",
 )
 @click.option(
     "--offline",
-    type=click.FloatRange(0, 30 * 86_400),
-    default=3_600.0,
+    type=Duration(0, 30 * 86_400),
+    default="1h",
     show_default=True,
-    metavar="SECONDS",
     help="How long to go on without contact to the cluster.",
 )
 @_own_options
 def kubernetes(key: str, socket: Path, offline: float, profile: Path | None, as_json: bool) -> None:
     """Encrypt the secrets of a Kubernetes cluster.
 
-    Serves the KMS plugin interface, version 2, to the API server of this machine. The first answers come from the
-    cluster, later ones from memory, so that an API server can start while the cluster is away.
+    Serves the KMS plugin interface, version 2, to the API server of this machine. While the cluster is
+    unavailable, it answers from memory, so that an API server can still start.
 
     \b
     Example:
@@ -186,12 +192,15 @@ def kubernetes(key: str, socket: Path, offline: float, profile: Path | None, as_
     from qkms_client.agent.kubernetes.plugin import SocketTaken, serve
     from qkms_client.agent.kubernetes.wrapping_keys import WrappingKeys
 
+    def report(event: str, **fields: Any) -> None:
+        _say(event, fields, as_json=as_json)
+
     stop = threading.Event()
-    set_on_signals(stop)
+    _handle_signals(stop, report)
     try:
         with Client(load_profile(profile)) as client:
-            _say("started", {"key": key, "socket": str(socket)}, as_json=as_json)
-            serve(WrappingKeys(client, key, offline), socket, stop)
+            report("started", key=key, socket=str(socket))
+            serve(WrappingKeys(client, key, offline, path=Path(f"{socket}.keys"), report=report), socket, stop)
     except SocketTaken as error:
         raise click.UsageError(str(error)) from None
     except QkmsError as error:
@@ -235,7 +244,7 @@ def _run(
                 required_grade=GRADES[required_grade] if required_grade else None,
                 told=told,
             )
-            set_on_signals(agent.stop)
+            _handle_signals(agent.stop, told)
             told("started", tunnel=tunnel, offers=agent.offers)
             in_step = agent.run()
     except QkmsError as error:
@@ -245,6 +254,15 @@ def _run(
         raise SystemExit(UNKNOWN)
     if once and not installed:
         raise SystemExit(UNAVAILABLE)
+
+
+def _handle_signals(stop: threading.Event, report: Told) -> None:
+    def explain() -> None:
+        report("sighup", note="certificates are reloaded when they change; restart the agent for other settings")
+
+    set_on_signals(stop)
+    # In another thread, because the interrupted one may be printing.
+    signal.signal(signal.SIGHUP, lambda *_: threading.Thread(target=explain).start())
 
 
 def _say(event: str, fields: dict[str, Any], *, as_json: bool) -> None:

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -63,6 +64,16 @@ def test_an_agent_stopped_while_the_other_end_installs_the_key_installs_it_too(
     events = [json.loads(line)["event"] for line in said.splitlines()]
     assert events[-1] == "installed"
     assert base64.b64encode(target.keys[-1].key).decode() not in said
+
+
+def test_sighup_is_reported_and_does_not_stop_the_agent(server, tmp_path):
+    with process(server, tmp_path, "hangup", "--attempt", "1s", "--period", "10m") as offering:
+        events = (json.loads(line)["event"] for line in offering.stdout)
+        assert "started" in events
+        offering.send_signal(signal.SIGHUP)
+        assert "sighup" in events
+        offering.terminate()
+        assert offering.wait() == 0
 
 
 def test_an_agent_with_once_and_no_key_exits_with_its_own_code(server: MemoryServer, tmp_path: Path) -> None:
