@@ -19,6 +19,7 @@ from qkms_client.agent.target import Target
 from qkms_client.agent.wireguard import WireGuardTarget
 from qkms_client.cli.failure import UNAVAILABLE, UNKNOWN, exit_code, explanation
 from qkms_client.cli.options import GRADES, shared_option
+from qkms_client.cli.output import print_lines
 from qkms_client.cli.parameters import DiskPath, Duration
 from qkms_client.cli.program import Program
 from qkms_client.errors import QkmsError
@@ -269,4 +270,4 @@ def _say(event: str, fields: dict[str, Any], *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps({"time": datetime.now(UTC).isoformat(), "event": event, **fields}))
     else:
-        click.echo(f"{event}: " + ", ".join(f"{name} {value}" for name, value in fields.items()))
+        print_lines(f"{event}: " + ", ".join(f"{name} {value}" for name, value in fields.items()))
