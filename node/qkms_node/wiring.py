@@ -8,6 +8,7 @@ from qkms_node.config_sections import TlsSection
 from qkms_node.consensus.engine import Limits, LinkSealing, SyncObjReplica, Timing, Tls
 from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.consensus.model.settings import MIB
+from qkms_node.service.member_file import load_members
 from qkms_node.service.qkd.link_keys import LinkKeySource
 from qkms_node.service.qkd.links import KEY_BITS, Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds
@@ -19,6 +20,9 @@ from qkms_qkd.link_factory import LinkOpener, LinkSource, Prefetching
 from qkms_qkd.prefetch.link import Marks
 from qkms_qkd.prefetch.store import PrefetchStore
 from qkms_qkd.tls import TlsFiles
+
+BOOTSTRAP_DELAY_S = 2 * Timing.reconnect_max_s
+"""Each member of a running cluster dials a missing one twice in this time."""
 
 
 def replica_maker(config: Config, links: Links) -> Callable[[StateMachine], Replica]:
@@ -39,8 +43,10 @@ def replica_maker(config: Config, links: Links) -> Callable[[StateMachine], Repl
                 election_timeout_max_s=raft.election_timeout_max_ms / 1000,
                 heartbeat_s=raft.heartbeat_ms / 1000,
                 leader_fallback_s=raft.leader_fallback_ms / 1000,
+                bootstrap_delay_s=BOOTSTRAP_DELAY_S,
             ),
             joining=config.cluster.joining,
+            remembered={m.id: m.raft_address for m in load_members(config)},
             dial=raft.dial,
             limits=Limits(snapshot_after_entries=raft.snapshot_after_entries, keep_entries=raft.keep_entries),
             keys=LinkKeySource(links) if _uses_qkd(config) and raft.link_keys != "off" else None,

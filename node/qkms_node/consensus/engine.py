@@ -45,7 +45,8 @@ class SyncObjReplica:
     `joining` member waits to be admitted instead, and `members` lists the nodes that may admit it. Once the log
     contains a configuration, the log decides and `members` is ignored. `dial` overrides the address at which
     this member dials some peers (id -> host:port), for example through a proxy. `keys` supplies the QKD keys
-    that seal the traffic between members inside TLS, as set by `sealing`.
+    that seal the traffic between members inside TLS, as set by `sealing`. `remembered`: members that this one
+    knew before it lost its log (`raft.bootstrap`).
 
     `cluster_id` keeps clusters that share a CA apart, on the wire and on disk. `data_dir` holds the journal and
     snapshots and belongs to one process at a time.
@@ -67,6 +68,7 @@ class SyncObjReplica:
         dial: Mapping[str, str] | None = None,
         keys: PeerKeys | None = None,
         sealing: LinkSealing | None = None,
+        remembered: Mapping[str, str] | None = None,
     ) -> None:
         if node_id not in members and not joining:
             raise ValueError(f"{node_id} is not one of the members ({', '.join(sorted(members))})")
@@ -91,6 +93,7 @@ class SyncObjReplica:
             dial or {},
             keys,
             sealing or LinkSealing(),
+            remembered or {},
         )
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: TickThread | None = None

@@ -60,6 +60,7 @@ class Member:
     dial: Mapping[str, str] = field(default_factory=dict)
     keys: PeerKeys | None = None
     sealing: LinkSealing = field(default_factory=LinkSealing)
+    remembered: Mapping[str, str] = field(default_factory=dict)
 
 
 class View(NamedTuple):
@@ -183,6 +184,7 @@ class TickThread(threading.Thread):
             member.limits,
             environment,
             joining=member.joining,
+            remembered=member.remembered,
         )
 
     def _live(self, raft: Raft, mesh: Mesh) -> BaseException | None:
@@ -296,6 +298,9 @@ class _Events:
 
     def on_disconnected(self, peer: str) -> None:
         self._raft.peer_disconnected(peer)
+
+    def on_unknown(self, peer: str) -> None:
+        self._raft.bootstrap.note_unknown(peer)
 
     def on_message(self, peer: str, message: Message) -> None:
         self._raft.receive(peer, message)

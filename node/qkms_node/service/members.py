@@ -5,21 +5,20 @@ on every node, and the configured list is ignored.
 """
 
 from qkms_node.config import Config
+from qkms_node.config_sections import Member
 from qkms_node.ledger.member_records import MemberRecord, MemberRole
 from qkms_node.ledger.state import State
 
 
 class Members:
-    """The members of this cluster, and this node among them."""
+    """The members of this cluster, and this node among them. `remembered`: those of the member file."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, remembered: tuple[Member, ...] = ()) -> None:
         self._node_id = config.node.id
         self._me = config.me
-        self.founders = tuple(
-            MemberRecord(m.id, m.raft_address, m.rpc_address, m.sae_id, MemberRole.VOTER)
-            for m in config.cluster.members
-            if not config.cluster.joining
-        )
+        self.remembered = remembered
+        self.founders = () if config.cluster.joining else tuple(map(_record, config.cluster.members))
+        self._seeds = {member.id: _record(member) for member in (*config.cluster.members, *remembered)}
 
     def of(self, state: State) -> dict[str, MemberRecord]:
         """Members by id."""
@@ -30,8 +29,9 @@ class Members:
         return tuple(sorted(m.node_id for m in self.of(state).values() if m.role is MemberRole.VOTER))
 
     def peers(self, state: State) -> dict[str, MemberRecord]:
-        """All members but this node, by id."""
-        return {n: m for n, m in self.of(state).items() if n != self._node_id}
+        """All members but this node, by id. Without a ledger: all that it may need a QKD link to, to get one."""
+        members = self.of(state) if state.members else self._seeds
+        return {n: m for n, m in members.items() if n != self._node_id}
 
     def holds_me(self, state: State) -> bool:
         """Whether this node is a member, as far as it knows; a node that is still joining cannot tell."""
@@ -41,3 +41,7 @@ class Members:
         """This node's SAE id, which identifies it to its KME."""
         me = self.of(state).get(self._node_id)
         return me.sae_id if me is not None else self._me.sae_id
+
+
+def _record(member: Member) -> MemberRecord:
+    return MemberRecord(member.id, member.raft_address, member.rpc_address, member.sae_id, MemberRole.VOTER)

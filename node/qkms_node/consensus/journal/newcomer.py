@@ -34,7 +34,8 @@ class Newcomer:
     """Stored as a mark in `folder`, created before a new journal's first segment.
 
     `settle` removes the mark only after the flush that makes the end of the restriction durable, so a member
-    killed in between is still a newcomer.
+    killed in between is still a newcomer. The mark lists `dialled_by`: members that dialled while this one did
+    not know them, and so prove that the cluster exists.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -43,7 +44,15 @@ class Newcomer:
         if all(path.suffix == ".tmp" for path in folder.iterdir()):  # a start killed in `store` leaves one
             store(self._mark, b"")
         self.active = self._marked = self._mark.exists()
+        self.dialled_by = frozenset(
+            self._mark.read_bytes().decode(errors="replace").split() if self.active else ()
+        )
         self.starts = Starts(folder)
+
+    def note_dialled(self, peer: str) -> None:
+        """Adds `peer` to `dialled_by`. Raises DiskFault."""
+        self.dialled_by |= {peer}
+        store(self._mark, " ".join(sorted(self.dialled_by)).encode())
 
     def supports(self, last_term: int) -> bool:
         """True if this member may vote for a candidate whose last entry is of term `last_term`."""

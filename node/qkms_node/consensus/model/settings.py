@@ -36,7 +36,7 @@ class Timing:
 
     `leader_fallback_s`: a leader steps down when no majority has answered it for this long.
     `background_barrier_s`: how often a node renews its freshness when there are no reads. `idle_s`: a connection
-    that is silent for this long is closed.
+    that is silent for this long is closed. `bootstrap_delay_s`, `rejoin_timeout_s`: see `raft.bootstrap`.
     """
 
     election_timeout_min_s: float = 0.15
@@ -48,6 +48,8 @@ class Timing:
     reconnect_min_s: float = 0.05
     reconnect_max_s: float = 1.0
     idle_s: float = 2.0
+    bootstrap_delay_s: float = 0.0
+    rejoin_timeout_s: float = 10.0
 
     def __post_init__(self) -> None:
         if not 0 < self.heartbeat_s * 3 < self.election_timeout_min_s < self.election_timeout_max_s:

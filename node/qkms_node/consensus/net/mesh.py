@@ -48,6 +48,7 @@ class Events(Protocol):
 
     def on_connected(self, peer: str) -> None: ...
     def on_disconnected(self, peer: str) -> None: ...
+    def on_unknown(self, peer: str) -> None: ...
     def on_message(self, peer: str, message: Message) -> None: ...
 
 
@@ -259,12 +260,12 @@ class Mesh:
 
     def _greet(self, connection: Connection, hello: Received) -> None:
         found = peer_id(connection.tls, self._trust_domain)
+        expected = (self._cluster_id, found, self._id)
+        matches = isinstance(hello, Hello) and (hello.cluster_id, hello.sender, hello.receiver) == expected
+        if matches and found not in self._routes and self._events is not None:
+            self._events.on_unknown(found)
         require_member(found, frozenset(self._routes), self._id, connection.peer)
-        if not isinstance(hello, Hello) or (hello.cluster_id, hello.sender, hello.receiver) != (
-            self._cluster_id,
-            found,
-            self._id,
-        ):
+        if not isinstance(hello, Hello) or not matches:
             raise PeerRefused(f"{found} sent a Hello for another member, cluster or receiver: {hello}")
         if hello.sealed_only and self._keys is None:
             raise PeerRefused(

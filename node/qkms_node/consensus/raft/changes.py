@@ -29,22 +29,32 @@ Admit = Callable[[Mapping[str, str]], None]
 
 
 class Changes:
-    """`seeds`: the peers that this member admits while it knows no configuration (id -> host:port)."""
+    """`seeds`: the peers that this member admits while it knows no configuration (id -> host:port).
+
+    `remembered`: further peers to admit while it is a newcomer.
+    """
 
     def __init__(
-        self, core: Core, leading: Leading, proposals: Proposals, admit: Admit, seeds: Mapping[str, str]
+        self,
+        core: Core,
+        leading: Leading,
+        proposals: Proposals,
+        admit: Admit,
+        seeds: Mapping[str, str],
+        remembered: Mapping[str, str],
     ) -> None:
         self._core = core
         self._leading = leading
         self._proposals = proposals
         self._admit = admit
         self._seeds = seeds
+        self._remembered = remembered
         self._numbers = count(1)
         self._asked: dict[int, tuple[str, Proposal]] = {}  # forwarded changes: the leader asked, and the proposal
         self._told = Placed(0, 0, NOBODY)  # the newest configuration received from a peer
         self._told_version = 0
         self._passed_on: Placed | None = None
-        self._seen = (-1, -1, -1)
+        self._seen = (-1, -1, -1, False)
         self._takes_part = False
 
     # Admission of peers.
@@ -52,7 +62,8 @@ class Changes:
     def step(self) -> None:
         """Updates admitted peers and followers to match the log; called once per tick."""
         core, log = self._core, self._core.members.log
-        seen = (log.version, log.at(core.commit_index).index, self._told_version)
+        is_newcomer = core.journal.newcomer.active
+        seen = (log.version, log.at(core.commit_index).index, self._told_version, is_newcomer)
         if seen == self._seen:
             return
         self._seen = seen
@@ -65,7 +76,11 @@ class Changes:
         everyone = log.members_since(core.commit_index)
         self._leading.set_followers(sorted(peer for peer in everyone if peer != core.id))
         known = self._told.configuration.members if self._told.is_newer_than(log.newest) else {}
-        self._admit({**known, **everyone} or self._seeds)
+        admitted = {**known, **everyone} or self._seeds
+        if is_newcomer:
+            # Its log replays old configurations, whose members may be gone or have moved.
+            admitted = {**admitted, **self._remembered, **self._told.configuration.members}
+        self._admit(admitted)
         if self._takes_part and core.id not in everyone:
             core.report("consensus.removed", index=log.newest.index)
         self._takes_part = core.id in everyone

@@ -14,6 +14,7 @@ from typing import Any
 from qkms_node.consensus.journal.newcomer import Newcomer
 from qkms_node.consensus.model.messages import PreVote, PreVoteAnswer, RequestVote, Started, TimeoutNow, Vote
 from qkms_node.consensus.model.replica import Role
+from qkms_node.consensus.raft.bootstrap import Bootstrap
 from qkms_node.consensus.raft.core import Core
 
 NEVER = float("-inf")
@@ -22,8 +23,9 @@ NEVER = float("-inf")
 class Elections:
     """Votes cast by this node and for this node."""
 
-    def __init__(self, core: Core, newcomer: Newcomer) -> None:
+    def __init__(self, core: Core, newcomer: Newcomer, bootstrap: Bootstrap) -> None:
         self._core = core
+        self._bootstrap = bootstrap
         self._newcomer = newcomer
         self._heard_leader_at = NEVER
         self._proposed = 0  # the term of the current pre-vote
@@ -62,10 +64,11 @@ class Elections:
             return
         self._proposed = core.term + 1
         self._pre_votes = {core.id}
-        if core.members.is_alone:
+        if self._suffice(self._pre_votes):
             self._approve()
             return
-        for peer in core.members.other_voters:
+        awaited = () if core.last_term else self._bootstrap.awaited
+        for peer in sorted({*core.members.other_voters, *awaited}):
             core.send(peer, PreVote(core.term, core.last_index, core.last_term))
 
     def term_changed(self, vote: str | None) -> None:
@@ -94,6 +97,7 @@ class Elections:
         if not message.granted or message.proposed != self._proposed or core.role is Role.LEADER:
             return
         self._pre_votes.add(peer)
+        self._bootstrap.confirm_empty(peer)
         if self._suffice(self._pre_votes):
             self._approve()
 
@@ -143,7 +147,7 @@ class Elections:
         if not self._may_lead():
             return False
         if self._core.last_term == 0:
-            return votes >= set(members.configuration.voters)
+            return self._bootstrap.allowed and votes >= set(members.configuration.voters)
         return members.is_quorum(votes)
 
     def _approve(self) -> None:
@@ -164,5 +168,7 @@ class Elections:
 
     def _is_current(self, message: PreVote | RequestVote) -> bool:
         core = self._core
+        if message.last_term == 0 and not self._bootstrap.allowed:
+            return False
         is_current = (message.last_term, message.last_index) >= (core.last_term, core.last_index)
         return is_current and self._newcomer.supports(message.last_term)

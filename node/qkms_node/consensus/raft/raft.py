@@ -29,6 +29,7 @@ from qkms_node.consensus.model.replica import Role, StateMachine
 from qkms_node.consensus.model.settings import Limits, Timing
 from qkms_node.consensus.raft.application import Application
 from qkms_node.consensus.raft.batching import Forming
+from qkms_node.consensus.raft.bootstrap import Bootstrap
 from qkms_node.consensus.raft.changes import Changes
 from qkms_node.consensus.raft.clocks import Clocks
 from qkms_node.consensus.raft.core import Core, Report
@@ -74,7 +75,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
     """The engine of one member. Construction loads the data on disk and raises if it cannot be trusted.
 
     `members` (id -> host:port) are the voters that found the cluster or, if `joining`, the members that may
-    admit this one. A configuration in the log takes precedence.
+    admit this one. A configuration in the log takes precedence. `remembered`: see `bootstrap`.
     """
 
     def __init__(
@@ -90,6 +91,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         environment: Environment,
         *,
         joining: bool = False,
+        remembered: Mapping[str, str] | None = None,
     ) -> None:
         first = NOBODY if joining else Configuration(dict(members))
         self.__environment = environment
@@ -108,13 +110,16 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         others = [node_of(voter) for voter in first.voters if voter != node_id]
         super().__init__(node_of(node_id), others, configuration, transport=outbox)
         self.core = core = Core(self, journal, outbox, timing, limits, environment.report, environment.rng, first)
-        self.elections = Elections(core, journal.newcomer)
+        self.bootstrap = Bootstrap(core, remembered or {})
+        self.elections = Elections(core, journal.newcomer, self.bootstrap)
         self.proposals = Proposals(core)
         self.reads = Reads(core)
         self.application = Application(core, machine, self.proposals)
         sending = SnapshotSending(core, store)
         self.leading = Leading(core, self.proposals, sending)
-        self.changes = Changes(core, self.leading, self.proposals, environment.network.admit, members)
+        self.changes = Changes(
+            core, self.leading, self.proposals, environment.network.admit, members, remembered or {}
+        )
         self.clocks = Clocks(core, environment.wall_ms)
         self.room = DiskRoom(core, lambda: environment.free_bytes(journal.folder))
         self.__stepping_down = SteppingDown(core, self.leading, self.room, self.clocks)
@@ -147,6 +152,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         """Runs one round and returns the seconds until the next one is due. Any exception is fatal."""
         self.room.step()
         self.proposals.disk_full = self.room.full
+        self.bootstrap.step()
         self.changes.step()
         self.clocks.step()
         self.__stepping_down.step()

@@ -35,6 +35,9 @@ class Recorder:
     def on_connected(self, peer: str) -> None:
         self.up.add(peer)
 
+    def on_unknown(self, peer: str) -> None:
+        pass
+
     def on_disconnected(self, peer: str) -> None:
         self.up.discard(peer)
         self.losses += 1

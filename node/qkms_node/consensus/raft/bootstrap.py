@@ -1,0 +1,63 @@
+"""Keeps members with empty logs from bootstrapping a cluster that already exists.
+
+The first election needs the vote of every configured member (`elections`). That is not enough once the cluster has
+other members too: all the configured ones may have lost their disks. So they also wait for
+
+- remembered members, which this node knew before it lost its log, to confirm by a pre-vote that theirs is empty;
+- a short time, in which the members of a running cluster dial this node. One that it does not know prevents the
+  bootstrap, also after a restart.
+"""
+
+from collections.abc import Iterable
+
+from qkms_node.consensus.raft.core import Core
+
+
+class ClusterExists(Exception):
+    """This node has no log, and cannot reach the cluster that dials it."""
+
+    code = "CLUSTER_EXISTS"
+
+
+class Bootstrap:
+    """`awaited`: the remembered members that have not confirmed an empty log."""
+
+    def __init__(self, core: Core, remembered: Iterable[str]) -> None:
+        self._core = core
+        self.awaited = frozenset(remembered)
+        self._not_before = core.now() + core.timing.bootstrap_delay_s
+        self._newcomer = core.journal.newcomer
+        self._give_up_at = core.now() + core.timing.rejoin_timeout_s
+
+    @property
+    def allowed(self) -> bool:
+        """Whether this member may help to elect a first leader. One that joins only confirms its empty log."""
+        blocked = self.awaited or self._newcomer.dialled_by or self._core.now() < self._not_before
+        return not (blocked and self._core.members.is_voter)
+
+    def confirm_empty(self, peer: str) -> None:
+        """Records that `peer` granted a pre-vote to this member's empty log."""
+        self.awaited -= {peer}
+
+    def note_unknown(self, peer: str) -> None:
+        """Records that a node of this cluster has dialled, and is not admitted here. Raises DiskFault."""
+        core = self._core
+        if not core.last_term and self._newcomer.active and peer not in self._newcomer.dialled_by:
+            self._newcomer.note_dialled(peer)
+            # An admitted member usually introduces it a moment later.
+            self._give_up_at = core.now() + core.timing.rejoin_timeout_s
+
+    def step(self) -> None:
+        """Raises ClusterExists if this member can neither bootstrap nor reach those who dialled it."""
+        core, peers = self._core, self._newcomer.dialled_by
+        if not peers or core.last_term:
+            return
+        if peers & core.connected or (core.connected and not core.members.is_voter):
+            self._give_up_at = core.now() + core.timing.rejoin_timeout_s
+        if core.now() >= self._give_up_at:
+            raise ClusterExists(
+                f"{core.id} has no data, and was dialled by members of its cluster that it cannot reach: "
+                f"{', '.join(sorted(peers))}. To rejoin, add them to [[cluster.members]] (see qkms cluster "
+                "members --json), set joining = true in [cluster], and start it again. To bootstrap a new cluster "
+                "instead, stop them, and empty this node's data_dir again"
+            )
