@@ -33,7 +33,7 @@ examples:
   qkms-node join --token - --server HOST:PORT --ca-fingerprint F --dir node-4
                                            set up a new node, as printed by qkms cluster add
   qkms-node serve --config node-1.toml     run the node; it logs JSON lines to standard error,
-                                           and drains and stops on SIGTERM or SIGINT
+                                           drains and stops on SIGTERM or SIGINT, and reloads on SIGHUP
 --config may precede or follow the command.
 exit status: 0 stopped on request, 1 failed while running, 2 bad configuration or usage, 130 interrupted
 """
@@ -84,9 +84,7 @@ def parser() -> argparse.ArgumentParser:
             command.add_argument("--yes", action="store_true", help="confirm that the data loss is accepted")
         if name == "unseal":
             source = command.add_mutually_exclusive_group()
-            source.add_argument(
-                "--secret-file", type=Path, metavar="FILE", help="read the secret from the first line"
-            )
+            source.add_argument("--secret-file", metavar="FILE", help="read the secret from FILE; - for stdin")
             source.add_argument("--secret-fd", type=int, metavar="N", help="read the secret from descriptor N")
     _add_join(commands)
     _add_init(commands)
@@ -121,7 +119,7 @@ def _main() -> None:
     if arguments.command == "serve":
         from qkms_node.serve_command import serve
 
-        serve(config)
+        serve(config, arguments.config)
     elif arguments.command == "check":
         _check(arguments.config, config)
     else:
@@ -171,6 +169,8 @@ def _check(path: Path, config: Config) -> None:
         sys.exit(2)
     for warning in check_command.warnings(config):
         print(f"qkms-node: {path}: warning: {warning}", file=sys.stderr)
+    for note in check_command.notes(config):
+        print(f"{path}: note: {note}")
     print(f"{path}: valid; node {config.node.id} of cluster {config.cluster.id}")
 
 
@@ -190,7 +190,9 @@ def _add_join(commands: Any) -> None:
         ("enrol-listen", "serve enrolment at this address; default: not at all"),
     ):
         command.add_argument(f"--{name}", default="", metavar="HOST:PORT", help=what)
-    command.add_argument("--kme-id", default="", help="name of this site's KME, used in messages")
+    command.add_argument(
+        "--kme-id", default="", help="name in the certificate of this site's KME; default: kme-4 for node-4"
+    )
     command.add_argument("--kme-url", default="", metavar="URL", help="https://host:port of this site's KME")
 
 
@@ -224,7 +226,7 @@ def _typed_token() -> str:
 
 
 def _join(arguments: argparse.Namespace) -> None:
-    from qkms_node.joining import Place, join
+    from qkms_node.joining import Place, join, review_config
 
     token = _typed_token() if arguments.token == STREAM else arguments.token
     place = Place(
@@ -236,6 +238,8 @@ def _join(arguments: argparse.Namespace) -> None:
         kme_url=arguments.kme_url,
     )
     config = join(token, arguments.server, arguments.ca_fingerprint, place)
+    for warning in review_config(config, place):
+        print(f"qkms-node: {config}: warning: {warning}", file=sys.stderr)
     print(f"{config} is ready: qkms-node serve --config {config}")
 
 

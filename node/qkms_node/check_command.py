@@ -17,14 +17,18 @@ from qkms.addresses import split_address
 from qkms.certificates import UNREADABLE
 from qkms.programs.folders import FolderInUse, held_folder
 from qkms.programs.leaf import host_names
+from qkms.programs.pem import read_pem
 from qkms.programs.pem_pair import PairInvalid, check_pair
 from qkms.programs.secret_files import exposure
 from qkms_node import tls_files
+from qkms_node.access.rule_warnings import check_configured
 from qkms_node.ca import CaUnusable, SigningCa
 from qkms_node.config import Config
+from qkms_node.config_listeners import list_classical, list_listeners
 from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.errors import QkmsError
 from qkms_node.integrations.xks.credentials import Credentials
+from qkms_node.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.seal import SealError
 
@@ -46,11 +50,12 @@ def errors(config: Config) -> Iterator[str]:
         except (SealError, OSError) as error:
             yield f"seal.key_file: {error}"
     if seal.secret_file is not None and not seal.secret_file.is_file():
-        yield f"seal.secret_file: file {seal.secret_file} does not exist"
+        yield "seal.secret_file: the file does not exist"
     for kme in config.qkd.sources if config.qkd is not None else ():
         if kme.folder is not None and not kme.folder.is_dir():
             yield f"qkd.folder: {kme.folder} is not a folder"
         yield from _pair_errors("qkd", kme.certificate, kme.private_key)
+    yield from find_kme_errors(config)
     for name, section in config.integrations.sections:
         yield from _pair_errors(f"integrations.{name}", section.certificate, section.private_key)
     if config.integrations.xks is not None:
@@ -62,7 +67,7 @@ def errors(config: Config) -> Iterator[str]:
 
 def warnings(config: Config) -> Iterator[str]:
     """Yields each possible problem; begins with the field. Call it only if there are no errors."""
-    leaf = x509.load_pem_x509_certificate(config.tls.certificate.read_bytes())
+    leaf = x509.load_pem_x509_certificate(read_pem(config.tls.certificate))
     left = leaf.not_valid_after_utc - datetime.now(UTC)
     if left < SOON and config.ca is None:
         yield (
@@ -89,7 +94,15 @@ def warnings(config: Config) -> Iterator[str]:
     archive = config.audit.archive_dir
     if archive is not None and not (archive.is_dir() and os.access(archive, os.W_OK | os.X_OK)):
         yield f"audit.archive_dir: {archive} is no folder that this user can write; create it, or mount its disk"
+    yield from check_configured(config.access.rules, config.access.admin)
+    yield from find_kme_warnings(config)
     yield from _port_warnings(config)
+
+
+def notes(config: Config) -> Iterator[str]:
+    """Yields limits of this machine that no setting can lift."""
+    if classical := list_classical(config):
+        yield f"{', '.join(classical)}: TLS is not post-quantum with {ssl.OPENSSL_VERSION}; it needs OpenSSL 3.5"
 
 
 def _certificate_errors(config: Config) -> Iterator[str]:
@@ -132,32 +145,13 @@ def _pair_errors(where: str, certificate: Path | None, private_key: Path | None)
 def _port_warnings(config: Config) -> Iterator[str]:
     if _is_running(config.node.data_dir):
         return
-    for field, listen in _listeners(config):
+    for field, listen in list_listeners(config):
         host, _, port = listen.rpartition(":")
         try:
             _bind(host.strip("[]"), int(port))
         except OSError as error:
             advice = "; stop the other process" if error.errno == errno.EADDRINUSE else ""
             yield f"{field}: cannot listen at {listen} here: {error.strerror}{advice}"
-
-
-def _listeners(config: Config) -> Iterator[tuple[str, str]]:
-    yield "raft.listen", config.raft.listen
-    yield "rpc.listen", config.rpc.listen
-    if config.rpc.crypto_listen is not None:
-        yield "rpc.crypto_listen", config.rpc.crypto_listen
-    if config.enrol is not None:
-        yield "enrol.listen", config.enrol.listen
-    if config.metrics is not None:
-        yield "metrics.listen", config.metrics.listen
-        if config.metrics.tls_listen is not None:
-            yield "metrics.tls_listen", config.metrics.tls_listen
-    if config.northbound is not None:
-        for name, section in (("etsi014", config.northbound.etsi014), ("skip", config.northbound.skip)):
-            if section is not None:
-                yield f"northbound.{name}.listen", section.listen
-    for name, integration in config.integrations.sections:
-        yield f"integrations.{name}.listen", integration.listen
 
 
 def _is_running(data_dir: Path) -> bool:

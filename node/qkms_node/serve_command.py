@@ -8,6 +8,7 @@ import resource
 import signal
 import sys
 from collections.abc import Coroutine
+from pathlib import Path
 from typing import Any
 
 import structlog
@@ -17,23 +18,25 @@ from qkms.programs.notify import notify
 from qkms_node.config import Config
 from qkms_node.descriptors import raise_limit
 from qkms_node.node import Node
+from qkms_node.reloading import reload
 from qkms_node.tls_files import settle
 from qkms_node.wiring import make_links, replica_maker
 
 PR_SET_DUMPABLE = 4
 
 
-def serve(config: Config) -> None:
-    """Returns when the node has stopped on request; exits with 1 if it failed."""
+def serve(config: Config, path: Path) -> None:
+    """Returns when the node has stopped on request; exits with 1 if it failed. `path`: the file of `config`."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there is something to reload
     _protect_memory()
     raise_limit()
     _log_as_json(config)
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
     with held_folder(config.node.data_dir):
-        _run(_serve(config))
+        _run(_serve(config, path))
 
 
-async def _serve(config: Config) -> None:
+async def _serve(config: Config, path: Path) -> None:
     settle(config.tls)
     links = make_links(config)
     node = Node(config, replica_maker(config, links), links)
@@ -41,6 +44,7 @@ async def _serve(config: Config) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
+    loop.add_signal_handler(signal.SIGHUP, loop.run_in_executor, None, reload, config, path)
     await node.start()
     notify("READY=1")
     gc.freeze()  # exempts loaded objects from full collections, which would block every thread
