@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import Message
 
+from qkms.carrying import REFUSED_AT_REVISION
 from qkms.v1 import common_pb2
 from qkms_client.consistency import Consistency
 from qkms_client.errors import AnswerNotUnderstood, DeadlineExceeded, QkmsError, RevisionNotReached, Unavailable
@@ -152,7 +153,7 @@ def call(
                 f"older than {seen.revision}, which this client has seen"
             )
         else:
-            last = event.error
+            last = _unless_outdated(event.error, seen.revision) if consistency is None else event.error
         rules.failed(choice.endpoint, now, last, begun=begun, early=early)
         last.request_id = getattr(request, "request_id", None) or None
         timed_out = isinstance(last, DeadlineExceeded) or (isinstance(last, NotSent) and took >= connect)
@@ -176,6 +177,17 @@ def call(
     if unknown:
         raise ended_unknown(final.request_id or "", method.name, final) from final
     raise final
+
+
+def _unless_outdated(error: QkmsError, seen: int) -> QkmsError:
+    """Returns the error, or a retryable one if the node decided on an older revision than the client has seen."""
+    revision = error.metadata.get(REFUSED_AT_REVISION, "")
+    if not revision.isdecimal() or int(revision) >= seen:
+        return error
+    return RevisionNotReached(
+        f"the node refused with {error.reason} at revision {revision}, older than {seen}, which this client has "
+        "seen"
+    )
 
 
 def _set_consistency(request: Message, consistency: Consistency | None) -> None:

@@ -1,7 +1,8 @@
 """Second connections to nodes that have a listener for CryptoService alone (`rpc.crypto_listen`).
 
 Such a node names the port in the trailing metadata of its answers, and calls there cost it much less. If the port
-cannot be reached, as behind a firewall, calls stay on the main connection. The host is always that of the profile.
+is not post-quantum or cannot be reached, as behind a firewall, calls stay on the main connection.
+The host is always that of the profile.
 """
 
 import time
@@ -9,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Generic, TypeVar
 
-from qkms.carrying import BY_PATH, CRYPTO_PORT, SERVICE
+from qkms.carrying import BY_PATH, CRYPTO_GROUP, CRYPTO_PORT, SERVICE
 from qkms_client.errors import DeadlineExceeded, Unavailable
 from qkms_client.flow import Event, Send
 from qkms_client.status import NotSent
@@ -42,8 +43,9 @@ class CryptoChannels(Generic[Channel]):
         """The address to connect to after an answer on the main connection."""
         if not _is_served(step) or step.endpoint in self._channels:
             return None
-        port = next((value for name, value in metadata if name == CRYPTO_PORT), "")
-        if not _is_port(port):
+        sent = dict(iter(metadata))
+        port = sent.get(CRYPTO_PORT)
+        if not _is_port(port) or CRYPTO_GROUP not in sent.items():
             return None
         now = time.monotonic()
         self._answers[step.endpoint] += 1

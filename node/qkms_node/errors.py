@@ -37,6 +37,10 @@ class Unidentified(QkmsError):
         super().__init__("PERMISSION_DENIED", message)
 
 
+class CommandRefused(QkmsError):
+    """The ledger refused a committed command, so every node gives this response, however far it lags."""
+
+
 class InvalidField(QkmsError):
     """A field of the request is invalid; `field` is its path in the request."""
 

@@ -51,7 +51,7 @@ class Node:
         await self._listeners.start()
         if self._endpoint is not None:
             log.info("node.metrics", port=self._endpoint.start())
-        loops = self._background.loops() | {"health": self._health.run()}
+        loops = self._background.loops() | {"health": self._health.run(), "rejoining": self.base.rejoining.run()}
         self._tasks = [asyncio.create_task(loop, name=name) for name, loop in loops.items()]
         log.info("node.ready", node=self._config.node.id, rpc=self._config.rpc.listen)
 

@@ -14,6 +14,12 @@ from qkms.v1 import crypto_pb2 as pb
 SERVICE = "qkms.v1.CryptoService"
 STATUS_FIELD = "status"
 
+REFUSED_AT_REVISION = "refused_at_revision"
+"""Metadata of a refusal that a node could not confirm with a quorum: the ledger revision that it follows from."""
+
+CRYPTO_GROUP = ("qkms-crypto-group", "X25519MLKEM768")
+"""Accompanies CRYPTO_PORT: that port negotiates the hybrid group. Nodes of 0.1.0 also named ports that do not."""
+
 CRYPTO_PORT = "qkms-crypto-port"
 """Trailing metadata of CryptoService: the port of the node's listener for it alone."""
 

@@ -96,10 +96,10 @@ BUGS = {
     "stale-cache-past-its-lease": Planted(
         "a cached version is used regardless of the age of the state that allows it",
         f"{NODE}/service/keys/versions.py",
-        "        own = Wanted(Level.BOUNDED, 0, known.max_staleness_ms)\n",
-        "        own = Wanted(Level.BOUNDED, 0, known.max_staleness_ms)\n"
+        "        return await self._freshness.ensure_bounded(",
         "        if any(cached[0] == key_id for cached in self._opened):\n"
-        "            return own\n",
+        "            return Wanted(Level.BOUNDED, 0, known.max_staleness_ms)\n"
+        "        return await self._freshness.ensure_bounded(",
         "revocation-under-partition",
     ),
     "qkd-key-delivered-again": Planted(

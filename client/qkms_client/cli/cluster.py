@@ -1,12 +1,14 @@
 """`qkms status` and `qkms root`: state of the nodes and of the root."""
 
+import time
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.failure import UNAVAILABLE
+from qkms_client.cli.failure import FAILED, UNAVAILABLE
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import Json, plain, print_json, table
 from qkms_client.cli.records import shown_qber
@@ -15,6 +17,11 @@ from qkms_client.profile import Profile
 from qkms_client.types import NodeStatus
 
 OWN_WARNING = timedelta(days=14)
+
+RECHECK = timedelta(seconds=1)
+"""Time after which nodes that name different leaders are asked again."""
+
+Answers = Mapping[str, NodeStatus | QkmsError]
 
 DIGEST_SHOWN = 12
 """Hexadecimal digits of a state digest to show: enough to compare two states at a glance."""
@@ -26,16 +33,28 @@ def status(settings: Settings) -> None:
     """Show the state of every node.
 
     Each row is a node's own view: Raft role and term, ledger revision, state digest, root epoch. Nodes at
-    the same revision must show the same digest. The exit code is 4 if no node answers.
+    the same revision must show the same digest. The exit code is 4 if no node answers, and 1 if the nodes
+    form separate clusters.
     """
     with settings.client() as client:
         answers = client.status_of_all(timeout=settings.timeout)
+        leaders = find_rival_leaders(answers, lambda: client.status_of_all(timeout=settings.timeout))
         _warn_of_own(client.profile)
     if settings.json:
         print_json({node: _status_json(answer) for node, answer in answers.items()})
     else:
         columns = ("node", "version", "role", "term", "revision", "digest", "root", "grade", "keys", "note")
         click.echo(table(columns, [_status_row(node, answer) for node, answer in answers.items()]))
+        for node, answer in answers.items():
+            if isinstance(answer, NodeStatus) and answer.classical_listeners:
+                click.echo(f"{node}: TLS is not post-quantum at {', '.join(answer.classical_listeners)}")
+    if leaders:
+        click.echo(
+            f"qkms: these nodes form separate clusters, led by {' and '.join(leaders)}. Stop the clients of the "
+            "wrong one, back up its keys, and rebuild its nodes (docs/disks.md)",
+            err=True,
+        )
+        raise click.exceptions.Exit(FAILED)
     if all(isinstance(answer, QkmsError) for answer in answers.values()):
         raise click.exceptions.Exit(UNAVAILABLE)
 
@@ -90,6 +109,27 @@ def show_root(settings: Settings, node: str | None) -> None:
         for u in status.epoch_uses
     ]
     click.echo(table(columns, rows))
+
+
+def find_rival_leaders(answers: Answers, ask_again: Callable[[], Answers]) -> list[str]:
+    """Returns the leaders if there are several that each have a quorum.
+
+    One round of responses may straddle an election. But in one cluster, no quorum confirms a leader after another
+    was seen in a later term.
+    """
+    first = _confirmed_leaders(answers, timedelta.max)
+    if len(first) < 2:
+        return []
+    time.sleep(RECHECK.total_seconds())
+    both = first & _confirmed_leaders(ask_again(), RECHECK)
+    return sorted(leader for leader, _ in both) if len(both) > 1 else []
+
+
+def _confirmed_leaders(answers: Answers, within: timedelta) -> set[tuple[str, int]]:
+    headers = [answer.header for answer in answers.values() if isinstance(answer, NodeStatus) and answer.header]
+    return {
+        (h.leader_id, h.term) for h in headers if h.leader_id and h.staleness is not None and h.staleness < within
+    }
 
 
 def _warn_of_own(profile: Profile) -> None:

@@ -18,13 +18,16 @@ from qkms_node.ledger.state import State
 from qkms_node.service.audit.anchoring import FOLDER as AUDIT_FOLDER
 from qkms_node.service.audit.reader import CALLS
 from qkms_node.service.capacity import Capacity
+from qkms_node.service.cluster.rejoining import Rejoining
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.freshness import Freshness
 from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.member_file import load_members
 from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.scraped import scraped
+from qkms_node.service.refusals import RefusalCheck
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
 from qkms_node.telemetry.audit import AuditState
@@ -70,10 +73,14 @@ class Foundation:
         self.capacity = Capacity(config.limits, self.store)
         self.metrics.collect_from(CapacityState(self.capacity.uses))
         timeout_s = config.raft.propose_timeout_ms / 1000
-        self.members = Members(config)
+        self.members = Members(config, load_members(config))
         self.proposer = Proposer(self.replica, timeout_s, max_staleness_s, self._check)
         self.versions = ClusterVersions(self.replica, self.store, self.members, self.proposer)
-        self.freshness = Freshness(self.replica, self.store, config.raft.barrier_timeout_ms / 1000)
+        self.freshness = Freshness(
+            self.replica, self.store, config.raft.barrier_timeout_ms / 1000, max_staleness_s
+        )
+        self.rejoining = Rejoining(config, self.members, self.store, self.freshness)
+        self.refusals = RefusalCheck(self.freshness, self.store)
 
     def _check(self, command: AnyCommand) -> None:
         self.versions.check(command)

@@ -72,6 +72,7 @@ from qkms_node.service.tokens import Tokens
 from qkms_node.telemetry.audit import ArchiveState
 from qkms_node.telemetry.files import FileState
 from qkms_node.telemetry.finished_calls import FinishedCalls
+from qkms_qkd.tls import hybrid_group_available
 
 if TYPE_CHECKING:
     from qkms_node.northbound.listeners import Northbound
@@ -90,17 +91,17 @@ class Listeners:
         self._headers = Headers(base.config.node.id, base.replica, base.store)
         self._archiving = Archiving(base.config, self._ledger_s)
         self._archive_loop: asyncio.Task[None] | None = None
-        max_staleness_s = base.config.limits.default_max_staleness_ms / 1000
-        self._tokens = Tokens(base.guard, base.store, base.proposer, base.freshness, now_ms, max_staleness_s)
+        self._tokens = Tokens(base.guard, base.store, base.proposer, base.freshness, now_ms)
         self._watch = Watch(base.guard, base.store, base.freshness)
         call_audit = CallAudit(base.calls, now_ms)
-        around = (base.leader_hint, base.metrics, base.spans, call_audit)
+        around = (base.leader_hint, base.metrics, base.spans, call_audit, base.refusals)
         expired, places = ExpiredCertificates(), Places(base.config.limits.max_concurrent_calls)
         finished = FinishedCalls(base.metrics)
         # Spans belong to the ordinary path.
         answers = None if base.config.tracing else QuickAnswers(background.plans, self._headers, base.replica)
         quick = QuickCalls(answers, base.calls, finished, places, expired) if answers else None
-        crypto_port = (base.config.rpc.crypto_listen or "").rpartition(":")[2]
+        # Clients move to the port that responses name, so it must be as strong as the main listener.
+        crypto_port = (base.config.rpc.crypto_listen or "").rpartition(":")[2] if hybrid_group_available() else ""
         calls = CallInterceptor(*around, quick=quick, crypto_port=crypto_port)
         self._carrying = self._make_carrying(calls, quick)
         self._server = make_server(base.config, calls, expired, places)
@@ -180,7 +181,7 @@ class Listeners:
         proposer, freshness = base.proposer, base.freshness
         keys = Keys(guard, store, proposer, freshness, materials)
         staging = Staging(guard, base.replica, store, proposer, freshness, materials)
-        import_export = ImportExport(guard, base.replica, store, roots, freshness, materials)
+        import_export = ImportExport(guard, base.replica, store, roots, self._background.versions, materials)
         sessions = Sessions(guard, store, roots, proposer, freshness)
         keeping = KeyServicer(keys, staging, import_export, self._watch, self._headers, base.config.limits)
         key_pb2_grpc.add_KeyServiceServicer_to_server(keeping, server)
@@ -207,6 +208,7 @@ class Listeners:
             base.capacity,
             base.versions,
             lambda: "; ".join(filter(None, (background.audit.failure, self._archiving.failure))),
+            lambda: filter(None, [base.rejoining.warning]),
         )
         self._roster = Roster(
             config.node.id, guard, base.members, background.membership, replica, store, proposer, freshness
@@ -265,5 +267,5 @@ def make_northbound(base: Foundation) -> "Northbound | None":
 
     limits = SaeKeyLimits(section.max_waiting, section.max_uncollected_ms)
     keys = SaeKeys(base.guard, base.store, base.roots, base.proposer, base.freshness, limits)
-    supply = ClusterSupply(section, base.config.cluster.id, base.config.node.id, keys)
+    supply = ClusterSupply(section, base.config.cluster.id, base.config.node.id, keys, base.refusals)
     return Northbound(base.config, section, supply, base.calls, base.metrics, base.spans, now_ms)

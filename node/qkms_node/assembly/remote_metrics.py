@@ -38,17 +38,19 @@ class Readers:
     def __init__(self, base: Foundation) -> None:
         self._guard = Guard(base.config.access.rules, base.config.access.admin, base.store.view)
         self._calls = base.calls
+        self._refusals = base.refusals
         self._lock = threading.Lock()
 
-    def refusal(self, certificate: PeerCertificate) -> str:
-        """Why the owner of `certificate` may not read; empty if it may."""
+    def refusal(self, certificate: PeerCertificate) -> QkmsError | None:
+        """Why the owner of `certificate` may not read; None if it may."""
         decisions, principal = Trail(), NOBODY
         trail.set(decisions)
         try:
             principal = caller_principal(certificate)
             with self._lock:
                 self._guard.require(principal, ACTION)
-        except QkmsError as error:
+        except QkmsError as refusal:
+            error = self._refusals.bound(refusal)
             self._calls.leave(call_record(now_ms(), principal, METHOD, "", "", decisions, error.code))
-            return error.message
-        return ""
+            return error
+        return None

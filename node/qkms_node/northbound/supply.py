@@ -17,6 +17,7 @@ from qkms_node.config_quantum import NorthboundSection
 from qkms_node.errors import QkmsError, Unidentified
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.patterns import any_matches
+from qkms_node.service.refusals import RefusalCheck
 from qkms_node.service.sae_keys import SaeKey, SaeKeys
 from qkms_qkd.identity import PeerCertificate, common_name, sae_id
 from qkms_qkd.link import QkdKey
@@ -47,7 +48,10 @@ _STRANGER = frozenset({"PERMISSION_DENIED", "SAE_KEY_NOT_NAMED"})
 class ClusterSupply:
     """Serves, at this node, every SAE that matches `saes`."""
 
-    def __init__(self, section: NorthboundSection, cluster_id: str, node_id: str, keys: SaeKeys) -> None:
+    def __init__(
+        self, section: NorthboundSection, cluster_id: str, node_id: str, keys: SaeKeys, refusals: RefusalCheck
+    ) -> None:
+        self._refusals = refusals
         self._section = section
         self._cluster_id = cluster_id
         self._node_id = node_id
@@ -84,8 +88,12 @@ class ClusterSupply:
     async def standing(self, caller: Caller, slave: str) -> Standing:
         """Returns as `stored` how many keys the pair may still draw: keys are created when they are drawn."""
         self._require_other(caller, slave)
+
+        async def read() -> tuple[int, Grade | None]:
+            return self._keys.room(caller.principal, caller.sae, slave)
+
         with _told():
-            room, grade = self._keys.room(caller.principal, caller.sae, slave)
+            room, grade = await self._refusals.run(read)
         return Standing(
             self._node_id, self._cluster_id, room, {"grade": GRADE_NAMES.get(grade) if grade else None}
         )
@@ -98,8 +106,10 @@ class ClusterSupply:
             raise RefusedError("a slave SAE is named twice")
         required = _required(demand)
         with _told():
-            keys = await self._keys.draw(
-                caller.principal, caller.sae, demand.slaves, demand.number, demand.size_bits, required
+            keys = await self._refusals.run(
+                lambda: self._keys.draw(
+                    caller.principal, caller.sae, demand.slaves, demand.number, demand.size_bits, required
+                )
             )
         return _delivered(keys)
 
@@ -107,12 +117,18 @@ class ClusterSupply:
         """See Supply.collect."""
         self._require_other(caller, master)
         with _told():
-            return _delivered(await self._keys.collect(caller.principal, master, caller.sae, key_ids))
+            keys = await self._refusals.run(
+                lambda: self._keys.collect(caller.principal, master, caller.sae, key_ids)
+            )
+        return _delivered(keys)
 
     def entropy(self, caller: Caller, size_bytes: int) -> bytes:
         """See Supply.entropy."""
         with _told():
-            return self._keys.entropy(caller.principal, size_bytes)
+            try:
+                return self._keys.entropy(caller.principal, size_bytes)
+            except QkmsError as refusal:
+                raise self._refusals.bound(refusal) from None
 
     def _serves(self, sae: str) -> bool:
         return _SAE_ID.fullmatch(sae) is not None and any_matches(self._section.saes, sae)

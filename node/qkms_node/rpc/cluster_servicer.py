@@ -6,6 +6,7 @@ import grpc.aio
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import cluster_pb2_grpc, qkd_pb2, qkd_pb2_grpc
+from qkms_node.config_listeners import list_classical
 from qkms_node.ledger.commands import AddMember
 from qkms_node.rpc import fields, link_messages, member_messages, messages
 from qkms_node.rpc.header import Headers, mutation_request
@@ -77,6 +78,7 @@ class ClusterServicer(SealMethods, RecoveryMethods, BackupMethods, cluster_pb2_g
             certificate_expire_time=timestamp(view.certificate_expire_ms),
             enrol_address=view.enrol_address,
             crypto_address=config.rpc.crypto_listen or "",
+            classical_listeners=list_classical(config),
             signs=view.signs,
         )
         if view.root is not None:

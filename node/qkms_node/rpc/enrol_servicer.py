@@ -57,7 +57,7 @@ class EnrolServicer(enrol_pb2_grpc.EnrolServiceServicer):
                 "A node whose certificate has expired must join again with a token",
             )
         [present] = context.auth_context()["x509_pem_cert"]
-        certificate = self._enrolment.renew(caller.get(), present, request.csr)
+        certificate = await self._enrolment.renew(caller.get(), present, request.csr)
         return pb.RenewCertificateResponse(
             header=self._headers.make(STALE_OK), certificate=certificate, ca_certificate=self._enrolment.ca_pem()
         )

@@ -20,13 +20,14 @@ import grpc
 import grpc.aio
 import structlog
 
-from qkms.carrying import CRYPTO_PORT, SERVICE
+from qkms.carrying import CRYPTO_GROUP, CRYPTO_PORT, SERVICE
 from qkms_node.access.identity import principal as principal_of
 from qkms_node.access.trail import Trail, trail
 from qkms_node.errors import QkmsError, fault
 from qkms_node.rpc.call_audit import CallAudit
 from qkms_node.rpc.errors import DETAILS_KEY, rich_status, status_code
 from qkms_node.service.freshness import Level
+from qkms_node.service.refusals import RefusalCheck
 from qkms_node.telemetry.metrics import Metrics
 from qkms_node.telemetry.traces import NoSpans, Spans
 
@@ -65,6 +66,7 @@ class CallInterceptor(grpc.aio.ServerInterceptor):
         metrics: Metrics,
         spans: Spans,
         audit: CallAudit,
+        refusals: RefusalCheck,
         *,
         anonymous: bool = False,
         quick: Quick | None = None,
@@ -76,6 +78,7 @@ class CallInterceptor(grpc.aio.ServerInterceptor):
         self._spans = spans
         self._no_spans = NoSpans()
         self._audit = audit
+        self._refusals = refusals
         self._quick = quick
         self._crypto_port = crypto_port
 
@@ -103,7 +106,7 @@ class CallInterceptor(grpc.aio.ServerInterceptor):
         with self._begin(method, request, context, self._spans) as call:
             try:
                 call.identify(context)
-                response = await inner(request, context)
+                response = await self._refusals.run(lambda: inner(request, context))
                 await call.answered("OK")
             except QkmsError as error:
                 raise await self._refused(call, error) from None
@@ -122,7 +125,7 @@ class CallInterceptor(grpc.aio.ServerInterceptor):
 
         async def handle(request: Any, context: grpc.aio.ServicerContext[Any, Any]) -> Any:
             if offers:
-                context.set_trailing_metadata(((CRYPTO_PORT, self._crypto_port),))
+                context.set_trailing_metadata(((CRYPTO_PORT, self._crypto_port), CRYPTO_GROUP))
             if quick is not None:
                 response = await quick.single(method, request, context)
                 if response is not None:
@@ -156,16 +159,19 @@ class CallInterceptor(grpc.aio.ServerInterceptor):
 
     def _stream(self, method: str, inner: Handler) -> Handler:
         async def handle(request: Any, context: grpc.aio.ServicerContext[Any, Any]) -> AsyncIterator[Any]:
+            async def start() -> tuple[Any, AsyncIterator[Any]]:
+                responses = inner(request, context)
+                return await anext(responses), responses
+
             # A stream may be open for days, so it gets no span.
             with self._begin(method, request, context, self._no_spans) as call:
-                begun = False
                 try:
                     call.identify(context)
-                    async for response in inner(request, context):
-                        if not begun:
-                            # A stream has two audit records: one before its first response, one at its end.
-                            await call.answered("STREAMING")
-                            begun = True
+                    first, responses = await self._refusals.run(start)
+                    # A stream has two audit records: one before its first response, one at its end.
+                    await call.answered("STREAMING")
+                    yield first
+                    async for response in responses:
                         yield response
                     await call.answered("OK")
                 except QkmsError as error:

@@ -4,7 +4,7 @@ They take the same path as calls over gRPC, so the same policy, limits, audit, m
 """
 
 import uuid
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, cast
@@ -75,17 +75,14 @@ class LocalCalls:
         request.request_id = str(uuid.uuid4())
         return await self.call(principal, method, request)
 
-    async def run(self, principal: str, method: str, about: About, work: Coroutine[Any, Any, Any]) -> Any:
-        """Awaits `work` as if it were the method of a service. Raises QkmsError."""
+    async def run(self, principal: str, method: str, about: About, work: Callable[[], Awaitable[Any]]) -> Any:
+        """Runs `work` as if it were the method of a service. Raises QkmsError."""
 
         async def inner(request: object, context: object) -> Any:
-            return await work
+            return await work()
 
         context = cast(Any, _Context(principal, ()))
-        try:
-            return await self._calls.serve(f"/qkms.v1.{method}", about, context, self._places.single(inner))
-        finally:
-            work.close()  # if it was refused before it began
+        return await self._calls.serve(f"/qkms.v1.{method}", about, context, self._places.single(inner))
 
     def require(self, principal: str, action: str, key_id: str) -> None:
         """Requires that policy allows an action to somebody on whose behalf the caller acts. Raises QkmsError."""

@@ -33,7 +33,9 @@ CALL_TIMEOUT_S = 5.0
 RETRY_AFTER_S = 1.0
 
 # After these errors, another node may succeed.
-_ASK_ON = frozenset({"CA_NOT_HERE", "NO_QUORUM", "NOT_COMMITTED", "OUTCOME_UNKNOWN", "SHUTTING_DOWN", "INTERNAL"})
+_ASK_ON = frozenset(
+    {"CA_NOT_HERE", "NO_QUORUM", "TOO_STALE", "NOT_COMMITTED", "OUTCOME_UNKNOWN", "SHUTTING_DOWN", "INTERNAL"}
+)
 
 R = TypeVar("R")
 

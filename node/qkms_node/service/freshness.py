@@ -38,9 +38,13 @@ STALE_OK = Wanted(Level.STALE_OK)
 
 
 class Freshness:
-    """Makes a read wait until this node's ledger is fresh enough."""
+    """Makes a read wait until this node's ledger is fresh enough.
 
-    def __init__(self, replica: Replica, store: LedgerStore, timeout_s: float) -> None:
+    `bound_s`: the staleness bound of decisions that involve no key, and of refusals.
+    """
+
+    def __init__(self, replica: Replica, store: LedgerStore, timeout_s: float, bound_s: float = 30.0) -> None:
+        self.bound_s = bound_s
         self._replica = replica
         self._store = store
         self._timeout_s = timeout_s
@@ -60,6 +64,30 @@ class Freshness:
             case Level.STALE_OK:
                 pass
         return wanted
+
+    async def ensure_bounded(self, wanted: Wanted = STALE_OK, bound_ms: int | None = None) -> Wanted:
+        """Like `ensure`, but a staleness bound applies even if the caller accepts more; by default `bound_s`.
+
+        For every call that releases a secret or a credential. Returns the consistency that was satisfied.
+        """
+        bound_ms = round(self.bound_s * 1000) if bound_ms is None else bound_ms
+        if wanted.level in (Level.BOUNDED, Level.STALE_OK):
+            wanted = Wanted(Level.BOUNDED, 0, min(wanted.max_staleness_ms or bound_ms, bound_ms))
+        await self.ensure(wanted)
+        if wanted.level is Level.AT_LEAST:
+            # A revision implies no time: a partitioned node keeps satisfying it forever.
+            await self._bound(bound_ms / 1000)
+        return wanted
+
+    async def catch_up(self) -> bool:
+        """Runs a read barrier if there is a leader to ask; returns whether it completed."""
+        if self._replica.status().leader_id is None:
+            return False
+        try:
+            await self._replica.read_barrier(self._timeout_s)
+        except NoQuorum:
+            return False
+        return True
 
     async def _barrier(self) -> None:
         try:

@@ -8,7 +8,7 @@ import hashlib
 from collections.abc import Callable
 
 from qkms_node.consensus.model.replica import NoQuorum, NotCommitted, OutcomeUnknown, Replica
-from qkms_node.errors import QkmsError
+from qkms_node.errors import CommandRefused, QkmsError
 from qkms_node.ledger.commands import AnyCommand, Asked, Outcome, Request, decode_outcome, encode_command
 
 RETRY_AFTER_S = 0.2
@@ -86,5 +86,5 @@ def accepted(outcome: Outcome) -> Outcome:
     if outcome.code:
         wait_ms = outcome.metadata.get("wait_ms")
         retry_after_s = int(wait_ms) / 1000 if wait_ms else None
-        raise QkmsError(outcome.code, outcome.message, retry_after_s, **outcome.metadata)
+        raise CommandRefused(outcome.code, outcome.message, retry_after_s, **outcome.metadata)
     return outcome

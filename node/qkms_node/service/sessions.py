@@ -4,6 +4,8 @@ The PSK is derived from the root epoch that was active when the session was offe
 participant calls. It is never stored and never sent between nodes. The cluster never learns the session's key.
 """
 
+from functools import partial
+
 from qkms_node.access.guard import Guard
 from qkms_node.keys.root import session_psk
 from qkms_node.ledger.commands import (
@@ -15,7 +17,7 @@ from qkms_node.ledger.commands import (
     Request,
 )
 from qkms_node.ledger.session_records import AnswerRecord, OfferRecord, SessionRecord, SessionState
-from qkms_node.service.authorization import admit
+from qkms_node.service.authorization import EXACT, admit, decided_twice
 from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
@@ -66,7 +68,12 @@ class Sessions:
 
     async def read(self, principal: str, session_id: str, wanted: Wanted) -> tuple[SessionRecord, bytes]:
         """Returns the session and, once answered, the caller's PSK (otherwise empty)."""
-        await admit(self._guard, self._freshness, wanted, principal, "sessions.join")
+        await decided_twice(
+            partial(self._guard.require, principal, "sessions.join"),
+            partial(self._freshness.ensure_bounded, wanted),
+            partial(self._guard.still, principal, "sessions.join"),
+            exact=wanted.level in EXACT,
+        )
         session = self._session(principal, session_id)
         return session, self._psk(session) if session.state in ANSWERED else b""
 

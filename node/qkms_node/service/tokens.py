@@ -34,7 +34,7 @@ def hashed(token: str) -> bytes:
 
 
 class Tokens:
-    """Creates, checks, renews and revokes access tokens. `fresh_s`: how old the state may be that accepts one."""
+    """Creates, checks, renews and revokes access tokens."""
 
     def __init__(
         self,
@@ -43,14 +43,12 @@ class Tokens:
         proposer: Proposer,
         freshness: Freshness,
         now_ms: Callable[[], int],
-        fresh_s: float,
     ) -> None:
         self._guard = guard
         self._store = store
         self._proposer = proposer
         self._freshness = freshness
         self._now_ms = now_ms
-        self._fresh_s = fresh_s
 
     async def create(self, command: CreateToken) -> Outcome:
         """Creates a token for any principal; for its own, a caller needs no right. Raises QkmsError."""
@@ -76,12 +74,19 @@ class Tokens:
                 state.tokens[name] for name in nsmallest(limit, (name for name in state.tokens if name > after))
             ]
 
+    async def find(self, token: str) -> TokenRecord | None:
+        """Like `known`, but also finds a token that another node has just created or renewed."""
+        record = self.known(token)
+        if record is None and token.startswith(PREFIX) and await self._freshness.catch_up():
+            return self.known(token)
+        return record
+
     def known(self, token: str) -> TokenRecord | None:
         """The record of a token that is valid now; None if there is none.
 
         Raises QkmsError TOO_STALE if this node cannot tell, because it may have missed a revocation.
         """
-        if not self._freshness.within(self._fresh_s):
+        if not self._freshness.within(self._freshness.bound_s):
             raise QkmsError(
                 "TOO_STALE", "this node has no contact to the others and accepts no tokens; use another node", 1.0
             )

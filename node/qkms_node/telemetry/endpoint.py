@@ -19,6 +19,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import make_wsgi_app
 
+from qkms_node.errors import QkmsError
 from qkms_node.telemetry.bounded_server import PEER, BoundedServer
 from qkms_qkd.identity import PeerCertificate
 
@@ -30,11 +31,11 @@ class Door:
     """Protects an endpoint that other machines can reach. Both functions are called on threads of the endpoint.
 
     `context`: the current TLS context, which requires a client certificate. `refusal`: why the owner of a
-    certificate may not read; empty if it may.
+    certificate may not read; None if it may.
     """
 
     context: Callable[[], ssl.SSLContext]
-    refusal: Callable[[PeerCertificate], str]
+    refusal: Callable[[PeerCertificate], QkmsError | None]
 
 
 class Endpoint:
@@ -79,7 +80,8 @@ class Endpoint:
         if environ["REQUEST_METHOD"] not in ("GET", "HEAD"):
             return _plain(start_response, "405 Method Not Allowed", {"error": "only GET and HEAD are supported"})
         if self._door is not None and (refusal := self._door.refusal(environ[PEER])):
-            return _plain(start_response, "403 Forbidden", {"error": refusal})
+            status = "403 Forbidden" if refusal.retry_after_s is None else "503 Service Unavailable"
+            return _plain(start_response, status, {"error": refusal.message})
         if path == "/metrics":
             found: Iterable[bytes] = self._metrics(environ, start_response)
             return found

@@ -19,6 +19,12 @@ from qkms_node.rpc.http2.listener import CryptoListener
 LISTENERS: list[CryptoListener] = []
 
 
+@pytest.fixture(autouse=True)
+def post_quantum(monkeypatch):
+    """Nodes offer the port whatever OpenSSL this machine has."""
+    monkeypatch.setattr("qkms_node.assembly.listeners.hybrid_group_available", lambda: True)
+
+
 @pytest.fixture
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[LocalNode]:
     start = CryptoListener.start
@@ -66,6 +72,21 @@ async def test_calls_move_there_after_some_answers(node: LocalNode, kind: str, t
     await asyncio.gather(*(kms("random_bytes", 8) for _ in range(20)))
     assert there == ["Decrypt", "Batch", *["RandomBytes"] * 20]
     await kms.close()
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("assembly.listeners.hybrid_group_available", lambda: False), ("rpc.interceptor.CRYPTO_GROUP", ("x", "y"))],
+    ids=["classical listener", "node of 0.1.0"],
+)
+async def test_calls_never_move_to_a_weaker_connection(tmp_path, kind, there, monkeypatch, name, value):
+    monkeypatch.setattr(f"qkms_node.{name}", value)
+    async with a_node(tmp_path) as node:
+        kms = Sdk(node.profile(), kind)
+        for _ in range(2 * AFTER):
+            await kms("generate_data_key", "cards")
+        await kms.close()
+    assert there == []
 
 
 async def test_calls_return_when_it_is_gone(node: LocalNode, kind: str, there: list[str]) -> None:

@@ -7,6 +7,7 @@ from base64 import b64decode, b64encode
 from binascii import Error as NotBase64
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import grpc
@@ -137,7 +138,7 @@ class XksApi:
         described = About(f"keys/{key_id}", str(about.get("kmsRequestId", "")))
         if method == "metadata":
             if self._check_callers:
-                checked = self._require_callers(about, method, key_id)
+                checked = partial(self._require_callers, about, method, key_id)
                 await self._calls.run(principal, "KeyService/GetKey", described, checked)
             return await self._metadata(principal, key_id)
 
@@ -146,7 +147,7 @@ class XksApi:
             return await (self._encrypt if method == "encrypt" else self._decrypt)(principal, key_id, body)
 
         answer: dict[str, Any] = await self._calls.run(
-            principal, f"CryptoService/{method.title()}", described, work()
+            principal, f"CryptoService/{method.title()}", described, work
         )
         return answer
 

@@ -16,6 +16,7 @@ import structlog
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
+from qkms.programs.pem import read_pem
 from qkms.programs.renewal import is_due, moves
 from qkms_node import tls_files
 from qkms_node.config import Config
@@ -90,7 +91,7 @@ class Certificates:
             key, request = make_csr(self._tls.trust_domain, self._node_id)
             certificate = x509.load_der_x509_certificate(await self._renew(request))
             renewed = certificate.public_bytes(serialization.Encoding.PEM)
-            if only_if_moved and moves(renewed, self._tls.ca.read_bytes()):
+            if only_if_moved and moves(renewed, read_pem(self._tls.ca)):
                 return
             tls_files.replace_pair(self._tls, renewed, key)
         except (QkmsError, tls_files.TlsFilesInvalid, OSError, ValueError) as error:

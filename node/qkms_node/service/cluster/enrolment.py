@@ -22,6 +22,7 @@ import tomli_w
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 
 from qkms.programs.nodes import NODE
+from qkms.programs.pem import read_pem
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call, Reason
 from qkms_node.ca import CaUnusable, SigningCa
@@ -121,12 +122,18 @@ class Enrolment:
         """Returns a new certificate (DER) for this node, from its own CA or another node. Raises QkmsError."""
         if self._ca is None:
             return await self._signers.renew(csr)
-        return self.renew(
-            node_uri(self._domain, self._config.node.id), self._config.tls.certificate.read_bytes(), csr
+        # Needs no quorum: this node holds the key of the CA in any case.
+        return self._renew(
+            node_uri(self._domain, self._config.node.id), read_pem(self._config.tls.certificate), csr
         )
 
-    def renew(self, principal: str, present_pem: bytes, csr: bytes) -> bytes:
+    async def renew(self, principal: str, present_pem: bytes, csr: bytes) -> bytes:
         """Returns a new certificate (DER) with the names of the current one. Raises QkmsError."""
+        if self._ca is not None:
+            await self._freshness.ensure_bounded()
+        return self._renew(principal, present_pem, csr)
+
+    def _renew(self, principal: str, present_pem: bytes, csr: bytes) -> bytes:
         if self._ca is None:
             raise _ca_not_here(self._config.node.id)
         if NODE.fullmatch(principal) is None:
@@ -196,7 +203,7 @@ class Enrolment:
 
     def ca_pem(self) -> bytes:
         """Returns the CA certificate that verifies the cluster's listeners."""
-        return self._config.tls.ca.read_bytes()
+        return read_pem(self._config.tls.ca)
 
     def _judged(self, csr: bytes, node_id: str, hosts: set[str]) -> EllipticCurvePublicKey:
         try:

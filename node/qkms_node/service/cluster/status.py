@@ -1,11 +1,12 @@
 """Use cases of ClusterService and QkdService: status of this node and its links."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from importlib.metadata import version
 
 from qkms_node.access.guard import Guard
+from qkms_node.access.rule_warnings import RuleWarnings
 from qkms_node.config import Config
 from qkms_node.consensus.model.replica import Replica, ReplicaStatus
 from qkms_node.consensus.raft.clocks import AGREE_MS
@@ -85,6 +86,7 @@ class Cluster:
         capacity: Capacity,
         versions: ClusterVersions,
         audit_failure: Callable[[], str] = str,
+        more_warnings: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self.config = config
         self._guard = guard
@@ -99,6 +101,8 @@ class Cluster:
         self._capacity = capacity
         self._versions = versions
         self._audit_failure = audit_failure
+        self._more_warnings = more_warnings
+        self._rule_warnings = RuleWarnings(config.access.rules, config.access.admin, store.view)
         self._start_s = time.time()
 
     def status(self, principal: str) -> NodeView:
@@ -133,6 +137,9 @@ class Cluster:
                 *filter(None, [status.disk_problem]),
                 *self._capacity.warnings,
                 *self._versions.warnings(),
+                *self._upkeep.warnings,
+                *self._rule_warnings.collect(),
+                *self._more_warnings(),
             ),
             certificate_expire_ms=self._certificates.expire_ms,
             enrol_address=_enrol_address(self.config),

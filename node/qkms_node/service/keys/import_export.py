@@ -21,10 +21,11 @@ from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.commands import ImportVersion, NewVersion, OpenImport, Outcome, Request
 from qkms_node.ledger.key_records import VersionRecord, WrappingRecord
 from qkms_node.ledger.usage import Use, version_for
-from qkms_node.service.authorization import admit
-from qkms_node.service.freshness import Freshness, Wanted
+from qkms_node.service.authorization import EXACT, decided_twice
+from qkms_node.service.freshness import Wanted
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.staging import voters
+from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
@@ -42,14 +43,14 @@ class ImportExport:
         replica: Replica,
         store: LedgerStore,
         roots: RootStore,
-        freshness: Freshness,
+        versions: Versions,
         materials: Materials,
     ) -> None:
         self._guard = guard
         self._replica = replica
         self._store = store
         self._roots = roots
-        self._freshness = freshness
+        self._versions = versions
         self._materials = materials
         self._slowly = asyncio.Semaphore(1)
 
@@ -84,7 +85,12 @@ class ImportExport:
         self, principal: str, key_id: str, number: int, method: Method, public: bytes, wanted: Wanted
     ) -> tuple[bytes, VersionRecord]:
         """Returns the material of a version of an exportable key, wrapped to `public`. Raises QkmsError."""
-        await admit(self._guard, self._freshness, wanted, principal, "keys.export", key_id)
+        await decided_twice(
+            lambda: self._guard.require(principal, "keys.export", key_id),
+            lambda: self._versions.fresh(key_id, wanted),
+            lambda: self._guard.still(principal, "keys.export", key_id),
+            exact=wanted.level in EXACT,
+        )
         with self._store.view() as state:
             key, version = version_for(state, key_id, number, Use.PROCESS)
             root = state.roots[version.epoch]

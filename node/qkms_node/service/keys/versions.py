@@ -18,7 +18,7 @@ from qkms_node.keys.version import VersionBinding, check_version, unwrap_version
 from qkms_node.ledger.key_records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.transitions import DECRYPTS
 from qkms_node.ledger.usage import Use, version_for
-from qkms_node.service.freshness import LINEARIZABLE, Freshness, Level, Wanted
+from qkms_node.service.freshness import LINEARIZABLE, STALE_OK, Freshness, Level, Wanted
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.telemetry.state import CacheUse
@@ -62,18 +62,13 @@ class Versions:
         with self._store.view() as state:
             known = state.keys.get(key_id)
         if known is None:
-            # The key is unknown here: only a linearizable read can tell that it does not exist.
-            return await self._freshness.ensure(wanted or Wanted(Level.LINEARIZABLE))
-        own = Wanted(Level.BOUNDED, 0, known.max_staleness_ms)
-        if wanted is None or wanted.level is Level.STALE_OK:
-            return await self._freshness.ensure(own)
-        if wanted.level is Level.BOUNDED:
-            bound_ms = min(wanted.max_staleness_ms or own.max_staleness_ms, own.max_staleness_ms)
-            return await self._freshness.ensure(Wanted(Level.BOUNDED, 0, bound_ms))
-        if wanted.level is Level.AT_LEAST:
-            # A revision implies no time: a partitioned node keeps satisfying it forever.
-            await self._freshness.ensure(own)
-        return await self._freshness.ensure(wanted)
+            # Only a linearizable read can tell that the key does not exist. If it appears, its bound applies.
+            wanted = await self._freshness.ensure(wanted or LINEARIZABLE)
+            with self._store.view() as state:
+                known = state.keys.get(key_id)
+            if known is None or wanted.level is Level.LINEARIZABLE:
+                return wanted
+        return await self._freshness.ensure_bounded(wanted or STALE_OK, known.max_staleness_ms)
 
     def scheme(self, key_id: str, family: Mapping[str, S], operation: str) -> S:
         """Returns the key's algorithm as one of `family`, the algorithms that support `operation`.

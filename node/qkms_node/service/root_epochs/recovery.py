@@ -79,6 +79,8 @@ class Recovery:
         """Returns the recovery key and the roots sealed to it, as this node knows them."""
         self._guard.require(principal, "recovery.get")
         with self._store.view() as state:
+            if not state.revision:
+                raise QkmsError("TOO_STALE", "this node has no ledger yet; retry, or ask another node", 0.2)
             recovery = next(iter(state.recovery.values()), None)
             sealed = {e: r.recovery_sealed for e, r in state.roots.items() if r.recovery_sealed}
         node_key = None if self._roots.sealed else self._roots.envelope_key.public

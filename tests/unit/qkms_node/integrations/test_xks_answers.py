@@ -28,7 +28,7 @@ class Node:
 
     async def run(self, principal, method, about, work):
         try:
-            return await work
+            return await work()
         except QkmsError as error:
             self.recorded.append((method, about.name, about.request_id, error.code))
             raise

@@ -1,0 +1,76 @@
+"""Confirms refusals that follow from this node's copy of the ledger, because clients take a refusal as final.
+
+The copy may lag, or be empty. So the node runs a read barrier, and decides again if the ledger has changed.
+Without a quorum, the refusal stands only within the staleness bound, and names its revision: a client that has
+seen a later one asks another node. Beyond the bound it becomes TOO_STALE, which is retryable.
+"""
+
+import time
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from qkms.carrying import REFUSED_AT_REVISION
+from qkms_node.access.trail import trail
+from qkms_node.errors import CommandRefused, InvalidField, QkmsError, Unidentified
+from qkms_node.service.freshness import RETRY_AFTER_S, Freshness
+from qkms_node.service.ledger_store import LedgerStore
+
+# Refusals that a later revision can lift. Each is raised before the call has had any effect.
+_REVISABLE = frozenset(
+    {
+        *("PERMISSION_DENIED", "NOT_A_MEMBER", "LEASE_REFUSED", "RECOVERY_CONFLICT"),
+        *("KEY_NOT_FOUND", "KEY_DELETED", "KEY_DISABLED", "NO_PRIMARY_VERSION"),
+        *("VERSION_NOT_FOUND", "VERSION_CONFLICT", "VERSION_STAGED", "VERSION_DISABLED", "VERSION_TOO_OLD"),
+        *("VERSION_COMPROMISED", "VERSION_DESTROYED"),
+        *("GRADE_TOO_LOW", "GRADE_NOT_MET", "QBER_TOO_HIGH", "RELAYS_REFUSED"),
+        *("SESSION_NOT_FOUND", "POLICY_NOT_FOUND", "ROLE_NOT_FOUND", "TENANT_NOT_FOUND", "MEMBER_NOT_FOUND"),
+    }
+)
+
+_Result = TypeVar("_Result")
+
+
+class RefusalCheck:
+    """Runs the calls of every listener."""
+
+    def __init__(self, freshness: Freshness, store: LedgerStore) -> None:
+        self._freshness = freshness
+        self._store = store
+
+    async def run(self, call: Callable[[], Awaitable[_Result]]) -> _Result:
+        """Returns the result of `call`, which runs again if an outdated ledger refused it. Raises QkmsError."""
+        started, revision = time.monotonic(), self._store.revision
+        try:
+            return await call()
+        except QkmsError as refusal:
+            if not _is_revisable(refusal):
+                raise
+            # The call may have run a barrier of its own.
+            current = self._freshness.within(time.monotonic() - started) or await self._freshness.catch_up()
+            if not current:
+                refusal.metadata[REFUSED_AT_REVISION] = str(revision)
+                raise self.bound(refusal) from None
+            if self._store.revision == revision:
+                raise
+        if (audited := trail.get()) is not None:
+            audited.decisions.clear()
+        return await call()
+
+    def bound(self, refusal: QkmsError) -> QkmsError:
+        """Returns the refusal, or TOO_STALE if it follows from a ledger beyond the staleness bound.
+        Thread-safe."""
+        if not _is_revisable(refusal) or self._freshness.within(self._freshness.bound_s):
+            return refusal
+        return QkmsError(
+            "TOO_STALE",
+            f"this node has not caught up with a quorum, so it cannot confirm its refusal ({refusal.code}); "
+            "retry, or ask another node",
+            retry_after_s=RETRY_AFTER_S,
+        )
+
+
+def _is_revisable(error: QkmsError) -> bool:
+    if isinstance(error, CommandRefused | Unidentified):
+        return False
+    # Which context is valid depends on the key's `required_context`.
+    return error.code in _REVISABLE or (isinstance(error, InvalidField) and error.field == "context")

@@ -1,0 +1,165 @@
+"""A cluster that grew from one node is bootstrapped once, whatever its nodes lose."""
+
+import os
+import shutil
+import signal
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+from tests.integration.test_founding import first_port
+from tests.integration.test_member_runbooks import Site
+
+from qkms_chaos.cluster.config import overlay_file
+from qkms_chaos.cluster.waits import NotYet, patient, wait_for
+from qkms_client import Client, load_profile
+from qkms_client.cli.main import main
+from qkms_node.config import load
+from qkms_node.service.member_file import load_members, member_file
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+RAFT = {"election_timeout_min_ms": 1_000, "election_timeout_max_ms": 2_000, "leader_fallback_ms": 3_000}
+
+
+def config_path(site, node):
+    return site.folder / site.nodes[node].command[-1]
+
+
+def client_of(site, node):
+    address = load(config_path(site, node)).me.rpc_address
+    return Client(replace(load_profile(site.profile), endpoints={node: address}))
+
+
+def empty(site, node):
+    site.nodes[node].kill()
+    shutil.rmtree(load(config_path(site, node)).node.data_dir)
+
+
+def until(what, holds):
+    def check():
+        if not holds():
+            raise NotYet("not yet")
+
+    wait_for(what, check, 60)
+
+
+def wait_logged(site, node, text):
+    until(f"{node} to log {text}", lambda: text in site.nodes[node].tail(1_000))
+
+
+def assert_serves(site, node, ciphertext):
+    with client_of(site, node) as client:
+        assert client.decrypt("payments", ciphertext).plaintext == b"secret"
+
+
+@pytest.fixture
+def alone(tmp_path):
+    site = Site(tmp_path)
+    site.typed(f"qkms-node init --cluster example --node node-1=127.0.0.1:{first_port()}")
+    config = tmp_path / "example/node-1/node.toml"
+    overlay_file(config, {"node": {"raft": RAFT}}, "node")
+    site.profile.write_text(f"timeout_s = {patient(40.0)}\n{site.profile.read_text()}")
+    try:
+        site.serve("node-1", config)
+        site.typed("qkms keys create payments")
+        yield site
+    finally:
+        for process in site.nodes.values():
+            process.kill()
+
+
+@pytest.fixture
+def grown(alone):
+    """The site with three voters, and a ciphertext."""
+    for node in ("node-2", "node-3"):
+        alone.join(node, alone.folder / node)
+        with alone.profile.open("a") as profile:
+            profile.write(f'{node} = "{load(config_path(alone, node)).me.rpc_address}"\n')
+    until("the member file", lambda: len(load_members(load(config_path(alone, "node-1")))) == 2)
+    with client_of(alone, "node-1") as client:
+        return alone, client.encrypt("payments", b"secret")
+
+
+def test_emptied_nodes_rejoin(grown):
+    site, ciphertext = grown
+    empty(site, "node-1")
+    for node in ("node-2", "node-3"):
+        site.nodes[node].kill()
+    site.nodes["node-1"].start()
+    wait_logged(site, "node-1", "waits to rejoin node-2, node-3")
+    assert "waits to rejoin" in site.typed("qkms status --timeout 5")
+    for node in ("node-2", "node-3"):
+        site.nodes[node].start()
+    assert_serves(site, "node-1", ciphertext)
+
+    # The configuration of node-2 names only node-1.
+    site.join("node-4", site.folder / "node-4")
+    site.typed("qkms cluster remove node-1")
+    site.nodes["node-1"].terminate()
+    empty(site, "node-2")
+    site.nodes["node-2"].start()
+    assert_serves(site, "node-2", ciphertext)
+
+
+def test_node_without_its_member_file_stops_and_says_how_to_rejoin(grown):
+    site, ciphertext = grown
+    path = config_path(site, "node-1")
+    empty(site, "node-1")
+    member_file(load(path)).unlink()
+    # A busy machine may delay the others' dialling beyond the usual wait.
+    overlay_file(
+        path, {"node": {"raft": {"election_timeout_min_ms": 6_000, "election_timeout_max_ms": 7_000}}}, "node"
+    )
+    site.nodes["node-1"].start()
+    assert site.nodes["node-1"].wait_end(60) == 1
+    assert "set joining = true" in site.nodes["node-1"].tail()
+    assert "consensus.leading" not in site.nodes["node-1"].tail(1_000)
+
+    members = [
+        {field: getattr(member, field) for field in member.__struct_fields__}
+        for member in load(config_path(site, "node-3")).cluster.members
+    ]
+    overlay_file(path, {"node": {"cluster": {"joining": True, "members": members}}}, "node")
+    site.nodes["node-1"].start()
+    assert_serves(site, "node-1", ciphertext)
+
+
+def test_backup_is_restored_into_the_emptied_cluster(grown):
+    site, ciphertext = grown
+    (site.folder / "passphrase").write_text("correct horse battery staple\n")
+    (site.folder / "passphrase").chmod(0o600)
+    site.typed("qkms backup save keys.backup --passphrase-file passphrase")
+    for node in site.nodes:
+        empty(site, node)
+    for process in site.nodes.values():
+        process.start()
+    site.typed("qkms backup restore keys.backup --passphrase-file passphrase")
+    assert_serves(site, "node-1", ciphertext)
+
+
+def test_sighup_reports_what_needs_a_restart(alone):
+    path = config_path(alone, "node-1")
+    overlay_file(path, {"node": {"rpc": {"drain_ms": 1_234}}}, "node")
+    os.kill(alone.nodes["node-1"].pid, signal.SIGHUP)
+    wait_logged(alone, "node-1", '"fields": ["rpc.drain_ms"], "event": "node.restart_needed"')
+    wait_logged(alone, "node-1", "node.reloaded")
+
+    load(path).tls.certificate.write_text("no certificate")
+    os.kill(alone.nodes["node-1"].pid, signal.SIGHUP)
+    wait_logged(alone, "node-1", "node.reload_failed")
+    assert "payments" in alone.typed("qkms keys list")
+
+
+def test_status_fails_for_separate_clusters(grown):
+    site, _ = grown
+    empty(site, "node-1")
+    member_file(load(config_path(site, "node-1"))).unlink()
+    overlay_file(config_path(site, "node-1"), {"node": {"raft": {"listen": f"127.0.0.1:{first_port()}"}}}, "node")
+    site.nodes["node-1"].start()
+
+    def reported():
+        done = CliRunner().invoke(main, ["--profile", str(site.profile), "status"])
+        return done.exit_code == 1 and "separate clusters, led by node-1 and" in done.stderr
+
+    until("status to report two clusters", reported)

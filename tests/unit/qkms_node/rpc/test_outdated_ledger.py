@@ -1,0 +1,144 @@
+"""A node whose ledger lags gives no final refusal, and releases no secret beyond the staleness bound."""
+
+import asyncio
+from dataclasses import replace
+from datetime import timedelta
+from uuid import uuid4
+
+import grpc
+import pytest
+from tests.unit.qkms_node.rpc.test_enrolment import cluster  # noqa: F401
+
+from ledger_world import request
+from local_node import ALICE, BOB, create_key, local_node
+from qkms.v1 import common_pb2, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc, session_pb2, session_pb2_grpc
+from qkms.wrapping import Method, WrappingPrivateKey
+from qkms_client import AsyncClient, errors, renewal
+from qkms_client.status import error_of
+from qkms_node.config_sections import Rule
+from qkms_node.ledger import commands
+from qkms_node.service.keys.watch import token
+
+ENCRYPT = crypto_pb2.EncryptRequest(name="keys/cards", plaintext=b"x")
+WEAK = [
+    common_pb2.Consistency(level=common_pb2.STALE_OK),
+    common_pb2.Consistency(level=common_pb2.AT_LEAST, revision=1),
+    common_pb2.Consistency(level=common_pb2.BOUNDED, max_staleness=timedelta(hours=1)),
+]
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with local_node(tmp_path, (Rule(principals=("*/alice",), actions=("*",)),)) as started:
+        async with started.channel() as channel:
+            await create_key(channel, "cards", exportable=True)
+        yield started
+
+
+def isolate(node, seconds):
+    """Cuts the node off, as if that had happened `seconds` ago."""
+    node.replica.cut()
+    node.replica._cut_s -= seconds
+
+
+def lag(node, monkeypatch, command):
+    """The node applies `command`, which the cluster has committed, only at its next read barrier."""
+    pending, status = [commands.encode_command(command)], node.replica.status
+
+    async def barrier(timeout_s):
+        while pending:
+            await node.replica.propose(pending.pop(), timeout_s)
+        return 0
+
+    monkeypatch.setattr(node.replica, "read_barrier", barrier)
+    monkeypatch.setattr(node.replica, "status", lambda: replace(status(), staleness_s=20.0 if pending else 0.0))
+
+
+async def reason(call):
+    with pytest.raises(grpc.aio.AioRpcError) as raised:
+        await call
+    return error_of(raised.value.code(), raised.value.details(), raised.value.trailing_metadata()).reason
+
+
+@pytest.mark.parametrize("listener", ["channel", "crypto_channel"])
+async def test_refusal_is_decided_again_after_catching_up(node, monkeypatch, listener):
+    async with AsyncClient(node.profile()) as kms:
+        await kms.disable_key("cards")
+    async with getattr(node, listener)(ALICE) as channel:
+        stub = crypto_pb2_grpc.CryptoServiceStub(channel)
+        assert await reason(stub.Encrypt(ENCRYPT)) == "KEY_DISABLED"
+        lag(node, monkeypatch, commands.EnableKey(request(), "cards"))
+        assert (await stub.Encrypt(ENCRYPT)).ciphertext
+
+
+@pytest.mark.parametrize(("age", "expected"), [(0, "PERMISSION_DENIED"), (31, "TOO_STALE")])
+async def test_denial_is_final_only_within_the_bound(node, age, expected):
+    isolate(node, age)
+    async with node.channel(BOB) as channel:
+        keys = key_pb2_grpc.KeyServiceStub(channel)
+        assert await reason(crypto_pb2_grpc.CryptoServiceStub(channel).Encrypt(ENCRYPT)) == expected
+        assert (
+            await reason(keys.DisableKey(key_pb2.DisableKeyRequest(request_id=str(uuid4()), name="keys/cards")))
+            == expected
+        )
+        assert await reason(keys.WatchKeys(key_pb2.WatchKeysRequest(resume_token=token(1))).read()) == expected
+
+
+async def test_sdk_retries_a_refusal_from_before_its_own_write(node):
+    async with AsyncClient(node.profile()) as kms:
+        await kms.disable_key("cards")
+        isolate(node, 0)
+        with pytest.raises(errors.KeyDisabled):
+            await kms.encrypt("cards", b"x")
+    async with AsyncClient(node.profile(), revision=kms.revision + 100) as ahead:
+        await ahead.status()
+        with pytest.raises(errors.RevisionNotReached, match="KEY_DISABLED"):
+            await ahead.encrypt("cards", b"x", timeout=2)
+
+
+@pytest.mark.parametrize("consistency", WEAK, ids=["STALE_OK", "AT_LEAST", "BOUNDED"])
+async def test_export_obeys_the_bound(node, consistency):
+    method = next(each for each in Method if "RSA" not in each.name)
+    export = key_pb2.ExportVersionRequest(
+        name="keys/cards/versions/1",
+        method=int(method),
+        public_key=WrappingPrivateKey.generate(method).public,
+        consistency=consistency,
+    )
+    async with node.channel() as channel:
+        stub = key_pb2_grpc.KeyServiceStub(channel)
+        isolate(node, 0)
+        assert (await stub.ExportVersion(export)).wrapped_material
+        isolate(node, 31)
+        assert await reason(stub.ExportVersion(export)) == "TOO_STALE"
+
+
+async def test_session_psk_obeys_the_bound(tmp_path):
+    async with (
+        local_node(tmp_path) as node,
+        AsyncClient(node.profile()) as alice,
+        AsyncClient(node.profile(BOB)) as bob,
+    ):
+        await alice.create_key("cards")
+        session = str(uuid4())
+        await asyncio.gather(
+            alice.open_session(bob.principal, session=session),
+            bob.join_session(session, initiator=alice.principal),
+        )
+        async with node.channel() as channel:
+            stub = session_pb2_grpc.SessionServiceStub(channel)
+            for consistency in WEAK:
+                join = session_pb2.JoinSessionRequest(name=f"sessions/{session}", consistency=consistency)
+                isolate(node, 0)
+                assert (await stub.JoinSession(join)).psk
+                isolate(node, 31)
+                assert await reason(stub.JoinSession(join)) == "TOO_STALE"
+
+
+async def test_certificate_renewal_obeys_the_bound(cluster):  # noqa: F811
+    profile = cluster.node.profile()
+    isolate(cluster.node, 0)
+    assert await asyncio.to_thread(renewal.renew, profile)
+    isolate(cluster.node, 31)
+    with pytest.raises(errors.Unavailable, match="too old"):
+        await asyncio.to_thread(renewal.renew, profile)
