@@ -219,7 +219,7 @@ async def _serve_until_signal(settings: list[Settings], file: Path) -> None:
 
     def reload_all() -> None:
         if stamp(file) != started_with:
-            log.warning("kme.restart_needed", problem=f"{file} has changed; restart qkms-kme to apply it")
+            log.warning("kme.restart_needed", problem=f"{file} has changed; restart the KME to apply it")
         for reload in reloads.values():
             reload.set()
 

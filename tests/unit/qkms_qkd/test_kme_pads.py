@@ -17,7 +17,6 @@ from .kme_network import KmeNetwork
 
 pytestmark = pytest.mark.cluster
 LINKS = [("kme-1", "kme-2"), ("kme-2", "kme-3")]
-ENDS = [("kme-1", "kme-3"), ("kme-3", "kme-1")]
 STORED = 6
 
 
@@ -26,7 +25,6 @@ class Chain(KmeNetwork):
         super().__init__(folder, 3, joined=LINKS, relaying="", max_stored=STORED)
         self.pads = []
         self.loss = 0.0
-        self.lag_s = 0.0
         self.renamed = {}
         self._random = random.Random(1)
         self._running = {}
@@ -44,7 +42,7 @@ class Chain(KmeNetwork):
         await task
 
     async def disturb(self):
-        await asyncio.sleep(self.lag_s + self._random.uniform(0, 0.01))
+        await asyncio.sleep(self._random.uniform(0, 0.01))
         if self._random.random() < self.loss:
             raise channel.ChannelError("lost", definite=False)
 
@@ -87,9 +85,26 @@ async def chain(tmp_path, monkeypatch):
         await chain.halt(name)
 
 
-async def test_both_ends_of_a_slow_link_want_the_same_pads(chain):
-    chain.lag_s = 0.05
-    await asyncio.gather(*(chain.draw(*ends, times=2, number=STORED) for ends in ENDS))
+async def test_both_ends_of_a_slow_link_want_the_same_pads(chain, monkeypatch):
+    ask, first, sent, collided = channel.Channel._ask, set(), asyncio.Event(), asyncio.Event()
+
+    async def delay_first_until_collision(self, operation, message, *rest):
+        if operation in ("claim", "carry"):
+            pads = message.key_ids if operation == "claim" else [part.pads[0] for part in message.parts]
+            if not first:
+                first.update(pads)
+                sent.set()
+                await collided.wait()
+            elif first.intersection(pads):
+                collided.set()
+        return await ask(self, operation, message, *rest)
+
+    async def draw_back():
+        await sent.wait()
+        await chain.draw("kme-3", "kme-1", times=1, number=STORED)
+
+    monkeypatch.setattr(channel.Channel, "_ask", delay_first_until_collision)
+    await asyncio.gather(chain.draw("kme-1", "kme-3", times=1, number=STORED), draw_back())
     assert len(set(chain.pads)) == len(chain.pads)
 
 
@@ -115,7 +130,7 @@ async def test_no_pad_is_reused_despite_collisions_lost_messages_and_restarts(ch
     await chain.check_collected("kme-3", "kme-1", back)
 
 
-@pytest.mark.parametrize("ends", ENDS)
+@pytest.mark.parametrize("ends", [("kme-1", "kme-3"), ("kme-3", "kme-1")])
 async def test_one_end_can_use_the_whole_store(chain, ends):
     await chain.check_collected(*ends, await chain.draw(*ends, times=3, number=STORED))
 
