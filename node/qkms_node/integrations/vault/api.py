@@ -149,7 +149,7 @@ class VaultApi:
             case "auth/cert/login", True:
                 return await self._auth.log_in(request)
             case "auth/token/lookup-self", _:
-                return self._auth.look_up(request)
+                return await self._auth.look_up(request)
             case "auth/token/renew-self", True:
                 return await self._auth.renew(request, body)
             case "auth/token/revoke-self", True:
@@ -157,7 +157,7 @@ class VaultApi:
         return None
 
     async def _transit(self, request: Request, method: str, path: str, body: dict[str, Any]) -> Answer | None:
-        principal = self._auth.principal(request)
+        principal = await self._auth.principal(request)
         for route in self._routes:
             found = route.path.fullmatch(path) if method in route.methods else None
             if found is not None:

@@ -29,10 +29,10 @@ class Auth:
         self._tokens = tokens
         self._calls = calls
 
-    def principal(self, request: Request) -> str:
+    async def principal(self, request: Request) -> str:
         """The caller's principal. Raises Unidentified."""
         token = sent_token(request)
-        record = self._tokens.known(token) if token else None
+        record = await self._tokens.find(token) if token else None
         if record is not None:
             return record.principal
         if request.certificate:
@@ -54,9 +54,9 @@ class Auth:
         made = await self._calls.change(principal, "PolicyService/CreateToken", creation)
         return Answer(auth=_auth(made.token, token))
 
-    def look_up(self, request: Request) -> Answer:
+    async def look_up(self, request: Request) -> Answer:
         """Describes the caller's token."""
-        token = self._own(request)
+        token = await self._own(request)
         return Answer(
             {
                 "id": sent_token(request),
@@ -79,7 +79,7 @@ class Auth:
 
     async def renew(self, request: Request, body: Body) -> Answer:
         """Lets the caller's token live on, for `increment` or as long as it was first given."""
-        token, ttl = self._own(request), fields.duration(body, "increment")
+        token, ttl = await self._own(request), fields.duration(body, "increment")
         renewal = pb.RenewTokenRequest(
             name=f"tokens/{token.token_id}", ttl=fields.message(min(ttl, MAX_TTL)) if ttl else None
         )
@@ -88,13 +88,13 @@ class Auth:
 
     async def revoke(self, request: Request) -> Answer:
         """Ends the caller's token."""
-        token = self._own(request)
+        token = await self._own(request)
         revocation = pb.RevokeTokenRequest(name=f"tokens/{token.token_id}")
         await self._calls.change(token.principal, "PolicyService/RevokeToken", revocation)
         return Answer()
 
-    def _own(self, request: Request) -> TokenRecord:
-        record = self._tokens.known(sent_token(request))
+    async def _own(self, request: Request) -> TokenRecord:
+        record = await self._tokens.find(sent_token(request))
         if record is None:
             raise QkmsError("PERMISSION_DENIED", "this request has no valid token")
         return record
