@@ -36,7 +36,6 @@ class Kind(StrEnum):
     """What the file says about its content."""
 
     BYTES = "bytes"
-    HEX_DIGITS = "hexadecimal digits"
     SYMMETRIC = "a symmetric key"
     ASYMMETRIC = "an asymmetric key"
 
@@ -80,11 +79,6 @@ def check_algorithm(kind: Kind, algorithm: str) -> None:
             f"the input holds {kind}, but the key's algorithm is {algorithm}; import it into a key of its own "
             "algorithm"
         )
-    if kind is Kind.HEX_DIGITS and not algorithm.startswith("HMAC"):
-        raise InvalidInput(
-            f"the input holds {kind}, not the bytes of a key for {algorithm}; give --format hex (a key of 256 "
-            "bits has 64 digits), or --format raw if the characters themselves are the key"
-        )
 
 
 def _detect_container(content: bytes) -> Format | None:
@@ -114,8 +108,10 @@ def _accept_text(content: bytes, text: str) -> Material:
             "the secret is text with a line break, which would become part of the key; omit the line break "
             f"(printf %s), or {_ADVICE}"
         )
-    kind = Kind.HEX_DIGITS if re.fullmatch(r"[0-9a-fA-F]+", text) else Kind.BYTES
-    return Material(content, kind, f"the secret is text, and its {len(content)} bytes become the key; {_ADVICE}")
+    form = f"hexadecimal text of only {4 * len(text)} bits" if re.fullmatch(r"[0-9a-fA-F]+", text) else "text"
+    return Material(
+        content, Kind.BYTES, f"the secret is {form}, and its {len(content)} bytes become the key; {_ADVICE}"
+    )
 
 
 def _decode_hex(content: bytes) -> bytes:

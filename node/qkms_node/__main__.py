@@ -98,7 +98,11 @@ def main() -> None:
 
 def _main() -> None:
     reader = parser()
-    arguments = reader.parse_args()
+    arguments, extra = reader.parse_known_args()
+    if extra and arguments.command in ("unseal", "join"):
+        reader.error("unrecognized argument, not shown because it may be a secret; see --help")
+    if extra:
+        reader.error(f"unrecognized arguments: {' '.join(extra)}")
     if arguments.command == "join":
         if arguments.config is not None:
             reader.error("join takes no --config: it writes a new configuration to --dir")

@@ -180,7 +180,6 @@ def test_imported_secret_reproduces_hmac(qkms, option, content, secret):
         ("HMAC_SHA256", "--format hex", "0x1, 0x2, " * 16, "pairs"),
         ("HMAC_SHA256", "--format base64", TYPED, "not base64"),
         ("HMAC_SHA256", "--format hex --base64", SECRET, "cannot be combined"),
-        ("AES_256_GCM", "", SECRET[:16].hex(), "64 digits"),
         ("ML_KEM_768", "", json.dumps(OCT), "a symmetric key"),
     ],
     ids=range(12),
@@ -192,6 +191,9 @@ def test_input_that_would_become_another_key_is_refused(qkms, algorithm, option,
 
 
 def test_ambiguous_secret_is_imported_with_warning(qkms):
+    assert (
+        "only 128 bits" in qkms("keys", "import", create_key(qkms, "AES_256_GCM"), data=SECRET[:16].hex()).stderr
+    )
     assert "--format hex" in qkms("keys", "import", create_key(qkms, "HMAC_SHA256"), data=SECRET.hex()).stderr
     echoed = base64.b64encode(f"{TYPED}\n".encode())
     assert "line break" in qkms("keys", "import", create_key(qkms, "HMAC_SHA256"), "--base64", data=echoed).stderr

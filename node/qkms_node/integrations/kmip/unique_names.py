@@ -7,6 +7,7 @@ free at the same time therefore propose the same id: one succeeds, and the other
 
 import asyncio
 import uuid
+from functools import partial
 from itertools import count
 
 from qkms.v1 import key_pb2 as pb
@@ -60,7 +61,7 @@ class UniqueNames:
         """Raises KEY_EXISTS unless `uid` may take the name. Returns the objects that have or had it."""
         holders = await self._find_holders(name)
         if any(holders.values()) and not holders.get(replaces):
-            refusal = self._refuse(principal, uid, name)
+            refusal = partial(self._refuse, principal, uid, name)
             await self._calls.run(principal, "KeyService/CreateKey", About(f"keys/{uid}"), refusal)
         return sorted(holders)
 
