@@ -133,10 +133,13 @@ class Seeder:
     async def _settle(self, staged: RootRecord) -> None:
         age_ms = self._now_ms() - staged.stage_ms
         complete = set(staged.confirmed) >= set(staged.voters)
+        # Before the move to QKD, a voter needs time to find that its KME does not answer, and to reject the epoch.
+        gains_qkd = staged.grade is not Grade.PQC and self.is_below_policy()
+        straggler_ms = self._config.root.confirm_timeout_ms if gains_qkd else STRAGGLER_MS
         if staged.rejected:
             reason = "; ".join(f"{node}: {why}" for node, why in sorted(staged.rejected.items()))
             await self._abort(staged, reason)
-        elif complete or (len(staged.confirmed) >= quorum(staged) and age_ms > STRAGGLER_MS):
+        elif complete or (len(staged.confirmed) >= quorum(staged) and age_ms > straggler_ms):
             outcome = await self._proposer.effect(ActivateRoot(staged.epoch))
             log.info("root.activated", epoch=staged.epoch, grade=staged.grade.name, note=outcome.note)
             self._keys.recover()

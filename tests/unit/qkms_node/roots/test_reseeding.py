@@ -49,6 +49,16 @@ async def test_root_is_reseeded_once_the_last_kme_works(policy, last, tmp_path):
     assert (seeder.warnings, scrape(seeder)) == ([], 0)
 
 
+async def test_reseeding_waits_for_a_silent_voter_until_the_timeout(tmp_path):
+    cluster = Cluster(tmp_path, "pqc_only")
+    await run(cluster, 4)
+    cluster.set_root(policy="require_qkd", resume_after_ms=0)
+    for active in (1, 2):
+        for _ in range(4):
+            await cluster.turn(only=NODES[:2])
+        assert (cluster.root(2).confirmed, cluster.active) == (NODES[:2], active)
+
+
 async def test_spent_key_leads_to_a_new_envelope(tmp_path):
     cluster, key_id = await stage_second_epoch(tmp_path)
     cluster.fibre.spent = {key_id}
