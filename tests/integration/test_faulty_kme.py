@@ -23,7 +23,7 @@ from qkms_chaos.cluster.process import Process
 from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_chaos.cluster.world import World
 from qkms_client import Client, Profile
-from qkms_client.types import Grade, LinkState, NodeStatus
+from qkms_client.types import Grade, LinkState, NodeStatus, Role
 from qkms_node.pki import Identity
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -236,3 +236,13 @@ def test_a_silent_kme_of_a_follower_affects_only_that_follower(honest: FaultyKme
     honest.tell(kme, "none")
     world.observer.wait_root(epoch + 1, Grade.QKD_PQC, nodes=[follower])
     assert encrypts_on(world, follower)
+
+
+def test_a_lost_dec_keys_response_leads_to_a_new_envelope(honest: FaultyKmes) -> None:
+    world = honest.world
+    epoch = active_epoch(world)
+    node = next(node for node, status in world.observer.statuses().items() if status.role is Role.FOLLOWER)
+    honest.tell(world.cluster.layout.site(node).kme, "lose_key")
+    world.operator.rotate_root(expected_epoch=epoch)
+    world.observer.wait_root(epoch + 1, Grade.QKD_PQC, timeout_s=40)
+    assert encrypts_on(world, node)

@@ -23,7 +23,18 @@ from aiohttp import ClientSession, web
 from qkms_qkd.identity import sae_id
 from qkms_qkd.serving.web import peer_certificate
 
-DEVIATIONS = ("none", "wrong_length", "wrong_key", "redeliver", "html", "error_500", "silence", "hang_up", "terse")
+DEVIATIONS = (
+    "none",
+    "wrong_length",
+    "wrong_key",
+    "redeliver",
+    "html",
+    "error_500",
+    "silence",
+    "hang_up",
+    "terse",
+    "lose_key",
+)
 
 
 @dataclass(frozen=True)
@@ -54,6 +65,7 @@ class FaultyKme:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._deviation = _known(settings.deviation)
+        self._retried = False
         # The last delivery for each path, for redelivery.
         self._delivered: dict[str, list[dict[str, Any]]] = {}
         self._upstream_tls = ssl.create_default_context(cafile=settings.upstream_ca or settings.ca)
@@ -90,6 +102,13 @@ class FaultyKme:
                 if request.transport is not None:
                     request.transport.abort()
         status, body = await self._ask_upstream(request)
+        if self._deviation == "lose_key" and request.path.endswith("/dec_keys"):
+            # Answers 401 for spent keys. Drops responses until one is retried: keys for Raft traffic never are.
+            if status != 200:
+                self._retried = True
+                return web.Response(status=401)
+            if not self._retried and request.transport is not None:
+                request.transport.abort()
         if self._deviation == "terse" and "stored_key_count" in body:
             body = TERSE
         if status == 200 and isinstance(body.get("keys"), list):
