@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from qkms.programs.redaction import redact
 from qkms_node.config_fields import Address, ConfigError, Fraction, Milliseconds, Section
 from qkms_qkd.identity import SaeIdentity, normal_identity
 from qkms_qkd.link_factory import LinkProtocol
@@ -228,8 +229,8 @@ def _check_source(where: str, source: QkdSection | KmeSection) -> None:
         raise ConfigError(f"{where}.{needed}: is required with protocol {source.protocol}")
     if source.kme_url is not None and not source.kme_url.startswith("https://"):
         raise ConfigError(
-            f"{where}.kme_url: {source.kme_url} must start with https://: keys are never sent in clear; use a "
-            "TLS proxy for a KME that supports only HTTP (docs/attach-kme.md)"
+            f"{where}.kme_url: {redact(source.kme_url)} must start with https://: keys are never sent in clear; "
+            "use a TLS proxy for a KME that supports only HTTP (docs/attach-kme.md)"
         )
     unused = (other, *KME_FIELDS) if source.protocol == "files" else (other,)
     for field in unused:

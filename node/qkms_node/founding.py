@@ -19,6 +19,7 @@ import tomli_w
 
 from qkms.programs.authority import KEY, PASSPHRASE, Authority, Subject, certificate_request
 from qkms.programs.files import write_durably
+from qkms.programs.redaction import redact
 from qkms_node.config import load
 from qkms_node.csr import node_uri
 from qkms_node.kme_checks import derive_kme_id, is_kme_url
@@ -105,7 +106,7 @@ class Plan:
             raise FoundingFailed(f"--kme: every node needs a KME, or none: see {wrong}")
         for node_id, url in self.kmes.items():
             if not is_kme_url(url):
-                raise FoundingFailed(f"--kme: {url!r} is not a KME's URL; write {node_id}=https://HOST[:PORT]")
+                raise FoundingFailed(f"--kme: {redact(url)!r} is not valid; write {node_id}=https://HOST[:PORT]")
 
     @property
     def kme_ids(self) -> dict[str, str]:

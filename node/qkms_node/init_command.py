@@ -62,7 +62,7 @@ def _explain_kmes(folder: Path, plan: Plan, *, company_ca: bool) -> Iterator[str
     if company_ca:
         yield "Otherwise have your CA issue a certificate to each KME, with this URI:"
         for url, kme_id in plan.kme_ids.items():
-            yield f"     spiffe://{plan.trust_domain}/kme/{kme_id} for {url}"
+            yield f"     spiffe://{plan.trust_domain}/kme/{kme_id} for {urlsplit(url).hostname}"
         return
     yield "Otherwise issue a certificate to each KME:"
     for url, kme_id in plan.kme_ids.items():

@@ -32,7 +32,9 @@ from qkms.programs.files import replace_durably, write_durably
 from qkms.programs.nodes import DIRECT
 from qkms.programs.paths import configured_path
 from qkms.programs.pem import normalize_pem
+from qkms.programs.redaction import redact
 from qkms.programs.saved_text import plain
+from qkms.redacted import Redacted
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
 from qkms_node.config import load
@@ -78,7 +80,7 @@ class _Files:
     private_key: Path
 
 
-class _Pending(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _Pending(Redacted, msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A pending request: `csr` is DER, `private_key` PEM. Does not contain the token."""
 
     request_id: str
@@ -91,7 +93,7 @@ def join(token: str, server: str, fingerprint: str, place: Place) -> Path:
     """Creates the folder, or renews its certificate; returns the path of node.toml. Raises JoinFailed."""
     node_id, secret = parse_token(token)
     if place.kme_url and not is_kme_url(place.kme_url):
-        raise JoinFailed(f"--kme-url: {place.kme_url!r} is not https://HOST[:PORT]")
+        raise JoinFailed(f"--kme-url: {redact(place.kme_url)!r} is not https://HOST[:PORT]")
     files = check_folder(place.folder / "node.toml", node_id)
     shown = _shown(server)
     ca, trust_domain = trusted_ca(server, shown, fingerprint)
@@ -113,7 +115,7 @@ def review_config(path: Path, place: Place) -> Iterator[str]:
         ("--kme-url", place.kme_url, [kme.kme_url for kme in kmes]),
     ):
         if given and given not in configured:
-            yield f"{option} {given} was not applied; set it in this file"
+            yield f"{option} {redact(given)} was not applied; set it in this file"
     yield from find_kme_errors(config)
     yield from find_kme_warnings(config)
 

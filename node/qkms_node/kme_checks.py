@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from urllib.parse import urlsplit
 
+from qkms.programs.redaction import redact
 from qkms_node.config import Config
 
 _URI_PATH = re.compile(r"[A-Za-z0-9._~%!$&'()*+,;=:@/-]+")  # RFC 3986
@@ -34,7 +35,7 @@ def find_kme_errors(config: Config) -> Iterator[str]:
             continue
         section = f"qkd.kmes[{i}]" if qkd.kmes else "qkd"
         if not is_kme_url(kme.kme_url):
-            yield f"{section}.kme_url: {kme.kme_url!r} is not https://HOST[:PORT]"
+            yield f"{section}.kme_url: {redact(kme.kme_url)!r} is not https://HOST[:PORT]"
         if not (kme.ca or kme.kme_identity or _URI_PATH.fullmatch(kme.kme_id)):
             yield (
                 f"{section}.kme_id: no certificate can match {kme.kme_id!r}; set it to the NAME in the KME's URI "

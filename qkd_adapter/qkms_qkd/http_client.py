@@ -11,6 +11,7 @@ from urllib.parse import quote, urlencode
 
 import httpx
 
+from qkms.programs.redaction import redact
 from qkms_qkd.connection_faults import explained
 from qkms_qkd.errors import LinkError, NoAnswerError
 from qkms_qkd.http_answers import HttpAnswer
@@ -82,7 +83,9 @@ class KmeHttpClient:
             ) from None
         except httpx.InvalidURL as error:
             raise LinkError(
-                self.kme_id, "KME_UNREACHABLE", f"{self._base} is not a valid address: {error}; correct kme_url"
+                self.kme_id,
+                "KME_UNREACHABLE",
+                f"{redact(self._base)} is not a valid address: {error}; correct kme_url",
             ) from error
         # An ExceptionGroup is what httpx lets through if the port is over 65535.
         except (httpx.HTTPError, ssl.SSLError, OSError, ExceptionGroup) as error:

@@ -111,10 +111,11 @@ def test_printed_commands_issue_the_kme_certificates_that_nodes_expect(tmp_path,
 
 
 @pytest.mark.parametrize(
-    "kmes", ["a", "a=h:9301", "a=http://h", "a=https://", "a=https://h:99999", "a=https://h a=https://i"]
+    "kmes", ["a", "a=h:9301", "a=http://u:hunter2@h", "a=https://", "a=https://h:99999", "a=https://h a=https://i"]
 )
 def test_an_invalid_kme_is_refused(kmes, tmp_path):
     options = ["--node=a=127.0.0.1", f"--dir={tmp_path / 'new'}", *(f"--kme={kme}" for kme in kmes.split())]
-    with pytest.raises(FoundingFailed, match="--kme"):
+    with pytest.raises(FoundingFailed, match="--kme") as refusal:
         init(parser().parse_args(["init", *options]))
+    assert "hunter2" not in str(refusal.value)
     assert list(tmp_path.iterdir()) == []
