@@ -1,0 +1,193 @@
+"""From the installed wheel to a key of grade QKD_PQC, with the commands of operations.md and attach-kme.md.
+
+Commands come from the pages. Only addresses change, and the numbers of those that are repeated for each node.
+A generated file is edited only where a page says so. Each machine is a folder.
+"""
+
+import re
+import shutil
+import sys
+import tomllib
+from contextlib import closing
+
+import pytest
+import tomli_w
+from tests.integration.test_installation import uv
+
+from qkms_chaos.cluster.config import overlay_file
+from qkms_client.cli.failure import REFUSED
+from walkthrough import Shell, read_blocks, split_commands
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+SITES = (1, 2, 3)
+QKD_ROOT = r"^node-\d .* QKD\+PQC "
+
+
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("installed")
+    uv("build", "--wheel", "--out-dir", str(folder), folder=folder)
+    [wheel] = folder.glob("*.whl")
+    uv("tool", "install", "--python", sys.executable, f"{wheel}[node,kme]", folder=folder)
+    assert {"qkms", "qkms-node", "qkms-kme"} <= {program.name for program in (folder / "bin").iterdir()}
+    return folder / "bin"
+
+
+@pytest.fixture
+def shell(programs, tmp_path):
+    with closing(Shell(tmp_path, programs)) as shell:
+        yield shell
+
+
+def read_operations(heading):
+    return "".join(read_blocks("operations.md", heading))
+
+
+def renumber(text, site):
+    """Adapts an example for site 1 or 4 to another site."""
+    text = text.replace("kms-a.example:443", "10.0.0.1:9301")
+    return re.sub(r"(node-|kme-|10\.0\.0\.)[14]\b", rf"\g<1>{site}", text)
+
+
+def start_nodes(shell, sites, grade):
+    for n in sites:
+        shutil.copytree(shell.folder / f"example/node-{n}", shell.folder / f"host-{n}/node-{n}")
+        shell.run(renumber(read_operations("Starting the nodes"), n), f"host-{n}")
+    export, status, *first_key = split_commands(read_operations("The first key"))
+    shell.run(export)
+    shell.wait_until(status, rf"^node-\d +(\S+ +){{6}}{re.escape(grade)} ", len(sites))
+    output = shell.run("\n".join(first_key))
+    assert f" {grade} " in output
+    assert output.endswith("secret")
+
+
+def start_simulated_kmes(shell, sites):
+    """Follows kme.md, with a fourth site for the member that operations.md adds."""
+    certificates, text, serve = read_blocks("kme.md", "KMEs for a new cluster")
+    shell.run(certificates + renumber(split_commands(certificates)[1], 4))
+    network = tomllib.loads(text)
+    network["sites"].append(tomllib.loads(renumber(tomli_w.dumps(network["sites"][0]), 4)))
+    network["links"] += [network["links"][0] | {"sites": [f"kme-{n}", "kme-4"]} for n in SITES]
+    for n in sites:
+        shutil.copytree(shell.folder / f"kme-{n}", shell.folder / f"device-{n}/kme-{n}")
+        (shell.folder / f"device-{n}/network.toml").write_text(shell.localize(tomli_w.dumps(network)))
+        shell.run(renumber(serve, n), f"device-{n}")
+
+
+def start_vendor_kmes(shell):
+    """Runs KMEs that know nothing of the cluster's CA: OpenSSL makes their own."""
+    (shell.folder / "vendor").mkdir()
+    request = "openssl req -newkey rsa:2048 -noenc"
+    shell.run(
+        f"{request} -x509 -subj /CN=Vendor -addext keyUsage=keyCertSign -keyout ca.key -out ca.pem", "vendor"
+    )
+    for n in SITES:
+        names = f"-subj /CN=kme-{n} -addext subjectAltName=IP:10.0.0.{n},URI:spiffe://vendor/kme/kme-{n}"
+        shell.run(f"{request} {names} -keyout kme-{n}.key -out kme-{n}.csr", "vendor")
+        sign_as_vendor(shell, f"vendor/kme-{n}")
+    network = tomllib.loads(shell.localize(read_blocks("kme.md", "KMEs for a new cluster")[1]))
+    network["tls"] = {"ca": "ca.pem", "certificate": "{site}.pem", "private_key": "{site}.key"}
+    (shell.folder / "vendor/network.toml").write_text(tomli_w.dumps(network))
+    shell.run("qkms-kme serve --network vendor/network.toml")
+
+
+def sign_as_vendor(shell, name):
+    ca = "-CA vendor/ca.pem -CAkey vendor/ca.key"
+    shell.run(f"openssl x509 -req {ca} -copy_extensions copy -in {name}.csr -out {name}.pem")
+
+
+def add_member(shell, n):
+    add, members, promote, _ = split_commands(renumber(read_operations("Members"), n))
+    shell.wait_until("qkms status", r"^node-\d +\S+ +leader ")
+    invitation = None
+    while invitation is None:  # a node that is too busy to answer names no listener
+        invitation = re.search(r"(qkms-node join .*--server 127.*?)\nThe token: (\S+)", shell.run(add), re.DOTALL)
+    (shell.folder / f"host-{n}").mkdir()
+    ready = shell.run(f"{invitation[1]} --kme-url https://10.0.0.{n}:9301", f"host-{n}", f"{invitation[2]}\n")
+    shell.run(re.search(r"qkms-node serve .*", ready)[0], f"host-{n}")
+    shell.wait_until(members, rf"^node-{n} +learner +learner +yes +\S+ +\d+ +yes ")
+    shell.run(promote)
+
+
+def assert_reseeded(shell, nodes):
+    shell.wait_until("qkms status", QKD_ROOT, nodes)
+    shell.wait_until("qkms status", "below policy", 0)
+
+
+def test_new_cluster_with_qkd(shell):
+    shell.run(read_operations("With QKD"))
+    start_simulated_kmes(shell, (*SITES, 4))
+    start_nodes(shell, SITES, "QKD+PQC")
+    shell.run(read_operations("Services and people"))
+
+    add_member(shell, 4)
+    shell.run(split_commands(read_operations("Members"))[-1])
+    shell.stop("host-1")
+    profile = shell.folder / "example/operator/profile.toml"
+    endpoints = {"node-1": None, "node-4": shell.localize("10.0.0.4:9201")}
+    overlay_file(profile, {"node": {"endpoints": endpoints}}, "node")
+
+    folder, recovery, *others, restore = split_commands(read_operations("The root"))
+    shell.run(f"{folder}\n{recovery}")
+    shell.wait_until("qkms root show", r"\A.*\n\d+ +ACTIVE +QKD\+PQC .* yes .*\n\Z")
+    shares = "".join(path.read_text() for path in sorted((shell.folder / "var/shares").iterdir())[:3])
+    shell.run("\n".join(others), typed=shares)
+    assert "CLUSTER_NOT_EMPTY" in shell.run(restore, typed=shares, status=REFUSED)
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is missing; install it with `make test-tools`")
+def test_attaching_vendor_kmes_to_a_running_cluster(shell):
+    shell.run(read_operations("A new cluster"))
+    start_nodes(shell, SITES, "PQC")
+    shell.run("echo -n earlier | qkms encrypt first > earlier")
+    start_vendor_kmes(shell)
+
+    request, split_p12, settings, restart, use = read_blocks("attach-kme.md", "In five steps")
+    for n in SITES:
+        home = f"host-{n}/node-{n}"
+        shell.run(renumber(request, n), home)
+        sign_as_vendor(shell, f"{home}/sae")
+        shell.run(f"cp vendor/ca.pem {home}/kme-ca.pem")
+        if n == 3:
+            bundle = "-in sae.pem -inkey sae.key -certfile kme-ca.pem -passout pass:vendor -out sae.p12"
+            shell.run(f"openssl pkcs12 -export {bundle} && rm sae.pem sae.key kme-ca.pem", home)
+            shell.run(split_p12, home, "vendor\n")
+        edits = tomllib.loads(shell.localize(renumber(settings, n)))
+        for section in ("qkd", "root"):
+            overlay_file(shell.folder / home / "node.toml", {"node": {section: edits[section]}}, "node")
+            assert ("ignores the KME" in shell.run(split_commands(restart)[0], home)) == (section == "qkd")
+        shell.stop(f"host-{n}")
+        shell.run(restart, home)
+        shell.wait_until("qkms status", r"^node-\d +\S+ +(leader|follower) ", 3)
+        if n == 1:
+            shell.wait_until("qkms status", "below policy require_qkd")
+
+    assert_reseeded(shell, 3)
+    assert shell.run(use).endswith("secret")
+    assert "QKD+PQC" in shell.run("qkms keys versions quantum")
+    assert shell.run("qkms decrypt first < earlier") == "earlier"
+    [conformance] = read_blocks("attach-kme.md", "Testing the KME first")
+    shell.run(conformance, "host-1/node-1")
+
+
+def test_growing_from_one_node_and_from_a_survivor(shell):
+    shell.run(re.sub(r"--\w+ node-[23]=\S+", "", read_operations("With QKD")))
+    start_simulated_kmes(shell, SITES)
+    start_nodes(shell, [1], "PQC")
+    alone = "below policy require_qkd; it is reseeded once there is a second voter"
+    shell.wait_until("qkms status", alone)
+    add_member(shell, 2)
+    assert_reseeded(shell, 1)
+    shell.run("qkms keys create quantum --required-grade qkd+pqc")
+    shell.run("echo -n earlier | qkms encrypt quantum > earlier")
+
+    shell.stop("host-2")
+    shell.stop("host-1")
+    shell.run("qkms-node continue-alone --config node-1/node.toml --yes", "host-1")
+    shell.run(read_operations("Starting the nodes"), "host-1")
+    shell.wait_until("qkms status", alone)
+    add_member(shell, 3)
+    assert_reseeded(shell, 1)
+    shell.run("qkms keys rotate quantum")
+    assert shell.run("qkms decrypt quantum < earlier") == "earlier"
