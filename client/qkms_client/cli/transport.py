@@ -106,7 +106,8 @@ def import_(
       qkms keys create signing --algorithm ECDSA_P256_SHA256 --no-version
       qkms keys import signing --in key.pem
       qkms keys validate signing 1 && qkms keys activate signing 1
-      openssl rand -hex 32 | qkms keys import webhooks --format hex
+      qkms keys create partner --algorithm HMAC_SHA256 --no-version
+      openssl rand -hex 32 | qkms keys import partner --format hex
     """
     if request_id is not None and parameters is None:
         raise click.UsageError("--request-id needs --parameters: wrapping again makes a different request")

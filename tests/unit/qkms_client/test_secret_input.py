@@ -182,7 +182,7 @@ def test_imported_secret_reproduces_hmac(qkms, option, content, secret):
         ("HMAC_SHA256", "--format hex --base64", SECRET, "cannot be combined"),
         ("ML_KEM_768", "", json.dumps(OCT), "a symmetric key"),
     ],
-    ids=range(12),
+    ids=range(11),
 )
 def test_input_that_would_become_another_key_is_refused(qkms, algorithm, option, content, problem):
     key = create_key(qkms, algorithm)
