@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from qkms.durations import parse_duration
+from qkms.programs.redaction import redact
 
 STREAM = "-"
 NO_STREAM = "must be a path on disk, but - means stdin or stdout; write ./- for that name"
@@ -41,5 +42,5 @@ def read_input(name: str | Path) -> bytes:
 
 
 def describe_input(name: str | Path) -> str:
-    """Names an input in a message."""
-    return "stdin" if name == STREAM else str(name)
+    """Names an input in a message, unless it looks like a secret given in place of a file name."""
+    return "stdin" if name == STREAM else redact(str(name))

@@ -85,6 +85,11 @@ def test_impossible_stream_is_refused(qkms, line, message):
     assert message in qkms(line, code=failure.USAGE).stderr
 
 
+def test_key_in_place_of_a_file_name_is_not_echoed(qkms):
+    key = bytes(range(32)).hex()
+    assert key not in qkms("encrypt rows --in", key, code=failure.USAGE).stderr
+
+
 def test_file_named_dash_is_not_stdin(qkms):
     Path("-").write_bytes(b"file")
     sealed = qkms("seal-file rows ./- --out -", data=b"stdin")
