@@ -27,7 +27,7 @@ from qkms_node.config import Config
 from qkms_node.config_listeners import list_classical, list_listeners
 from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.errors import QkmsError
-from qkms_node.integrations.xks.credentials import Credentials
+from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.seal import SealError

@@ -16,8 +16,8 @@ from qkms_node.assembly.health import Health
 from qkms_node.assembly.listeners import Listeners
 from qkms_node.config import Config
 from qkms_node.consensus.model.replica import Replica, StateMachine
+from qkms_node.frontends.metrics.endpoint import Endpoint
 from qkms_node.service.qkd.links import Links
-from qkms_node.telemetry.endpoint import Endpoint
 
 log = structlog.get_logger(__name__)
 

@@ -9,8 +9,8 @@ from qkms_chaos.cluster.ports import free_ports
 from qkms_client import AsyncClient
 from qkms_node.config_integrations import IntegrationsSection, ListeningSection
 from qkms_node.config_sections import Rule
-from qkms_node.integrations.kmip.names import Operation, Tag
-from qkms_node.integrations.kmip.ttlv import Item, Type, decode, encode, structure
+from qkms_node.frontends.kmip.names import Operation, Tag
+from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 
 SYMMETRIC = Item(Tag.OBJECT_TYPE, Type.ENUMERATION, 2)
 RULES = (Rule(principals=(ALICE.uri,), actions=("*",)), Rule(principals=(BOB.uri,), actions=("keys.create",)))

@@ -63,14 +63,14 @@ ELSEWHERE = {
     },
     "keys of equal length, XORed as numbers": {"qkms_qkd.kme.network.pads"},
     "this KME's own certificate, which TLS checks next": {"qkms_qkd.kme.trust_domain"},
-    "HTTP/2 frames: test_http2": {"qkms_node.rpc.http2.connection", "qkms_node.rpc.http2.frames"},
+    "HTTP/2 frames: test_http2": {"qkms_node.frontends.http2.connection", "qkms_node.frontends.http2.frames"},
     "requests over HTTP/2: test_crypto_listener": {"qkms_node.assembly.listeners", "qkms_node.rpc.quick_answers"},
-    "HTTP/1.1 requests: test_http_server": {"qkms_node.integrations.http"},
-    "frames around KMIP messages: test_kmip_server": {"qkms_node.integrations.kmip.server"},
+    "HTTP/1.1 requests: test_http_server": {"qkms_node.frontends.http"},
+    "frames around KMIP messages: test_kmip_server": {"qkms_node.frontends.kmip.server"},
     "answers of this node": {"qkms_node.rpc.carrying_servicer", "qkms_node.rpc.local_calls"},
     "decoded by gRPC, which handles invalid messages": {
         *("qkms_client.aio.carrier", "qkms_client.aio.runner", "qkms_client.sync.runner"),
-        *("qkms_node.rpc.signers", "qkms_chaos.cluster.driver", "qkms_node.health_command"),
+        *("qkms_node.assembly.signers", "qkms_chaos.cluster.driver", "qkms_node.health_command"),
     },
     "certificates in the configuration, read by `qkms_node.tls_files` before": {
         *("qkms_node.check_command", "qkms_node.telemetry.files"),

@@ -10,8 +10,8 @@ import hpack
 from qkms.addresses import split_address
 from qkms.programs.pem import load_tls
 from qkms_client import Profile
-from qkms_node.rpc.http2 import frames as h2
-from qkms_node.rpc.http2.sending import message
+from qkms_node.frontends.http2 import frames as h2
+from qkms_node.frontends.http2.sending import message
 
 WIDEN_AFTER = 1 << 20
 """Received bytes after which the server may send more."""

@@ -6,9 +6,9 @@ from datetime import timedelta
 from typing import Any
 
 from qkms_node.assembly.foundation import Foundation, now_ms
+from qkms_node.assembly.signers import NodeSigners
 from qkms_node.ca import SigningCa
 from qkms_node.config import Config
-from qkms_node.rpc.signers import NodeSigners
 from qkms_node.service.audit.anchoring import Audit
 from qkms_node.service.background_loop import lasting
 from qkms_node.service.cluster.certificates import Certificates

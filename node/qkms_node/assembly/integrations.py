@@ -12,7 +12,7 @@ from qkms_node.service.crypto.message_keys import MessageKeys
 from qkms_node.service.tokens import Tokens
 
 if TYPE_CHECKING:
-    from qkms_node.integrations.listeners import Face, Integrations
+    from qkms_node.frontends.listeners import Face, Integrations
 
 MAX_REQUEST_BYTES = 4 << 20
 
@@ -34,7 +34,7 @@ class IntegrationMaker:
         faces = list(self._faces())
         if not faces:
             return None
-        from qkms_node.integrations.listeners import Integrations
+        from qkms_node.frontends.listeners import Integrations
 
         return Integrations(self._base.config.tls, self._base.config.rpc.drain_ms / 1000, faces)
 
@@ -48,11 +48,11 @@ class IntegrationMaker:
             yield self._kmip()
 
     def _kmip(self) -> "Face":
-        from qkms_node.integrations.kmip.api import KmipApi
-        from qkms_node.integrations.kmip.objects import Objects
-        from qkms_node.integrations.kmip.server import KmipServer
-        from qkms_node.integrations.kmip.unique_names import UniqueNames
-        from qkms_node.integrations.listeners import Face
+        from qkms_node.frontends.kmip.api import KmipApi
+        from qkms_node.frontends.kmip.objects import Objects
+        from qkms_node.frontends.kmip.server import KmipServer
+        from qkms_node.frontends.kmip.unique_names import UniqueNames
+        from qkms_node.frontends.listeners import Face
 
         base, section = self._base, self._base.config.integrations.kmip
         assert section is not None
@@ -60,10 +60,10 @@ class IntegrationMaker:
         return Face("kmip", section, KmipServer(KmipApi(objects, version("qkms")).answer), ssl.CERT_REQUIRED)
 
     def _vault(self) -> "Face":
-        from qkms_node.integrations.http import HttpServer
-        from qkms_node.integrations.listeners import Face
-        from qkms_node.integrations.vault.answers import errors
-        from qkms_node.integrations.vault.api import Standing, VaultApi
+        from qkms_node.frontends.http import HttpServer
+        from qkms_node.frontends.listeners import Face
+        from qkms_node.frontends.vault.answers import errors
+        from qkms_node.frontends.vault.api import Standing, VaultApi
 
         base, section = self._base, self._base.config.integrations.vault
         assert section is not None
@@ -78,10 +78,10 @@ class IntegrationMaker:
         return Face("vault", section, server, ssl.CERT_OPTIONAL)
 
     def _xks(self) -> "Face":
-        from qkms_node.integrations.http import HttpServer
-        from qkms_node.integrations.listeners import Face
-        from qkms_node.integrations.xks.api import Member, XksApi, malformed
-        from qkms_node.integrations.xks.credentials import Credentials
+        from qkms_node.frontends.http import HttpServer
+        from qkms_node.frontends.listeners import Face
+        from qkms_node.frontends.xks.api import Member, XksApi, malformed
+        from qkms_node.frontends.xks.credentials import Credentials
 
         section = self._base.config.integrations.xks
         assert section is not None

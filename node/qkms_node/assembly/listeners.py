@@ -24,6 +24,13 @@ from qkms.v1 import (
     session_pb2_grpc,
 )
 from qkms.v1.crypto_pb2 import BatchRequest
+from qkms_node.api.convert.header import Headers
+from qkms_node.api.handlers.audit import AuditServicer
+from qkms_node.api.handlers.cluster import ClusterServicer, QkdServicer
+from qkms_node.api.handlers.enrolment import EnrolServicer
+from qkms_node.api.handlers.keys import KeyServicer
+from qkms_node.api.handlers.policies import PolicyServicer
+from qkms_node.api.handlers.sessions import SessionServicer
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.assembly.integrations import IntegrationMaker
@@ -31,24 +38,17 @@ from qkms_node.assembly.remote_metrics import remote_metrics
 from qkms_node.assembly.services import SERVICES
 from qkms_node.descriptors import most_connections
 from qkms_node.errors import InvalidField
-from qkms_node.rpc.audit_servicer import AuditServicer
+from qkms_node.frontends.grpc.server import make_enrol_server, make_server
+from qkms_node.frontends.http2.calls import Context, CryptoCalls
+from qkms_node.frontends.http2.listener import CryptoListener, identify
 from qkms_node.rpc.call_audit import CallAudit
 from qkms_node.rpc.carrying_servicer import CarryingServicer
-from qkms_node.rpc.cluster_servicer import ClusterServicer, QkdServicer
-from qkms_node.rpc.enrol_servicer import EnrolServicer
 from qkms_node.rpc.expired import ExpiredCertificates
-from qkms_node.rpc.header import Headers
-from qkms_node.rpc.http2.calls import Context, CryptoCalls
-from qkms_node.rpc.http2.listener import CryptoListener, identify
 from qkms_node.rpc.interceptor import CallInterceptor
-from qkms_node.rpc.key_servicer import KeyServicer
 from qkms_node.rpc.local_calls import LocalCalls
 from qkms_node.rpc.places import Places
-from qkms_node.rpc.policy_servicer import PolicyServicer
 from qkms_node.rpc.quick_answers import QuickAnswers
 from qkms_node.rpc.quick_calls import QuickCalls
-from qkms_node.rpc.server import make_enrol_server, make_server
-from qkms_node.rpc.session_servicer import SessionServicer
 from qkms_node.service.access import Access
 from qkms_node.service.audit.archiving import Archiving
 from qkms_node.service.background_loop import lasting
@@ -75,7 +75,7 @@ from qkms_node.telemetry.finished_calls import FinishedCalls
 from qkms_qkd.tls import hybrid_group_available
 
 if TYPE_CHECKING:
-    from qkms_node.northbound.listeners import Northbound
+    from qkms_node.frontends.sae.listeners import Northbound
 
 log = structlog.get_logger(__name__)
 
@@ -262,8 +262,8 @@ def make_northbound(base: Foundation) -> "Northbound | None":
     if section is None:
         return None
     # The HTTP server is loaded only where it is used.
-    from qkms_node.northbound.listeners import Northbound
-    from qkms_node.northbound.supply import ClusterSupply
+    from qkms_node.frontends.sae.listeners import Northbound
+    from qkms_node.frontends.sae.supply import ClusterSupply
 
     limits = SaeKeyLimits(section.max_waiting, section.max_uncollected_ms)
     keys = SaeKeys(base.guard, base.store, base.roots, base.proposer, base.freshness, limits)

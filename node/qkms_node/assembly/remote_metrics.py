@@ -11,8 +11,8 @@ from qkms_node.access.guard import Guard
 from qkms_node.access.trail import Trail, trail
 from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.errors import QkmsError
-from qkms_node.northbound.supply import caller_principal
-from qkms_node.telemetry.endpoint import Door, Endpoint
+from qkms_node.frontends.metrics.endpoint import Door, Endpoint
+from qkms_node.frontends.sae.supply import caller_principal
 from qkms_qkd.identity import PeerCertificate
 from qkms_qkd.tls_reload import ReloadingContext
 

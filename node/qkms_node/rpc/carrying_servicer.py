@@ -13,11 +13,11 @@ from typing import Any
 
 from qkms.carrying import BY_FIELD, MAX_BATCH_CALLS, SERVICE
 from qkms.v1 import crypto_pb2 as pb
+from qkms_node.api.convert.fields import duration_text
+from qkms_node.api.convert.header import Headers
+from qkms_node.api.errors import status_message
+from qkms_node.api.handlers.crypto import Context, CryptoServicer
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.rpc.crypto_servicer import Context, CryptoServicer
-from qkms_node.rpc.errors import status_message
-from qkms_node.rpc.fields import duration_text
-from qkms_node.rpc.header import Headers
 from qkms_node.rpc.interceptor import caller
 from qkms_node.rpc.quick_calls import QuickCalls
 from qkms_node.service.crypto.encryption import Crypto

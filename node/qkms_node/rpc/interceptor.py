@@ -23,9 +23,9 @@ import structlog
 from qkms.carrying import CRYPTO_GROUP, CRYPTO_PORT, SERVICE
 from qkms_node.access.identity import principal as principal_of
 from qkms_node.access.trail import Trail, trail
+from qkms_node.api.errors import DETAILS_KEY, rich_status, status_code
 from qkms_node.errors import QkmsError, fault
 from qkms_node.rpc.call_audit import CallAudit
-from qkms_node.rpc.errors import DETAILS_KEY, rich_status, status_code
 from qkms_node.service.freshness import Level
 from qkms_node.service.refusals import RefusalCheck
 from qkms_node.telemetry.metrics import Metrics

@@ -19,11 +19,11 @@ from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms.v1 import crypto_pb2 as pb
 from qkms_node.access.call_record import call_record
 from qkms_node.access.trail import Noted, Trail
+from qkms_node.api.convert import fields
+from qkms_node.api.convert.header import Headers
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
 from qkms_node.keys.data import ciphertext_version
-from qkms_node.rpc import fields
-from qkms_node.rpc.header import Headers
 from qkms_node.service.crypto.encryption import MAX_BYTES
 from qkms_node.service.crypto.leasing import lease_ms, primary_for
 from qkms_node.service.crypto.plans import Plan, Plans

@@ -17,10 +17,10 @@ from qkms.programs import authority, nodes, renewal
 from qkms_client.cli import cert
 from qkms_node import ca, config, csr, join_reading, joining, pki, tls_files
 from qkms_node.access import archived, chain_files
+from qkms_node.api.handlers.audit import record
 from qkms_node.config_fields import ConfigError
 from qkms_node.consensus.journal.starts import Starts
 from qkms_node.join_reading import JoinFailed
-from qkms_node.rpc.audit_servicer import record
 from qkms_node.service.audit import reader as audit_reading
 from qkms_node.service.audit import verifier as audit_verifying
 from qkms_node.service.root_store.seals import keyfile

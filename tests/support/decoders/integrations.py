@@ -9,11 +9,11 @@ from decoders.table import NO_TOML, Decoder, file, folder
 from qkms_client import cloud_imports
 from qkms_client.errors import InvalidField
 from qkms_node.errors import QkmsError
-from qkms_node.integrations.kmip import labels, ttlv
-from qkms_node.integrations.vault import api as vault_api
-from qkms_node.integrations.vault import fields
-from qkms_node.integrations.xks import api as xks_api
-from qkms_node.integrations.xks import cipher, credentials, signature
+from qkms_node.frontends.kmip import labels, ttlv
+from qkms_node.frontends.vault import api as vault_api
+from qkms_node.frontends.vault import fields
+from qkms_node.frontends.xks import api as xks_api
+from qkms_node.frontends.xks import cipher, credentials, signature
 
 SIGNATURE = (
     f"AWS4-HMAC-SHA256 Credential={'A' * 20}/20260101/eu-west-1/kms-xks-proxy/aws4_request, "
@@ -39,7 +39,7 @@ def _vault(raw: bytes) -> object:
 DECODERS = (
     Decoder(
         "KMIP message",
-        ("qkms_node.integrations.kmip.ttlv",),
+        ("qkms_node.frontends.kmip.ttlv",),
         ttlv.decode,
         ttlv.encode(
             ttlv.structure(
@@ -55,35 +55,35 @@ DECODERS = (
     ),
     Decoder(
         "labels of a KMIP object",
-        ("qkms_node.integrations.kmip.labels",),
+        ("qkms_node.frontends.kmip.labels",),
         lambda raw: labels.decode_labels({f"{labels.METADATA}-0": raw.decode("latin-1")}),
         b"QgElAQAAABBCAFYHAAAAAWEAAAAAAAAA",
         (ttlv.Malformed,),
     ),
     Decoder(
         "request of Vault's API",
-        ("qkms_node.integrations.vault.api", "qkms_node.integrations.vault.fields"),
+        ("qkms_node.frontends.vault.api", "qkms_node.frontends.vault.fields"),
         _vault,
         json.dumps({"ciphertext": "vault:v1:AAAA", "ttl": "24h"}).encode(),
         (QkmsError,),
     ),
     Decoder(
         "request of AWS KMS",
-        ("qkms_node.integrations.xks.api",),
+        ("qkms_node.frontends.xks.api",),
         lambda raw: xks_api._input(xks_api._body(raw), "plaintext"),
         json.dumps({"plaintext": "AAAA", "encryptionAlgorithm": "AES_GCM"}).encode(),
         (QkmsError,),
     ),
     Decoder(
         "metadata of a ciphertext in AWS",
-        ("qkms_node.integrations.xks.cipher",),
+        ("qkms_node.frontends.xks.cipher",),
         cipher.version_and_salt,
         cipher.metadata(1, bytes(cipher.SALT_BYTES)),
         (cipher.Altered,),
     ),
     Decoder(
         "signature of AWS KMS",
-        ("qkms_node.integrations.xks.signature",),
+        ("qkms_node.frontends.xks.signature",),
         _signer,
         f"{SIGNATURE}\n/kms/xks/v1/health?a=%20b".encode(),
         (signature.SignatureRefused,),
@@ -91,7 +91,7 @@ DECODERS = (
     ),
     Decoder(
         "credentials of AWS KMS",
-        ("qkms_node.integrations.xks.credentials",),
+        ("qkms_node.frontends.xks.credentials",),
         file(SECRETS, lambda: credentials.Credentials(SECRETS)),
         CREDENTIALS.encode(),
         (QkmsError,),

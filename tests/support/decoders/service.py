@@ -23,11 +23,12 @@ from qkms_client.errors import PrivateKeyInvalid
 from qkms_client.key_material import Format, decode_material
 from qkms_node import csr
 from qkms_node.access import identity
+from qkms_node.api.convert import fields, key_fields, paging
+from qkms_node.api.handlers import audit as audit_servicer
 from qkms_node.consensus.net import identity as member_identity
 from qkms_node.errors import QkmsError
 from qkms_node.keys import data, errors, importing, local, root_envelope, secret
 from qkms_node.keys.algorithms import ALGORITHMS
-from qkms_node.rpc import audit_servicer, fields, key_fields, paging
 from qkms_node.service.cluster import restore as restoring
 from qkms_node.service.keys import watch as watching
 from qkms_node.service.qkd.monitoring import history_file
@@ -186,14 +187,14 @@ DECODERS = (
     ),
     Decoder(
         "page token",
-        ("qkms_node.rpc.paging",),
+        ("qkms_node.api.convert.paging",),
         text(lambda token: paging.after(LISTING, token)),
         paging.token(LISTING, "app.1").encode(),
         (QkmsError,),
     ),
     Decoder(
         "page token of the audit",
-        ("qkms_node.rpc.paging",),
+        ("qkms_node.api.convert.paging",),
         text(paging.number),
         b"1000",
         (QkmsError,),
@@ -201,7 +202,7 @@ DECODERS = (
     ),
     Decoder(
         "page token of anchors",
-        ("qkms_node.rpc.audit_servicer",),
+        ("qkms_node.api.handlers.audit",),
         text(audit_servicer.anchor_place),
         b"ab/1000",
         (QkmsError,),
@@ -209,7 +210,7 @@ DECODERS = (
     ),
     Decoder(
         "filter of the audit",
-        ("qkms_node.rpc.audit_servicer",),
+        ("qkms_node.api.handlers.audit",),
         lambda raw: audit_servicer.filter_of(audit_pb2.AuditFilter.FromString(raw)),
         audit_pb2.AuditFilter(principal="*", start_time=Timestamp(seconds=1)).SerializeToString(),
         # gRPC raises DecodeError before the servicer runs.
@@ -217,7 +218,7 @@ DECODERS = (
     ),
     Decoder(
         "consistency that a call asks for",
-        ("qkms_node.rpc.fields",),
+        ("qkms_node.api.convert.fields",),
         lambda raw: fields.wanted(common_pb2.Consistency.FromString(raw), True),
         common_pb2.Consistency(level=common_pb2.BOUNDED, max_staleness=Duration(seconds=1)).SerializeToString(),
         (QkmsError, DecodeError),
@@ -231,7 +232,7 @@ DECODERS = (
     ),
     Decoder(
         "length of time",
-        ("qkms_node.rpc.fields",),
+        ("qkms_node.api.convert.fields",),
         lambda raw: fields.milliseconds("ttl", Duration.FromString(raw), 1, 10_000),
         Duration(seconds=1).SerializeToString(),
         (QkmsError, DecodeError),
@@ -245,14 +246,14 @@ DECODERS = (
     ),
     Decoder(
         "request id",
-        ("qkms_node.rpc.fields",),
+        ("qkms_node.api.convert.fields",),
         text(fields.request_id),
         ID.encode(),
         (QkmsError,),
     ),
     Decoder(
         "name of a version",
-        ("qkms_node.rpc.fields",),
+        ("qkms_node.api.convert.fields",),
         text(lambda name: fields.version_name("name", name)),
         b"keys/a/versions/1",
         (QkmsError,),
@@ -260,7 +261,7 @@ DECODERS = (
     ),
     Decoder(
         "address of a member",
-        ("qkms_node.rpc.fields",),
+        ("qkms_node.api.convert.fields",),
         text(lambda address: fields.address("address", address)),
         b"[::1]:9",
         (QkmsError,),
@@ -268,7 +269,7 @@ DECODERS = (
     ),
     Decoder(
         "etag",
-        ("qkms_node.rpc.key_fields",),
+        ("qkms_node.api.convert.key_fields",),
         text(lambda etag: key_fields.revision_of("etag", etag)),
         b'"12"',
         (QkmsError,),

@@ -13,8 +13,8 @@ from local_node import LocalNode, create_key, local_node
 from qkms_chaos.cluster.waits import patient
 from qkms_client import batch
 from qkms_client.crypto_channels import AFTER
-from qkms_node.rpc.http2.calls import CryptoCalls
-from qkms_node.rpc.http2.listener import CryptoListener
+from qkms_node.frontends.http2.calls import CryptoCalls
+from qkms_node.frontends.http2.listener import CryptoListener
 
 LISTENERS: list[CryptoListener] = []
 

@@ -16,7 +16,7 @@ from qkms_client.routing import Router
 from qkms_client.sizes import MAX_DATA_BYTES, MAX_REQUEST_BYTES, check_size
 from qkms_client.testing import MemoryServer
 from qkms_client.tokens import RevisionToken
-from qkms_node.rpc import fields, server
+from qkms_node.api.convert import fields, server
 from qkms_node.service.crypto import encryption
 
 HUGE = bytes(10 * MAX_REQUEST_BYTES)

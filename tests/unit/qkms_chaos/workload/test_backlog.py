@@ -6,8 +6,8 @@ import pytest
 
 from qkms_chaos.scenarios.measured import spread
 from qkms_chaos.workload.backlog import BACKLOG_BYTES, Trial, largest_labels
+from qkms_node.api.convert.fields import labels
 from qkms_node.errors import QkmsError
-from qkms_node.rpc.fields import labels
 
 GOOD = Trial("node-1", "the leader", 1.9, BACKLOG_BYTES, 300, 4.9)
 

@@ -11,8 +11,8 @@ from qkms.audit import AuditBroken, Head, append, calls_genesis
 from qkms.v1 import audit_pb2 as pb
 from qkms_node.access.chain_files import LINE_BYTES, ChainFiles, lines_after, segments
 from qkms_node.access.spool import STEM, Spool
+from qkms_node.api.handlers.audit import record
 from qkms_node.ledger import audit_rules
-from qkms_node.rpc.audit_servicer import record
 from qkms_node.service.audit.reader import Filter, Page, Window, call_page, mutation_page
 from qkms_node.service.audit.verifier import Verdict, verify_calls, verify_mutations
 

@@ -10,7 +10,7 @@ from local_node import ALICE, create_key, local_node
 from qkms_chaos.cluster.ports import free_ports
 from qkms_node.config_integrations import IntegrationsSection, XksSection
 from qkms_node.config_sections import Rule
-from qkms_node.integrations.xks.credentials import Credential
+from qkms_node.frontends.xks.credentials import Credential
 from signed_by_aws import CALLER, ask
 
 KEY = "A" * 20, base64.b64encode(bytes(32)).decode()

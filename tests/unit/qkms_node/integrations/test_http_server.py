@@ -9,7 +9,7 @@ import pytest
 
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.waits import patient
-from qkms_node.integrations.http import HttpServer, Response
+from qkms_node.frontends.http import HttpServer, Response
 from qkms_node.pki import Authority, Identity
 
 MAX_BODY = 10_000

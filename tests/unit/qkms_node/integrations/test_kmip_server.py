@@ -7,10 +7,10 @@ import ssl
 import pytest
 
 from qkms_chaos.cluster.ports import free_ports
-from qkms_node.integrations.kmip.api import KmipApi
-from qkms_node.integrations.kmip.names import Operation, Tag
-from qkms_node.integrations.kmip.server import KmipServer
-from qkms_node.integrations.kmip.ttlv import Item, Type, decode, encode, structure
+from qkms_node.frontends.kmip.api import KmipApi
+from qkms_node.frontends.kmip.names import Operation, Tag
+from qkms_node.frontends.kmip.server import KmipServer
+from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 from qkms_node.pki import Authority, Identity
 
 

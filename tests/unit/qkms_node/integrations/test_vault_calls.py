@@ -4,11 +4,11 @@ import pytest
 
 from qkms.v1 import crypto_pb2, key_pb2
 from qkms_node.errors import QkmsError
-from qkms_node.integrations.vault import fields, hashes
-from qkms_node.integrations.vault.encryption import Encryption
-from qkms_node.integrations.vault.keys import Keys
-from qkms_node.integrations.vault.macs import Macs
-from qkms_node.integrations.vault.signing import Signing
+from qkms_node.frontends.vault import fields, hashes
+from qkms_node.frontends.vault.encryption import Encryption
+from qkms_node.frontends.vault.keys import Keys
+from qkms_node.frontends.vault.macs import Macs
+from qkms_node.frontends.vault.signing import Signing
 
 
 class Calls:

@@ -8,9 +8,9 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as AwsCredentials
 
 from qkms_node.errors import QkmsError
-from qkms_node.integrations.http import Request
-from qkms_node.integrations.xks.api import XksApi
-from qkms_node.integrations.xks.credentials import Credentials
+from qkms_node.frontends.http import Request
+from qkms_node.frontends.xks.api import XksApi
+from qkms_node.frontends.xks.credentials import Credentials
 from signed_by_aws import CALLER
 
 KEY = "A" * 20, "s" * 43

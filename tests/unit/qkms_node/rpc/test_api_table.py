@@ -17,7 +17,7 @@ from google.protobuf.descriptor import MethodDescriptor
 
 import qkms.v1
 import qkms_node
-from qkms_node.rpc.errors import STATUS
+from qkms_node.api.errors import STATUS
 
 DOCUMENT = Path(__file__).parents[4] / "docs" / "api.md"
 TEXT = DOCUMENT.read_text()

@@ -30,10 +30,10 @@ from qkms_node.config import load
 from qkms_node.config_quantum import RootSection
 from qkms_node.config_sections import AuditSection, CaSection, EnrolSection
 from qkms_node.csr import hosts_of, make_csr
+from qkms_node.frontends.grpc.server import ENROL_CONNECTIONS
 from qkms_node.join_reading import JoinFailed, parse_token
 from qkms_node.joining import Place, join, review_config
 from qkms_node.pki import Authority, Identity
-from qkms_node.rpc.server import ENROL_CONNECTIONS
 
 
 @dataclass

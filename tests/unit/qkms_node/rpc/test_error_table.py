@@ -8,8 +8,8 @@ import pytest
 from google.rpc import error_details_pb2, status_pb2
 
 import qkms_node
+from qkms_node.api.errors import STATUS, rich_status, status_code
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.rpc.errors import STATUS, rich_status, status_code
 
 # Only nodes see these: outcomes of commands that background tasks propose, and stale proposals, which the
 # service prepares again.
@@ -28,7 +28,7 @@ INSIDE = {
 }
 
 
-# Only encryptors see these, as statuses and messages of HTTP (qkms_node.northbound).
+# Only encryptors see these, as statuses and messages of HTTP (qkms_node.frontends.sae).
 NORTHBOUND = {
     "SAE_KEY_NOT_FOUND",
     "SAE_KEY_NOT_NAMED",

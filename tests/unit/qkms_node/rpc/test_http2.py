@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from qkms_chaos.cluster.waits import patient
-from qkms_node.rpc.http2 import frames as f
-from qkms_node.rpc.http2.connection import MAX_IDLE_FRAMES, MAX_STREAMS, MAX_UNREAD, Connection, Stream
+from qkms_node.frontends.http2 import frames as f
+from qkms_node.frontends.http2.connection import MAX_IDLE_FRAMES, MAX_STREAMS, MAX_UNREAD, Connection, Stream
 
 H2SPEC = shutil.which("h2spec") or shutil.which(str(Path(__file__).parents[4] / ".tools/bin/h2spec"))
 FAILED = "\N{MULTIPLICATION SIGN}"

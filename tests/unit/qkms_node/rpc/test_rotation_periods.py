@@ -3,10 +3,10 @@
 import pytest
 
 from qkms.v1 import key_pb2 as pb
+from qkms_node.api.convert import key_settings
 from qkms_node.config_sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.command import Request
-from qkms_node.rpc import key_settings
 
 
 def made(period_ms: int, limits: LimitsSection) -> int:

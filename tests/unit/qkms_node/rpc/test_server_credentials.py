@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from qkms_node.frontends.grpc.credentials import RenewedCertificates
 from qkms_node.pki import Authority, Identity, Material
-from qkms_node.rpc.server_credentials import RenewedCertificates
 
 NODE = Identity("node", "node-1")
 CLIENTS = 16
@@ -26,7 +26,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 import grpc
 from qkms_node.pki import Material
-from qkms_node.rpc.server_credentials import RenewedCertificates
+from qkms_node.frontends.grpc.credentials import RenewedCertificates
 
 server = grpc.server(ThreadPoolExecutor(1))
 certificates = RenewedCertificates(Material(*map(Path, sys.argv[1:])))

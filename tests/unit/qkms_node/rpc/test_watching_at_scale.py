@@ -13,8 +13,8 @@ from google.rpc import error_details_pb2, status_pb2
 from eventually import eventually
 from local_node import ALICE, LocalNode, create_key, credentials, local_node
 from qkms.v1 import key_pb2, key_pb2_grpc
+from qkms_node.api.convert import messages
 from qkms_node.ledger import state
-from qkms_node.rpc import messages
 from qkms_node.service.keys import watch as watching
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

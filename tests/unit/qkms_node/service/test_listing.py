@@ -4,9 +4,9 @@ import pytest
 
 from ledger_world import World, request, seeded
 from qkms.v1 import key_pb2 as pb
+from qkms_node.api.convert import paging
 from qkms_node.errors import InvalidField
 from qkms_node.ledger import commands as c
-from qkms_node.rpc import paging
 from qkms_node.service.keys import listing
 from qkms_node.service.keys.listing import KeyFilter, scan
 

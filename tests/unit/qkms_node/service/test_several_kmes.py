@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from eventually import eventually
+from qkms_node.api.convert import link_messages
 from qkms_node.config_quantum import AlarmsSection
 from qkms_node.config_sections import SealSection
 from qkms_node.ledger.link_records import AlarmKind, AlarmSeverity
-from qkms_node.rpc import link_messages
 from qkms_node.service.qkd.link_policy import LinkPolicy
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ledger_world import NODES, request
+from qkms_node.api.convert.fields import request_id as request_id_of_callers
 from qkms_node.config_sections import SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import InvalidField
@@ -18,7 +19,6 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.key_records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.records import EventType
-from qkms_node.rpc.fields import request_id as request_id_of_callers
 from qkms_node.service.freshness import Freshness
 from qkms_node.service.keys.evidence import Witness
 from qkms_node.service.keys.key_material import Materials

@@ -18,9 +18,9 @@ from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient
 from qkms_client.access_types import AuditChain, AuditRecord
 from qkms_node.config_sections import MetricsSection, Rule
+from qkms_node.frontends.metrics import bounded_server
+from qkms_node.frontends.metrics.bounded_server import MAX_OPEN, BoundedServer
 from qkms_node.pki import Authority, Identity
-from qkms_node.telemetry import bounded_server
-from qkms_node.telemetry.bounded_server import MAX_OPEN, BoundedServer
 
 RULES = (
     Rule(principals=(ALICE.uri,), actions=("metrics.read", "audit.query", "cluster.status")),

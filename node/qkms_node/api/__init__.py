@@ -1,0 +1,1 @@
+"""The request pipeline, and the operations that it runs for every frontend."""

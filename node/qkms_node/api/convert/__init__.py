@@ -1,0 +1,1 @@
+"""Validates the fields of requests, and converts records to messages."""

@@ -1,0 +1,92 @@
+"""Records of access as protocol messages; nothing is decided here."""
+
+from qkms.v1 import policy_pb2 as pb
+from qkms_node.access.policy import Explanation
+from qkms_node.api.convert.mapping import MessageOf
+from qkms_node.ledger.access_records import (
+    GrantRecord,
+    PolicyRecord,
+    RoleRecord,
+    RuleRecord,
+    TenantRecord,
+    TokenRecord,
+)
+from qkms_node.service.access import TenantView
+
+
+def _etag(record: PolicyRecord | RoleRecord | TenantRecord) -> str:
+    return f'"{record.revision}"'
+
+
+policy = MessageOf(
+    pb.Policy,
+    PolicyRecord,
+    name=lambda record: f"policies/{record.policy_id}",
+    rules=lambda record: map(_rule, record.rules),
+    etag=_etag,
+)
+
+role = MessageOf(
+    pb.AccessRole,
+    RoleRecord,
+    name=lambda record: f"roles/{record.role_id}",
+    policies=lambda record: [f"policies/{each}" for each in record.policies],
+    etag=_etag,
+)
+
+quotas = MessageOf(
+    pb.Tenant,
+    TenantRecord,
+    given=("keys", "versions", "sessions"),
+    name=lambda record: f"tenants/{record.tenant_id}",
+    etag=_etag,
+)
+"""A tenant without its usage: the answer to a mutation, the same when it is repeated."""
+
+grant = MessageOf(
+    pb.Grant,
+    GrantRecord,
+    name=lambda record: f"grants/{record.grant_id}",
+    keys=lambda record: [f"keys/{each}" for each in record.keys],
+)
+
+
+token = MessageOf(pb.AccessToken, TokenRecord, name=lambda record: f"tokens/{record.token_id}")
+
+
+def tenant(view: TenantView) -> pb.Tenant:
+    """A tenant with its usage."""
+    return quotas(view.record, keys=view.keys, versions=view.versions, sessions=view.sessions)
+
+
+def explanation(found: Explanation) -> pb.ExplainPolicyResponse:
+    """A decision and why, without its header."""
+    return pb.ExplainPolicyResponse(
+        allowed=found.decision.allowed,
+        rule=found.decision.rule,
+        reason=found.decision.reason.value,
+        rate_limited_by=[rule.name for rule in found.decision.limits],
+        considered=[
+            pb.ConsideredRule(
+                rule=each.rule,
+                effect=pb.ALLOW if each.allow else pb.DENY,
+                matches=not each.mismatch,
+                mismatch=each.mismatch,
+            )
+            for each in found.considered
+        ],
+    )
+
+
+def _rule(record: RuleRecord) -> pb.Rule:
+    message = pb.Rule(
+        effect=pb.ALLOW if record.effect == "allow" else pb.DENY,
+        actions=record.actions,
+        keys=record.keys,
+        context_keys=record.context_keys,
+        grades=record.grades,  # type: ignore[arg-type]
+    )
+    if record.per_minute:
+        message.rate_limit.per_minute = record.per_minute
+        message.rate_limit.burst = record.burst
+    return message

@@ -1,0 +1,131 @@
+"""Reads the settings of a key from CreateKey and UpdateKey requests.
+
+A setting that any value suits, and that has one name in protocol and ledger, needs no line here.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from msgspec import UNSET
+
+from qkms.v1 import key_pb2 as pb
+from qkms_node.api.convert import fields
+from qkms_node.config_sections import LimitsSection
+from qkms_node.errors import InvalidField
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger.commands import CreateKey, KeyChanges, Request
+from qkms_qkd.admission import MAX_QBER
+
+MAX_STALENESS_MS = 3_600_000
+MAX_PERIOD_MS = 3_653 * 24 * 3600 * 1000
+
+
+def new_key(identity: Request, request: pb.CreateKeyRequest, limits: LimitsSection) -> CreateKey:
+    """The command for a new key, still without its first version."""
+    given = _values(request, "", [path for path in PATHS if path in request.DESCRIPTOR.fields_by_name])
+    _check_period("rotation_period", given["rotation_period_ms"], limits)
+    if not request.HasField("max_staleness"):
+        given["max_staleness_ms"] = limits.default_max_staleness_ms
+    given |= {name: given[name] or UNSET for name in ("required_context", "allow_leases")}
+    return CreateKey(
+        request=identity,
+        key_id=fields.key_id("key_id", request.key_id),
+        algorithm=algorithm(request.algorithm),
+        new=None,
+        exportable=request.exportable,
+        **given,
+    )
+
+
+def changes(request: pb.UpdateKeyRequest, limits: LimitsSection) -> KeyChanges:
+    """The settings that the mask names, with their new values."""
+    paths = list(request.update_mask.paths)
+    if not paths:
+        raise InvalidField("update_mask", f"names no field; it may name {', '.join(PATHS)}")
+    for path in paths:
+        if path not in PATHS:
+            raise InvalidField("update_mask", f"names {path[:80]!r}; it may name {', '.join(PATHS)}")
+    made = KeyChanges(**_values(request.key, "key.", paths))
+    _check_period("key.rotation_period", made.rotation_period_ms or 0, limits)
+    return made
+
+
+def algorithm(value: int) -> str:
+    """The name of a known algorithm."""
+    if not value or value not in pb.KeyAlgorithm.values():
+        known = ", ".join(pb.KeyAlgorithm.keys()[1:])
+        raise InvalidField("algorithm", f"is missing or unknown; there are: {known}")
+    return pb.KeyAlgorithm.Name(value)  # type: ignore[arg-type]
+
+
+def _values(message: pb.CreateKeyRequest | pb.Key, parent: str, paths: Iterable[str]) -> dict[str, Any]:
+    """Fields of the ledger's commands, checked; errors name `parent` and the path."""
+    return {
+        _OTHER_NAMES.get(path, path): _CHECKED[path](parent + path, message)
+        if path in _CHECKED
+        else getattr(message, path)
+        for path in paths
+    }
+
+
+def _required_grade(field: str, value: int) -> int:
+    if value == Grade.IMPORTED:
+        raise InvalidField(field, "cannot be IMPORTED: that is the absence of a grade")
+    return fields.grade(field, value)
+
+
+def _max_qber(field: str, value: float) -> float:
+    # "not <=" so that a NaN is refused: no QBER would be over it.
+    if not 0 <= value <= MAX_QBER:
+        raise InvalidField(
+            field, f"is {value}; it is a fraction up to {MAX_QBER}, over which no link gives keys; 0: any"
+        )
+    return value
+
+
+def _required_context(field: str, names: Sequence[str]) -> tuple[str, ...]:
+    """In canonical order."""
+    if len(names) > fields.MAX_CONTEXT_PAIRS:
+        raise InvalidField(field, f"has {len(names)} names, the limit is {fields.MAX_CONTEXT_PAIRS}")
+    for name in names:
+        if not 1 <= len(name.encode()) <= fields.MAX_CONTEXT_BYTES:
+            raise InvalidField(field, f"{name[:32]!r}: a name has 1 to {fields.MAX_CONTEXT_BYTES} bytes")
+    return tuple(sorted(set(names)))
+
+
+def _rotation_period(field: str, message: pb.CreateKeyRequest | pb.Key) -> int:
+    """In milliseconds; 0 for a key that is not rotated by itself."""
+    if not message.HasField("rotation_period"):
+        return 0
+    return fields.milliseconds(field, message.rotation_period, 1, MAX_PERIOD_MS)
+
+
+def _check_period(field: str, period_ms: int, limits: LimitsSection) -> None:
+    """Checked here, not where the ledger applies the command: there all nodes must decide alike."""
+    least = limits.min_rotation_period_ms
+    if period_ms and period_ms < least:
+        raise InvalidField(
+            field, f"is {period_ms / 1000:g} s; this cluster rotates a key every {least / 1000:g} s at most"
+        )
+
+
+_CHECKED: dict[str, Callable[[str, Any], object]] = {
+    "labels": lambda _, message: fields.labels(message.labels),
+    "required_grade": lambda field, message: _required_grade(field, message.required_grade),
+    "max_staleness": lambda field, m: fields.milliseconds(field, m.max_staleness, 0, MAX_STALENESS_MS),
+    "rotation_period": _rotation_period,
+    "max_qber": lambda field, message: _max_qber(field, message.max_qber),
+    "required_context": lambda field, message: _required_context(field, message.required_context),
+}
+"""Settings with limits: the path in the protocol, and a function of that path (for errors) and the message."""
+
+_OTHER_NAMES = {
+    "max_staleness": "max_staleness_ms",
+    "rotation_period": "rotation_period_ms",
+    "min_decrypt_version": "min_decrypt",
+    "min_encrypt_version": "min_encrypt",
+}
+"""Settings that the ledger's commands name otherwise."""
+
+PATHS = tuple({own: path for path, own in _OTHER_NAMES.items()}.get(f, f) for f in KeyChanges.__struct_fields__)
+"""What an update mask may name."""

@@ -1,0 +1,132 @@
+"""Ledger records as protocol messages; nothing is decided here."""
+
+from google.protobuf.duration_pb2 import Duration
+
+from qkms.v1 import cluster_pb2, key_pb2, session_pb2
+from qkms_node.api.convert.mapping import MessageOf, timestamp
+from qkms_node.ledger.key_records import KeyRecord, StagingRecord, VersionRecord, WrappingRecord
+from qkms_node.ledger.records import EventRecord
+from qkms_node.ledger.root_records import RootRecord
+from qkms_node.ledger.session_records import SessionRecord
+from qkms_node.service.cluster.status import EpochUse
+from qkms_node.service.keys.watch import OF_LINKS
+
+
+def _duration(time_ms: int) -> Duration:
+    length = Duration()
+    length.FromMilliseconds(time_ms)
+    return length
+
+
+def _key_state(record: KeyRecord) -> int:
+    if record.delete_ms:
+        return key_pb2.KEY_STATE_DELETED
+    return key_pb2.KEY_STATE_DISABLED if record.disabled else key_pb2.KEY_STATE_ENABLED
+
+
+key = MessageOf(
+    key_pb2.Key,
+    KeyRecord,
+    name=lambda record: f"keys/{record.key_id}",
+    algorithm=lambda record: key_pb2.KeyAlgorithm.Value(record.algorithm),
+    primary_version=lambda record: record.primary,
+    staged_version=lambda record: record.staged,
+    min_decrypt_version=lambda record: record.min_decrypt,
+    min_encrypt_version=lambda record: record.min_encrypt,
+    max_staleness=lambda record: _duration(record.max_staleness_ms),
+    rotation_period=lambda record: _duration(record.rotation_period_ms) if record.rotation_period_ms else None,
+    required_context=lambda record: record.required_context or (),
+    allow_leases=lambda record: bool(record.allow_leases),
+    state=_key_state,
+    etag=lambda record: f'"{record.revision}"',
+)
+"""A key as clients see it."""
+
+_staging = MessageOf(key_pb2.Staging, StagingRecord, activate_after_time=lambda r: timestamp(r.activate_after_ms))
+
+_version = MessageOf(
+    key_pb2.KeyVersion,
+    VersionRecord,
+    given=("name", "qkd_key_ids"),
+    root_epoch=lambda record: record.epoch,
+    staging=lambda record: None if record.staging is None else _staging(record.staging),
+)
+
+
+def version(key_id: str, record: VersionRecord, qkd_key_ids: tuple[str, ...]) -> key_pb2.KeyVersion:
+    """A key version as clients see it: metadata and provenance."""
+    return _version(record, name=f"keys/{key_id}/versions/{record.version}", qkd_key_ids=qkd_key_ids)
+
+
+import_parameters = MessageOf(
+    key_pb2.ImportParameters,
+    WrappingRecord,
+    name=lambda record: f"keys/{record.key_id}/imports/{record.import_id}",
+    public_key=lambda record: record.public,
+)
+"""The public side of an import."""
+
+
+def event(record: EventRecord) -> key_pb2.KeyEvent:
+    """An event of a watch."""
+    return key_pb2.KeyEvent(
+        revision=record.revision,
+        type=int(record.type),  # type: ignore[arg-type]
+        name=record.name,
+        version=record.version,
+        state=record.state if record.version else 0,  # type: ignore[arg-type]
+        time=timestamp(record.time_ms),
+        severity=record.state if record.type in OF_LINKS else 0,  # type: ignore[arg-type]
+    )
+
+
+def session(record: SessionRecord) -> session_pb2.Session:
+    """A session's public state."""
+    message = session_pb2.Session(
+        name=f"sessions/{record.session_id}",
+        state=int(record.state),  # type: ignore[arg-type]
+        suite=record.suite,  # type: ignore[arg-type]
+        initiator=record.initiator,
+        responder=record.responder,
+        grade=int(record.grade),  # type: ignore[arg-type]
+        root_epoch=record.epoch,
+        qkd_key_ids=record.qkd_key_ids,
+        offer=session_pb2.SessionOffer(
+            mlkem_public_key=record.offer.mlkem_public,
+            x25519_public_key=record.offer.x25519_public,
+            nonce=record.offer.nonce,
+        ),
+        initiator_tag=record.initiator_tag,
+        responder_tag=record.responder_tag,
+        create_time=timestamp(record.create_ms),
+        expire_time=timestamp(record.expire_ms),
+    )
+    if record.answer is not None:
+        message.answer.mlkem_ciphertext = record.answer.mlkem_ciphertext
+        message.answer.x25519_public_key = record.answer.x25519_public
+        message.answer.nonce = record.answer.nonce
+    return message
+
+
+root = MessageOf(
+    cluster_pb2.RootEpoch,
+    RootRecord,
+    confirmed_by=lambda record: record.confirmed,
+    reason=lambda r: r.reason or "; ".join(f"{node}: {why}" for node, why in sorted(r.rejected.items())),
+)
+"""A root epoch: ids, and the nodes that confirmed it."""
+
+
+def epoch_use(use: EpochUse) -> cluster_pb2.EpochUse:
+    """What is under an epoch."""
+    return cluster_pb2.EpochUse(
+        epoch=use.root.epoch,
+        state=int(use.root.state),  # type: ignore[arg-type]
+        grade=int(use.root.grade),  # type: ignore[arg-type]
+        version_count=use.version_count,
+        session_count=use.session_count,
+        sae_key_count=use.sae_key_count,
+        recoverable=use.recoverable,
+        relays=use.root.relays,
+        qber=use.root.qber,
+    )

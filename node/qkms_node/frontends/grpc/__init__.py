@@ -1,0 +1,1 @@
+"""The gRPC frontend on grpcio: `rpc.listen` and `enrol.listen`."""

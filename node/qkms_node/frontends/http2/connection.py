@@ -1,0 +1,457 @@
+"""One HTTP/2 connection with unary gRPC calls: reads frames, keeps the streams' states, and enforces limits.
+
+A complete request goes to `Calls.begin`, which answers with `respond` or `refuse`, at once or later. Errors end a
+stream or the connection as RFC 9113 says. There are limits on what a peer can make this node hold or do: streams,
+headers, bodies, unread responses, and frames that bring no request nearer, as in rapid resets and floods of PING
+or SETTINGS.
+"""
+
+import asyncio
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Protocol, cast
+
+import grpc
+
+from qkms_node.frontends.http2.frames import (
+    HEADER_BYTES,
+    MAX_FRAME,
+    PREFACE,
+    Code,
+    ConnectionFault,
+    Flag,
+    Setting,
+    StreamFault,
+    Type,
+    frame,
+    goaway,
+    header,
+    number,
+    read_settings,
+    reset,
+    settings,
+    unpadded,
+    window_update,
+)
+from qkms_node.frontends.http2.headers import MAX_BLOCK, Head, Headers
+from qkms_node.frontends.http2.sending import Sending, refusal
+
+MAX_STREAMS = 1_000
+MAX_BODY = 512 * 1024 + 5
+STREAM_WINDOW = 1 << 20
+CONNECTION_WINDOW = 8 << 20
+MAX_UNREAD = 4 << 20
+"""Bytes of responses that wait for the peer's flow control; above this, further calls wait too."""
+MAX_IDLE_FRAMES = 1_000
+"""Frames within IDLE_S that did not bring a request nearer."""
+IDLE_S = 10.0
+UPDATES_PER_FRAME = 4
+"""Further such frames for each DATA frame sent: a peer may widen two windows after every part that it reads."""
+_LAYOUT = Flag.END_HEADERS | Flag.PADDED | Flag.PRIORITY
+"""Flags that say how a HEADERS frame is laid out. Almost every request sets only END_HEADERS."""
+MAX_RESET = 256
+"""Reset streams that are remembered, because frames may still arrive for them."""
+
+
+@dataclass(eq=False, slots=True)
+class Stream:
+    """A request that is still arriving, or is being answered."""
+
+    number: int
+    head: Head
+    parts: list[bytes] = field(default_factory=list)
+    size: int = 0
+    complete: bool = False
+    task: "asyncio.Future[None] | None" = None
+
+
+class Calls(Protocol):
+    """Handles the requests of all connections."""
+
+    def unserved(self, path: str) -> str:
+        """Why there is no such method; empty if there is."""
+        ...
+
+    def begin(self, connection: "Connection", stream: Stream, body: bytes) -> None:
+        """Handles a complete request; `body` is its gRPC message without the prefix."""
+        ...
+
+    def opened(self, connection: "Connection") -> bool:
+        """Identifies the peer; returns False if there are too many connections."""
+        ...
+
+    def closed(self, connection: "Connection") -> None:
+        """Called once the connection is gone."""
+        ...
+
+
+class Connection(asyncio.Protocol):
+    """Speaks HTTP/2 over one transport."""
+
+    def __init__(self, calls: Calls) -> None:
+        self._calls = calls
+        self._headers = Headers()
+        self._sending = Sending()
+        self._streams: dict[int, Stream] = {}
+        self._buffer = b""
+        self._greeted = False
+        self._last = 0
+        self._block: tuple[int, int, bytearray] | None = None  # stream, flags and content of unfinished headers
+        self._was_reset: dict[int, None] = {}
+        self._skipped: list[range] = []
+        self._depends_on_itself = False
+        self._received = 0
+        self._held: deque[tuple[Stream, bytes]] = deque()  # requests that wait until the peer reads
+        self._idle_frames, self._idle_since, self._sent_before = 0, 0.0, 0
+        self._draining = self.gone = False
+        self.transport: asyncio.Transport
+
+    # Called by asyncio.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Greets the peer, or closes a surplus connection."""
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are of no common type
+        if not self._calls.opened(self):
+            # Before the greeting, because gRPC clients then back off and report the failure. If the connection is
+            # refused afterwards, some of their calls hang until the deadline.
+            self.gone = True
+            self.transport.abort()
+            return
+        mine = {
+            Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
+            Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
+            Setting.MAX_HEADER_LIST_SIZE: MAX_BLOCK,
+        }
+        self.transport.write(settings(mine) + window_update(0, CONNECTION_WINDOW - 65_535))
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Cancels the calls in progress."""
+        if self.gone:
+            return
+        self.gone = True
+        for stream in self._streams.values():
+            if stream.task is not None:
+                stream.task.cancel()
+        self._streams.clear()
+        self._calls.closed(self)
+
+    def pause_writing(self) -> None:
+        """Reads nothing more while the peer does not read."""
+        if not self.transport.is_closing():
+            self.transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        """Reads on."""
+        if not self.transport.is_closing():
+            self.transport.resume_reading()
+
+    def data_received(self, data: bytes) -> None:
+        """Handles all complete frames."""
+        if self.gone:
+            return
+        data = self._buffer + data if self._buffer else data
+        at = 0
+        try:
+            if not self._greeted:
+                at = self._greet(data)
+                if not at:
+                    return
+            while len(data) - at >= HEADER_BYTES:
+                size, kind, flags, stream = header(data, at)
+                if size > MAX_FRAME:
+                    raise ConnectionFault(Code.FRAME_SIZE_ERROR, f"a frame of {size} bytes")
+                end = at + HEADER_BYTES + size
+                if end > len(data):
+                    break
+                payload, at = data[at + HEADER_BYTES : end], end
+                try:
+                    self._frame(kind, flags, stream, payload)
+                except StreamFault as fault:
+                    self._reset(fault.stream, fault.code)
+        except ConnectionFault as fault:
+            self._fail(fault)
+            return
+        self._buffer = data[at:]
+
+    # Called by whoever answers.
+
+    def respond(self, stream: Stream, body: bytes) -> bytes:
+        """Ends a call; returns the frames to write now, so that many can be written together."""
+        if self.gone or self._streams.pop(stream.number, None) is None:
+            return b""
+        return self._sending.response(stream.number, body)
+
+    def refuse(self, stream: Stream, status: grpc.StatusCode, text: str, details: bytes = b"") -> bytes:
+        """Like `respond`, with an error."""
+        if self.gone or self._streams.pop(stream.number, None) is None:
+            return b""
+        self._sending.forget(stream.number)
+        return refusal(stream.number, status.value[0], text, details)
+
+    def write(self, data: bytes) -> None:
+        """Writes frames, and closes the connection after the last call of a drain."""
+        if data and not self.gone:
+            self.transport.write(data)
+        self._finish()
+
+    def drain(self) -> None:
+        """Accepts no further calls, and closes once those in progress are answered."""
+        if not self.gone and not self._draining:
+            self._draining = True
+            self.transport.write(goaway(self._last, Code.NO_ERROR, "this node is stopping"))
+            self._finish()
+
+    def _finish(self) -> None:
+        if self._draining and not self._streams and not self._sending.waiting_bytes:
+            self.transport.close()
+
+    def _fail(self, fault: ConnectionFault) -> None:
+        self.transport.write(goaway(self._last, fault.code, str(fault)))
+        self.transport.close()
+        self.connection_lost(None)
+
+    def _reset(self, number_: int, code: Code) -> None:
+        stream = self._streams.pop(number_, None)
+        if stream is not None and stream.task is not None:
+            stream.task.cancel()
+        self._sending.forget(number_)
+        self._expect_more(number_)
+        self.transport.write(reset(number_, code))
+        self._take_up()
+
+    def _expect_more(self, number_: int) -> None:
+        """Frames of a request that has ended early are ignored."""
+        self._was_reset[number_] = None
+        if len(self._was_reset) > MAX_RESET:
+            del self._was_reset[next(iter(self._was_reset))]
+
+    # Frames.
+
+    def _greet(self, data: bytes) -> int:
+        """Checks the preface; returns where the frames begin, or 0 if more data is needed."""
+        if not PREFACE.startswith(data[: len(PREFACE)]):
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "this listener speaks HTTP/2 only")
+        if len(data) < len(PREFACE) + HEADER_BYTES:
+            self._buffer = data
+            return 0
+        if data[len(PREFACE) + 3] != Type.SETTINGS:
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "the preface lacks SETTINGS")
+        self._greeted, self._buffer = True, b""
+        return len(PREFACE)
+
+    def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        if self._block is not None and (kind != Type.CONTINUATION or stream != self._block[0]):
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "another frame between parts of headers")
+        if kind != Type.DATA or not payload:
+            self._count_idle()
+        match kind:
+            case Type.DATA:
+                self._data(flags, stream, payload)
+            case Type.HEADERS:
+                self._open(flags, stream, payload)
+            case Type.CONTINUATION:
+                if self._block is None:
+                    raise ConnectionFault(Code.PROTOCOL_ERROR, "CONTINUATION without headers")
+                self._continue(flags, payload)
+            case Type.RST_STREAM:
+                self._sized(payload, 4)
+                self._known(stream, "RST_STREAM")
+                self._sending.forget(stream)
+                ended = self._streams.pop(stream, None)
+                if ended is not None and ended.task is not None:
+                    ended.task.cancel()
+                self._take_up()
+            case Type.WINDOW_UPDATE:
+                self._sized(payload, 4)
+                if stream:
+                    self._known(stream, "WINDOW_UPDATE")
+                self._write(self._sending.widen(stream, number(payload), stream in self._streams))
+                self._take_up()
+            case Type.SETTINGS:
+                self._settings(flags, stream, payload)
+            case Type.PING:
+                self._of_connection(stream, "PING")
+                self._sized(payload, 8)
+                if not flags & Flag.ACK:
+                    self._write(frame(Type.PING, Flag.ACK, 0, payload))
+            case Type.PRIORITY:
+                if not stream:
+                    raise ConnectionFault(Code.PROTOCOL_ERROR, "PRIORITY on stream 0")
+                if len(payload) != 5:
+                    raise StreamFault(stream, Code.FRAME_SIZE_ERROR, "PRIORITY of a wrong size")
+                if number(payload) == stream:
+                    raise StreamFault(stream, Code.PROTOCOL_ERROR, "a stream that depends on itself")
+            case Type.GOAWAY:
+                self._of_connection(stream, "GOAWAY")
+            case Type.PUSH_PROMISE:
+                raise ConnectionFault(Code.PROTOCOL_ERROR, "a client cannot push")
+
+    def _count_idle(self) -> None:
+        """Counts frames that cost work but bring no request nearer. Raises ConnectionFault for a flood."""
+        self._idle_frames += 1
+        if self._idle_frames <= MAX_IDLE_FRAMES:
+            return
+        answered = self._sending.data_frames - self._sent_before
+        if self._idle_frames > MAX_IDLE_FRAMES + UPDATES_PER_FRAME * answered:
+            now = asyncio.get_running_loop().time()
+            if now < self._idle_since + IDLE_S:
+                raise ConnectionFault(Code.ENHANCE_YOUR_CALM, "too many frames without a request")
+            self._idle_since = now
+            self._forgive()
+
+    def _forgive(self) -> None:
+        self._idle_frames, self._sent_before = 0, self._sending.data_frames
+
+    def _data(self, flags: int, number_: int, payload: bytes) -> None:
+        self._received += len(payload)
+        self._credit()
+        stream = self._streams.get(number_)
+        content = unpadded(payload, flags)
+        if stream is None or stream.complete:
+            self._known(number_, "DATA")
+            if number_ in self._was_reset:
+                return
+            raise StreamFault(number_, Code.STREAM_CLOSED, "DATA on a closed stream")
+        stream.parts.append(content)
+        stream.size += len(content)
+        if stream.size > MAX_BODY:
+            self._write(
+                self.refuse(
+                    stream,
+                    grpc.StatusCode.RESOURCE_EXHAUSTED,
+                    f"the message is larger than max {MAX_BODY - 5} bytes",
+                )
+            )
+            self._expect_more(number_)
+        elif flags & Flag.END_STREAM:
+            self._complete(stream)
+
+    def _credit(self) -> None:
+        """Lets the peer send more, unless requests are held: these must fit into the window."""
+        if self._received >= CONNECTION_WINDOW // 2 and not self._held:
+            self._write(window_update(0, self._received))
+            self._received = 0
+
+    def _open(self, flags: int, stream: int, payload: bytes) -> None:
+        if not stream % 2:
+            raise ConnectionFault(Code.PROTOCOL_ERROR, "headers on a stream that a client cannot open")
+        if stream > self._last and flags & _LAYOUT == Flag.END_HEADERS:
+            self._begin(stream, flags, self._headers.read(payload))
+            return
+        block = unpadded(payload, flags)
+        if flags & Flag.PRIORITY:
+            if len(block) < 5:
+                raise ConnectionFault(Code.FRAME_SIZE_ERROR, "HEADERS without their priority")
+            self._depends_on_itself = number(block) == stream
+            block = block[5:]
+        self._block = stream, flags, bytearray()
+        self._continue(flags, block)
+
+    def _continue(self, flags: int, part: bytes) -> None:
+        assert self._block is not None
+        stream, first, block = self._block
+        block += part
+        if len(block) > MAX_BLOCK:
+            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"headers of more than {MAX_BLOCK} bytes")
+        if not flags & Flag.END_HEADERS:
+            return
+        self._block = None
+        known = self._streams.get(stream)
+        if self._depends_on_itself:
+            self._depends_on_itself = False
+            self._headers.read_trailers(bytes(block))  # keeps the compression in step
+            self._last = max(self._last, stream)
+            raise StreamFault(stream, Code.PROTOCOL_ERROR, "a stream that depends on itself")
+        if known is None and stream > self._last:
+            self._begin(stream, first, self._headers.read(bytes(block)))
+            return
+        fault = self._headers.read_trailers(bytes(block))
+        if known is None or known.complete:
+            if stream in self._was_reset:
+                return
+            if any(stream in skipped for skipped in self._skipped):
+                raise ConnectionFault(Code.PROTOCOL_ERROR, "a stream with a lower number than the one before")
+            raise ConnectionFault(Code.STREAM_CLOSED, "headers on a closed stream")
+        if fault or not first & Flag.END_STREAM:
+            raise StreamFault(stream, Code.PROTOCOL_ERROR, fault or "headers within a request")
+        self._complete(known)
+
+    def _begin(self, number_: int, flags: int, head: Head) -> None:
+        if number_ > self._last + 2 and len(self._skipped) < MAX_RESET:
+            self._skipped.append(range(self._last + 1, number_))
+        self._last = number_
+        stream = Stream(number_, head)
+        if head.fault:
+            raise StreamFault(number_, Code.PROTOCOL_ERROR, head.fault)
+        if self._draining or len(self._streams) >= MAX_STREAMS:
+            raise StreamFault(number_, Code.REFUSED_STREAM, "no further calls")
+        self._streams[number_] = stream
+        if head.is_grpc and (why := self._calls.unserved(head.path)):
+            # At once: the client may wait for an answer before it sends anything.
+            self._write(self.refuse(stream, grpc.StatusCode.UNIMPLEMENTED, why))
+            self._expect_more(number_)
+        elif flags & Flag.END_STREAM:
+            self._complete(stream)
+
+    def _complete(self, stream: Stream) -> None:
+        stream.complete = True
+        self._forgive()
+        body = stream.parts[0] if len(stream.parts) == 1 else b"".join(stream.parts)
+        stream.parts = []
+        if stream.head.length is not None and stream.head.length != len(body):
+            raise StreamFault(stream.number, Code.PROTOCOL_ERROR, "content-length does not match the content")
+        if not stream.head.is_grpc:
+            del self._streams[stream.number]
+            self._write(self._sending.not_grpc(stream.number))
+        elif len(body) < 5 or int.from_bytes(body[1:5], "big") != len(body) - 5:
+            self._write(self.refuse(stream, grpc.StatusCode.INTERNAL, "a unary call has one message"))
+        elif body[0]:
+            self._write(
+                self.refuse(stream, grpc.StatusCode.UNIMPLEMENTED, "compressed messages are not supported")
+            )
+        elif self._held or self._sending.waiting_bytes > MAX_UNREAD:
+            self._held.append((stream, body[5:]))
+        else:
+            self._calls.begin(self, stream, body[5:])
+
+    def _take_up(self) -> None:
+        """Begins calls that waited until the peer read enough."""
+        while self._held and self._sending.waiting_bytes <= MAX_UNREAD:
+            stream, body = self._held.popleft()
+            if stream.number in self._streams:  # otherwise its caller has given up
+                self._calls.begin(self, stream, body)
+        self._credit()
+
+    def _settings(self, flags: int, stream: int, payload: bytes) -> None:
+        self._of_connection(stream, "SETTINGS")
+        if flags & Flag.ACK:
+            self._sized(payload, 0)
+            return
+        released = b""
+        for name, value in read_settings(payload):
+            if name == Setting.ENABLE_PUSH and value > 1:
+                raise ConnectionFault(Code.PROTOCOL_ERROR, "ENABLE_PUSH out of range")
+            if name == Setting.INITIAL_WINDOW_SIZE:
+                released += self._sending.resize(value)
+            if name == Setting.MAX_FRAME_SIZE:
+                self._sending.resize_frames(value)
+        self._write(frame(Type.SETTINGS, Flag.ACK, 0, b"") + released)
+
+    def _write(self, data: bytes) -> None:
+        if data:
+            self.transport.write(data)
+
+    def _known(self, stream: int, what: str) -> None:
+        """Raises ConnectionFault for a stream that was never opened."""
+        if not stream or stream > self._last:
+            raise ConnectionFault(Code.PROTOCOL_ERROR, f"{what} on a stream that was not opened")
+
+    @staticmethod
+    def _of_connection(stream: int, what: str) -> None:
+        if stream:
+            raise ConnectionFault(Code.PROTOCOL_ERROR, f"{what} on a stream")
+
+    @staticmethod
+    def _sized(payload: bytes, size: int) -> None:
+        if len(payload) != size:
+            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a frame of a wrong size")

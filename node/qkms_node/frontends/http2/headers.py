@@ -1,0 +1,118 @@
+"""Decodes the headers of requests (RFC 7541) and checks them (RFC 9113, section 8).
+
+Clients of gRPC repeat the same header block for each call of a method. A block is decoded once, as long as the
+dynamic table stays the same.
+"""
+
+import re
+from dataclasses import dataclass
+
+from hpack import Decoder
+from hpack.exceptions import HPACKError
+from hpack.table import HeaderTable
+
+from qkms_node.frontends.http2.frames import Code, ConnectionFault
+from qkms_node.telemetry.traces import sent_trace_id
+
+MAX_BLOCK = 16_384
+MAX_LIST = 32_768
+CACHED = 256
+
+_PSEUDO = frozenset({b":method", b":scheme", b":path", b":authority"})
+_OF_CONNECTIONS = frozenset({b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
+_UPPER = re.compile(rb"[A-Z]")
+_TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])")
+_SECONDS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+
+
+@dataclass(frozen=True)
+class Head:
+    """The headers of a request. `fault`: why the request is malformed; empty if it is not.
+
+    `timeout_s`: the caller's deadline, None without one. `metadata`: text only, as gRPC's interceptors see it.
+    """
+
+    path: str = ""
+    is_grpc: bool = False
+    timeout_s: float | None = None
+    length: int | None = None
+    metadata: tuple[tuple[str, str], ...] = ()
+    trace_id: str = ""
+    fault: str = ""
+
+
+class _Table(HeaderTable):
+    changes = 0
+
+    def add(self, name: bytes, value: bytes) -> None:
+        """Counts additions, after which equal blocks mean something else."""
+        self.changes += 1
+        super().add(name, value)
+
+
+class Headers:
+    """The state of one connection's header compression."""
+
+    def __init__(self) -> None:
+        self._decoder = Decoder(MAX_LIST)
+        self._table = self._decoder.header_table = _Table()
+        self._known: dict[bytes, Head] = {}
+
+    def read(self, block: bytes) -> Head:
+        """The headers in a block. Raises ConnectionFault if it cannot be decoded."""
+        known = self._known.get(block)
+        if known is not None:
+            return known
+        before = self._table.changes, self._table.maxsize
+        try:
+            found = [(bytes(name), bytes(value)) for name, value in self._decoder.decode(block, raw=True)]
+        except HPACKError as error:
+            raise ConnectionFault(Code.COMPRESSION_ERROR, f"headers cannot be decoded: {error}") from None
+        head = checked(found)
+        if (self._table.changes, self._table.maxsize) != before:
+            self._known.clear()
+        elif len(self._known) < CACHED:
+            self._known[block] = head
+        return head
+
+    def read_trailers(self, block: bytes) -> str:
+        """Decodes trailers, which gRPC requests do not use; returns why they are malformed, or nothing."""
+        try:
+            found = self._decoder.decode(block, raw=True)
+        except HPACKError as error:
+            raise ConnectionFault(Code.COMPRESSION_ERROR, f"trailers cannot be decoded: {error}") from None
+        self._known.clear()
+        return next((f"{name!r} among the trailers" for name, _ in found if bytes(name).startswith(b":")), "")
+
+
+def checked(found: list[tuple[bytes, bytes]]) -> Head:
+    """Checks the headers of a request."""
+    pseudo: dict[bytes, bytes] = {}
+    plain: dict[bytes, bytes] = {}
+    for name, value in found:
+        if name[:1] == b":":
+            if name not in _PSEUDO or name in pseudo or plain:
+                return Head(fault=f"{name!r} is unknown, repeated, or behind other headers")
+            pseudo[name] = value
+        elif (
+            not name or _UPPER.search(name) or name in _OF_CONNECTIONS or (name == b"te" and value != b"trailers")
+        ):
+            return Head(fault=f"the header {name!r} is not allowed")
+        else:
+            plain[name] = value
+    missing = {b":method", b":scheme", b":path"} - pseudo.keys()
+    if missing or not pseudo[b":path"]:
+        return Head(fault="a pseudo-header is missing or empty")
+    length = plain.get(b"content-length")
+    if length is not None and not length.isdigit():
+        return Head(fault="content-length is not a number")
+    timeout = _TIMEOUT.fullmatch(plain.get(b"grpc-timeout", b""))
+    metadata = tuple((name.decode("latin-1"), value.decode("latin-1")) for name, value in plain.items())
+    return Head(
+        path=pseudo[b":path"].decode("latin-1"),
+        is_grpc=pseudo[b":method"] == b"POST" and plain.get(b"content-type", b"").startswith(b"application/grpc"),
+        timeout_s=int(timeout[1]) * _SECONDS[timeout[2]] if timeout else None,
+        length=int(length) if length is not None else None,
+        metadata=metadata,
+        trace_id=sent_trace_id(metadata),
+    )

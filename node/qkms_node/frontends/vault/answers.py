@@ -1,0 +1,72 @@
+"""Answers in the form of Vault: an envelope around `data` or `auth`, or a list of errors."""
+
+import uuid
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+import msgspec
+
+from qkms_node.api.errors import status_code
+from qkms_node.errors import QkmsError
+from qkms_node.frontends.http import Response
+
+_S = grpc.StatusCode
+STATUS = {
+    _S.PERMISSION_DENIED: 403,
+    _S.UNAUTHENTICATED: 403,
+    _S.NOT_FOUND: 404,
+    _S.RESOURCE_EXHAUSTED: 429,
+    _S.UNAVAILABLE: 503,
+    _S.DEADLINE_EXCEEDED: 503,
+    _S.INTERNAL: 500,
+}
+"""HTTP status by gRPC status; everything else is the caller's fault, 400."""
+
+
+@dataclass(frozen=True, repr=False)
+class Answer:
+    """`data` or `auth`, either of which may hold a secret. Without both, the answer has no body."""
+
+    data: dict[str, Any] | None = None
+    status: int = 200
+    auth: dict[str, Any] | None = None
+
+
+def respond(answer: Answer) -> Response:
+    """The response to a request that succeeded, wholly or in part."""
+    if answer.data is None and answer.auth is None:
+        return Response(204)
+    envelope = {
+        "request_id": str(uuid.uuid4()),
+        "lease_id": "",
+        "renewable": False,
+        "lease_duration": 0,
+        "data": answer.data,
+        "wrap_info": None,
+        "warnings": None,
+        "auth": answer.auth,
+    }
+    return said(envelope, answer.status)
+
+
+def status_of(error: QkmsError) -> int:
+    """The HTTP status for an error."""
+    return STATUS.get(status_code(error), 400)
+
+
+def refused(error: QkmsError) -> Response:
+    """The response to a request that failed."""
+    wait = {} if error.retry_after_s is None else {"Retry-After": str(max(1, round(error.retry_after_s)))}
+    return errors(status_of(error), f"{error.message} ({error.code})", headers=wait)
+
+
+def errors(status: int, *messages: str, headers: Mapping[str, str] | None = None) -> Response:
+    """A list of errors."""
+    return said({"errors": list(messages)}, status, headers)
+
+
+def said(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+    """A response in JSON."""
+    return Response(status, msgspec.json.encode(content), headers or {})

@@ -1,0 +1,64 @@
+"""The names of hashes, `transit/hash` and `transit/random`."""
+
+import hashlib
+
+from qkms.v1 import crypto_pb2 as pb
+from qkms_node.errors import InvalidField
+from qkms_node.frontends.vault import fields
+from qkms_node.frontends.vault.answers import Answer
+from qkms_node.frontends.vault.fields import Body
+from qkms_node.rpc.local_calls import LocalCalls
+
+HASHES = {
+    "sha2-224": "sha224",
+    "sha2-256": "sha256",
+    "sha2-384": "sha384",
+    "sha2-512": "sha512",
+    "sha3-224": "sha3_224",
+    "sha3-256": "sha3_256",
+    "sha3-384": "sha3_384",
+    "sha3-512": "sha3_512",
+}
+DEFAULT = "sha2-256"
+MAX_RANDOM, MAX_DRAWN = 128 * 1024, 64 * 1024
+"""Random bytes of one request, and of one call that it makes."""
+SOURCES = ("", "platform", "seal", "all")
+
+
+def known(field: str, name: str) -> str:
+    """The name of a hash. Raises InvalidField."""
+    if name not in HASHES:
+        raise InvalidField(field, f"must be one of {', '.join(HASHES)}")
+    return name
+
+
+def asked(body: Body) -> str:
+    """The hash that a request names, under its present or its former name; empty if it names none."""
+    return fields.text(body, "hash_algorithm") or fields.text(body, "algorithm")
+
+
+def hashed(algorithm: str, body: Body) -> Answer:
+    """The hash of `input`."""
+    name = known("algorithm", algorithm or fields.text(body, "algorithm") or DEFAULT)
+    return Answer({"sum": _shown(body, "hex", hashlib.new(HASHES[name], fields.octets(body, "input")).digest())})
+
+
+async def random(calls: LocalCalls, principal: str, source: str, count: int, body: Body) -> Answer:
+    """Random bytes."""
+    size = count or fields.number(body, "bytes", 32)
+    if not 1 <= size <= MAX_RANDOM:
+        raise InvalidField("bytes", f"must be 1 to {MAX_RANDOM}")
+    if source not in SOURCES:
+        raise InvalidField("source", "must be platform, seal or all; all give the same")
+    drawn = b""
+    while len(drawn) < size:
+        request = pb.RandomBytesRequest(length=min(size - len(drawn), MAX_DRAWN))
+        drawn += (await calls.call(principal, "CryptoService/RandomBytes", request)).data
+    return Answer({"random_bytes": _shown(body, "base64", drawn)})
+
+
+def _shown(body: Body, default: str, value: bytes) -> str:
+    form = fields.text(body, "format") or default
+    if form not in ("base64", "hex"):
+        raise InvalidField("format", "must be base64 or hex")
+    return value.hex() if form == "hex" else fields.encoded(value)

@@ -1,0 +1,284 @@
+"""The four methods of the XKS Proxy API, below `{prefix}/kms/xks/v1`."""
+
+import re
+import secrets
+import time
+from base64 import b64decode, b64encode
+from binascii import Error as NotBase64
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import grpc
+import msgspec
+
+from qkms.v1 import key_pb2
+from qkms_node.api.errors import status_code
+from qkms_node.errors import QkmsError
+from qkms_node.frontends.http import Request, Response
+from qkms_node.frontends.xks import cipher
+from qkms_node.frontends.xks.credentials import Credentials
+from qkms_node.frontends.xks.signature import SignatureRefused, Signed, signer
+from qkms_node.rpc.local_calls import About, LocalCalls
+from qkms_node.service.crypto.message_keys import MessageKeys
+
+VENDOR = "qkms"
+CONTEXT = {"purpose": "aws-xks"}
+MAX_PLAINTEXT, MAX_AAD, MAX_FLEET = 65_536, 32_768, 10
+_PATH = re.compile(
+    r"(?P<prefix>.*)/kms/xks/v1/(?:keys/(?P<key>[^/]{1,128})/(?P<method>[a-zA-Z]+)|(?P<health>health))"
+)
+
+_ACTIONS = {"metadata": "keys.get", "encrypt": "crypto.encrypt", "decrypt": "crypto.decrypt"}
+_INVALID = frozenset({"CIPHERTEXT_REJECTED", "CIPHERTEXT_MALFORMED", "VERSION_NOT_FOUND", "VERSION_DESTROYED"})
+_ERRORS = {
+    "PERMISSION_DENIED": (403, "AccessDeniedException"),
+    "KEY_NOT_FOUND": (404, "KeyNotFoundException"),
+    "KEY_DELETED": (404, "KeyNotFoundException"),
+    "ALGORITHM_UNSUITABLE": (400, "InvalidKeyUsageException"),
+    "INVALID_FIELD": (400, "ValidationException"),
+}
+_BY_STATUS = {
+    grpc.StatusCode.RESOURCE_EXHAUSTED: (429, "ThrottlingException"),
+    grpc.StatusCode.UNAVAILABLE: (503, "DependencyTimeoutException"),
+    grpc.StatusCode.DEADLINE_EXCEEDED: (503, "DependencyTimeoutException"),
+    grpc.StatusCode.INTERNAL: (500, "InternalException"),
+}
+"""For all other codes. What remains is the key's own state, for which AWS services take their data offline."""
+
+
+class XksError(QkmsError):
+    """An error of the API: its status and name, with a message for the owner's log in AWS.
+
+    `code`: that in this node's log, audit and metrics.
+    """
+
+    def __init__(self, status: int, name: str, message: str, code: str = "INVALID_FIELD") -> None:
+        super().__init__(code, message)
+        self.status = status
+        self.name = name
+
+
+def _altered() -> XksError:
+    return XksError(
+        *(400, "InvalidCiphertextException", "the ciphertext or its authenticated data was altered"),
+        code="CIPHERTEXT_REJECTED",
+    )
+
+
+@dataclass(frozen=True)
+class Member:
+    """A node, as the health report shows it."""
+
+    name: str
+    healthy: bool
+
+
+class XksApi:
+    """Serves AWS KMS. `check_callers`: fields of requestMetadata with ARNs that policy must allow too."""
+
+    def __init__(
+        self,
+        calls: LocalCalls,
+        keys: MessageKeys,
+        credentials: Credentials,
+        members: Callable[[], Sequence[Member]],
+        prefix: str,
+        version: str,
+        check_callers: Sequence[str],
+    ) -> None:
+        self._calls = calls
+        self._keys = keys
+        self._credentials = credentials
+        self._members = members
+        self._prefix = f"/{prefix.strip('/')}" if prefix.strip("/") else ""
+        self._version = version
+        self._check_callers = check_callers
+
+    async def serve(self, request: Request) -> Response:
+        """Handles one request."""
+        try:
+            found = _PATH.fullmatch(request.path)
+            if found is None or found["prefix"] != self._prefix:
+                raise XksError(404, "InvalidUriPathException", "there is nothing at this path")
+            if request.method != "POST":
+                raise XksError(405, "InvalidUriPathException", "requests must be POSTs")
+            principal = await self._signer(request)
+            body = _body(request.body)
+            if found["health"]:
+                return said(self._health())
+            content = await self._used(principal, found["key"], found["method"], body)
+            return said(content)
+        except XksError as error:
+            return refused(error.status, error.name, error.message)
+        except QkmsError as error:
+            return refused(*_shown(error), f"{error.message} ({error.code})")
+
+    async def _signer(self, request: Request) -> str:
+        def secret_of(access_key_id: str) -> str | None:
+            credential = self._credentials.find(access_key_id)
+            return credential.secret_access_key if credential is not None else None
+
+        signed = Signed(request.method, request.target, request.headers, request.body)
+        try:
+            credential = self._credentials.find(signer(signed, secret_of, time.time()))
+        except SignatureRefused as refusal:
+            await self._calls.stranger("CryptoService/Authenticate")
+            raise XksError(401, "AuthenticationFailedException", str(refusal)) from None
+        assert credential is not None
+        return credential.principal
+
+    async def _used(self, principal: str, key_id: str, method: str, body: dict[str, Any]) -> dict[str, Any]:
+        about = body.get("requestMetadata")
+        if not isinstance(about, dict):
+            raise XksError(400, "ValidationException", "requestMetadata is missing")
+        if method not in _ACTIONS:
+            raise XksError(404, "InvalidUriPathException", f"there is no method {method}")
+        described = About(f"keys/{key_id}", str(about.get("kmsRequestId", "")))
+        if method == "metadata":
+            if self._check_callers:
+                checked = partial(self._require_callers, about, method, key_id)
+                await self._calls.run(principal, "KeyService/GetKey", described, checked)
+            return await self._metadata(principal, key_id)
+
+        async def work() -> dict[str, Any]:
+            await self._require_callers(about, method, key_id)
+            return await (self._encrypt if method == "encrypt" else self._decrypt)(principal, key_id, body)
+
+        answer: dict[str, Any] = await self._calls.run(
+            principal, f"CryptoService/{method.title()}", described, work
+        )
+        return answer
+
+    async def _require_callers(self, about: dict[str, Any], method: str, key_id: str) -> None:
+        """Checks the rights of the callers in AWS. Within a recorded call, so that the audit has the decisions."""
+        for field in self._check_callers:
+            if method == "metadata" and field == "kmsKeyArn":
+                continue  # AWS asks before it creates its key
+            caller = about.get(field)
+            if not isinstance(caller, str) or not caller:
+                raise XksError(400, "ValidationException", f"requestMetadata.{field} is missing")
+            self._calls.require(caller, _ACTIONS[method], key_id)
+
+    async def _metadata(self, principal: str, key_id: str) -> dict[str, Any]:
+        request = key_pb2.GetKeyRequest(name=f"keys/{key_id}")
+        key = (await self._calls.call(principal, "KeyService/GetKey", request)).key
+        if key.algorithm != key_pb2.AES_256_GCM:
+            raise XksError(400, "InvalidKeyUsageException", f"keys/{key_id} is no key for AES-256-GCM")
+        enabled = key.state == key_pb2.KEY_STATE_ENABLED and key.primary_version
+        return {
+            "keySpec": "AES_256",
+            "keyUsage": ["ENCRYPT", "DECRYPT"],
+            "keyStatus": "ENABLED" if enabled else "DISABLED",
+        }
+
+    async def _encrypt(self, principal: str, key_id: str, body: dict[str, Any]) -> dict[str, Any]:
+        plaintext, aad = _input(body, "plaintext")
+        wants_integrity = body.get("ciphertextDataIntegrityValueAlgorithm")
+        if wants_integrity not in (None, "SHA_256"):
+            raise XksError(400, "ValidationException", "ciphertextDataIntegrityValueAlgorithm must be SHA_256")
+        salt, nonce = secrets.token_bytes(cipher.SALT_BYTES), secrets.token_bytes(cipher.NONCE_BYTES)
+        key, version = await self._keys.to_encrypt(principal, key_id, CONTEXT, salt)
+        parts = cipher.seal(key, plaintext, aad, cipher.metadata(version.version, salt), nonce)
+        answer = {
+            "ciphertext": _text(parts.ciphertext),
+            "ciphertextMetadata": _text(parts.metadata),
+            "initializationVector": _text(parts.nonce),
+            "authenticationTag": _text(parts.tag),
+        }
+        if wants_integrity:
+            # Computed before the trial: damage in between then shows, because AWS computes the value again.
+            value = cipher.integrity(parts, aad)
+            if cipher.open_sealed(key, parts, aad) != plaintext:
+                raise XksError(500, "InternalException", "the new ciphertext does not decrypt", "INTERNAL")
+            answer["ciphertextDataIntegrityValue"] = _text(value)
+        return answer
+
+    async def _decrypt(self, principal: str, key_id: str, body: dict[str, Any]) -> dict[str, Any]:
+        ciphertext, aad = _input(body, "ciphertext")
+        about, nonce, tag = (
+            _octets(body, name) for name in ("ciphertextMetadata", "initializationVector", "authenticationTag")
+        )
+        if len(nonce) != cipher.NONCE_BYTES or len(tag) != cipher.TAG_BYTES:
+            raise _altered()
+        try:
+            number, salt = cipher.version_and_salt(about)
+            key = await self._keys.to_decrypt(principal, key_id, number, CONTEXT, salt)
+            return {"plaintext": _text(cipher.open_sealed(key, cipher.Parts(ciphertext, about, nonce, tag), aad))}
+        except cipher.Altered:
+            raise _altered() from None
+
+    def _health(self) -> dict[str, Any]:
+        members = self._members()
+        return {
+            "xksProxyFleetSize": len(members),
+            "xksProxyVendor": VENDOR,
+            "xksProxyModel": f"qkms {self._version}",
+            "ekmVendor": VENDOR,
+            "ekmFleetDetails": [
+                {
+                    "id": member.name,
+                    "model": f"qkms {self._version}",
+                    "healthStatus": "ACTIVE" if member.healthy else "UNAVAILABLE",
+                }
+                for member in members[:MAX_FLEET]
+            ],
+        }
+
+
+def _shown(error: QkmsError) -> tuple[int, str]:
+    """The status and name of an error."""
+    if error.code in _INVALID:
+        return 400, "InvalidCiphertextException"
+    return _ERRORS.get(error.code) or _BY_STATUS.get(status_code(error), (400, "InvalidStateException"))
+
+
+def said(content: object, status: int = 200) -> Response:
+    """A response in JSON."""
+    return Response(status, msgspec.json.encode(content))
+
+
+def refused(status: int, name: str, message: str) -> Response:
+    """An error; AWS accepts up to 511 printable characters."""
+    printable = "".join(character if " " <= character <= "~" else "?" for character in message)
+    return said({"errorName": name, "errorMessage": printable[:500]}, status)
+
+
+def malformed(status: int, message: str) -> Response:
+    """The answer to a request that is no valid HTTP, or whose handling failed."""
+    return refused(status, "InternalException" if status >= 500 else "ValidationException", message)
+
+
+def _body(content: bytes) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(content, type=dict[str, Any])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        raise XksError(400, "ValidationException", "the body is not a JSON object") from None
+
+
+def _input(body: dict[str, Any], name: str) -> tuple[bytes, bytes]:
+    """The input of a cipher, and its authenticated data."""
+    if body.get("encryptionAlgorithm") != "AES_GCM":
+        raise XksError(400, "ValidationException", "encryptionAlgorithm must be AES_GCM")
+    if name not in body:
+        raise XksError(400, "ValidationException", f"{name} is missing")
+    content, aad = _octets(body, name), _octets(body, "additionalAuthenticatedData")
+    if len(content) > MAX_PLAINTEXT or len(aad) > MAX_AAD:
+        most = f"at most {MAX_PLAINTEXT} bytes, with {MAX_AAD} of authenticated data"
+        raise XksError(501, "UnsupportedOperationException", f"{name} is too long: {most}")
+    return content, aad
+
+
+def _octets(body: dict[str, Any], name: str) -> bytes:
+    value = body.get(name) or ""
+    try:
+        if isinstance(value, str):
+            return b64decode(value, validate=True)
+    except (NotBase64, ValueError):
+        pass
+    raise XksError(400, "ValidationException", f"{name} is not base64")
+
+
+def _text(value: bytes) -> str:
+    return b64encode(value).decode()
