@@ -22,6 +22,7 @@ class Version:
     validated: bool = False
     compromised: bool = False
     activated: bool = False
+    deactivated: bool = False
     destroy_ms: int = 0
     confirmed: set[str] = field(default_factory=set)
 
@@ -124,6 +125,17 @@ class Key:
         version.state, self.staged = "DESTROYED", 0
         return ""
 
+    def deactivate(self, number: int) -> str:
+        version = self.numbered(number)
+        if version is None:
+            return "VERSION_NOT_FOUND"
+        if version.state in {"PRE_ACTIVATION", "DESTROYED"}:
+            return "ILLEGAL_TRANSITION"
+        version.deactivated = True
+        if version.state == "ACTIVE":
+            version.state = "DEACTIVATED"
+        return ""
+
     def disable(self, number: int) -> str:
         version = self.numbered(number)
         if version is None:
@@ -137,11 +149,10 @@ class Key:
         version = self.numbered(number)
         if version is None:
             return "VERSION_NOT_FOUND"
-        if version.state == ("DEACTIVATED" if number != self.primary else "ACTIVE"):
-            return ""
-        if version.state != "SUSPENDED":
+        enabled = "ACTIVE" if number == self.primary and not version.deactivated else "DEACTIVATED"
+        if version.state not in {enabled, "SUSPENDED"}:
             return "ILLEGAL_TRANSITION"
-        version.state = "ACTIVE" if number == self.primary else "DEACTIVATED"
+        version.state = enabled
         return ""
 
     def compromise(self, number: int) -> str:

@@ -12,12 +12,14 @@ entry or snapshot that it cannot read.
 | 3 | | the cluster version, `required_context`, ForgetEpochs; scheduled actions run in bounded parts |
 | 4 | 0.1.0 | `allow_leases` |
 | 5 | 0.1.0 | access tokens |
+| 6 | | DeactivateVersion |
 """
 
 from qkms_node.ledger.commands import (
     AnyCommand,
     CreateKey,
     CreateToken,
+    DeactivateVersion,
     FinishRestore,
     ForgetEpochs,
     Outcome,
@@ -31,7 +33,9 @@ from qkms_node.ledger.registry import applies
 from qkms_node.ledger.state import State
 
 FIRST_RECORDED = 3
-SUPPORTED = 5
+SUPPORTED = 6
+RESTORES = 5
+"""The version that any restore needs. A backup of a higher version needs that one (`restore_rules`)."""
 
 
 def cluster_version(state: State) -> int:
@@ -52,7 +56,9 @@ def needed(command: AnyCommand) -> int:
         case CreateToken() | RenewToken() | RevokeToken():
             return 5
         case FinishRestore():
-            return SUPPORTED  # a backup may contain anything that this node can read
+            return RESTORES
+        case DeactivateVersion():
+            return 6
         case _:
             return 1
 

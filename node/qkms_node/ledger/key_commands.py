@@ -98,6 +98,13 @@ class RotateKey(Mutation, frozen=True, tag="rotate_key"):
     for_qkd: bool = False
 
 
+class DeactivateVersion(Mutation, frozen=True, tag="deactivate_version"):
+    """Ends, permanently, the use of a version for new data; it still decrypts and verifies."""
+
+    key_id: str
+    version: int
+
+
 class DisableVersion(Mutation, frozen=True, tag="disable_version"):
     """Suspends a version."""
 

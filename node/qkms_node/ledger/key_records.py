@@ -45,6 +45,8 @@ class VersionRecord(Record, frozen=True):
     its state. `reason`: why the version was aborted or marked as compromised.
     `public_key`: the public half, for algorithms that have one (keys.scheme). `relayed`: the version has been
     under an epoch that had relays when the version entered or left it. `qber`: the highest QBER of those epochs.
+
+    Add no field: with a 16th, even an omitted one, msgspec writes another map header, which changes the digest.
     """
 
     version: int
@@ -70,9 +72,10 @@ class KeyRecord(Record, frozen=True):
     `required_context`: names of the pairs that a context must contain to protect data. `allow_leases`: services
     may hold keys derived from it. Both are omitted from the encoding while unset: older nodes cannot read them.
     `primary` is 0 until a first version is active; `staged` is 0 unless a version waits for activation.
-    `next_rotation_ms` is 0 without a rotation period. `stale_until_ms`: how long a node that was cut off
+    `next_rotation_ms` is 0 if no rotation is scheduled. `stale_until_ms`: how long a node that was cut off
     before `max_staleness_ms` was lowered may still apply the old bound. `max_qber`: the highest QBER, as a
     fraction, allowed on the links that delivered the QKD keys of its root; 0 means any.
+    `deactivate_ms`: when the primary version was deactivated; omitted like the two above while it was not.
     """
 
     key_id: str
@@ -100,6 +103,7 @@ class KeyRecord(Record, frozen=True):
     max_qber: float = 0.0
     required_context: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     allow_leases: bool | msgspec.UnsetType = msgspec.UNSET
+    deactivate_ms: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class WrappingRecord(Record, frozen=True):

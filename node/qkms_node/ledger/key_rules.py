@@ -103,7 +103,7 @@ def make_primary(state: State, key: KeyRecord, version: VersionRecord) -> Outcom
         state.versions[key.key_id, old.version] = replace(old, state=superseded)
         state.unconfirmed.pop((key.key_id, old.version), None)
     state.versions[key.key_id, version.version] = version
-    key = with_next_rotation(state, replace(key, primary=version.version, staged=0))
+    key = with_next_rotation(state, replace(key, primary=version.version, staged=0, deactivate_ms=UNSET))
     _note_lack_of_qkd(state, key)
     key = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
     state.emit(EventType.KEY_ROTATED, f"keys/{key.key_id}", version.version, VersionState.ACTIVE)
@@ -187,7 +187,7 @@ def rotation_falls_due(state: State, key_id: str, due_ms: int) -> bool:
 
 def with_next_rotation(state: State, key: KeyRecord) -> KeyRecord:
     """Returns the key with its next rotation one period after the activation of its primary version."""
-    primary = state.versions.get((key.key_id, key.primary))
+    primary = _rotatable_primary(state, key)
     due_ms = primary.activate_ms + key.rotation_period_ms if primary is not None and key.rotation_period_ms else 0
     if due_ms == key.next_rotation_ms:
         return key
@@ -197,6 +197,13 @@ def with_next_rotation(state: State, key: KeyRecord) -> KeyRecord:
     return replace(key, next_rotation_ms=due_ms)
 
 
+def deactivated(state: State, key: KeyRecord) -> KeyRecord:
+    """Returns the key with its primary version marked as deactivated, and cancels its automatic rotations."""
+    key = replace(key, deactivate_ms=state.time_ms)
+    _note_lack_of_qkd(state, key)
+    return with_next_rotation(state, key)
+
+
 def touch(state: State, key: KeyRecord) -> Outcome:
     """Stores a key whose settings changed, at the next revision."""
     key = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
@@ -204,9 +211,14 @@ def touch(state: State, key: KeyRecord) -> Outcome:
     return Outcome(state.revision + 1, changed=True, key=key)
 
 
+def _rotatable_primary(state: State, key: KeyRecord) -> VersionRecord | None:
+    """The primary version, unless it was deactivated: an automatic rotation would put the key back into use."""
+    return None if key.deactivate_ms else state.versions.get((key.key_id, key.primary))
+
+
 def _note_lack_of_qkd(state: State, key: KeyRecord) -> None:
     """Marks or unmarks the key for rotation once the root has QKD. Imported material is never marked."""
-    primary = state.versions.get((key.key_id, key.primary))
+    primary = _rotatable_primary(state, key)
     lacks = key.prefer_qkd and primary is not None and primary.grade is Grade.PQC
     if lacks:
         state.awaiting_qkd[key.key_id] = key.primary

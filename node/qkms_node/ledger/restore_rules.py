@@ -13,6 +13,7 @@ after the backup must not be collected again.
 import msgspec
 from msgspec.structs import replace
 
+from qkms_node.ledger.cluster_version import RESTORES, cluster_version
 from qkms_node.ledger.commands import FinishRestore, Outcome, RestorePart
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.root_records import EpochState, RestoreRecord
@@ -93,6 +94,13 @@ def finish_restore(state: State, command: FinishRestore) -> Outcome:
         backup = gathered([state.restore_parts[part] for part in sorted(state.restore_parts)])
     except SnapshotRejected as error:
         raise Refusal("BACKUP_REJECTED", f"the ledger in the backup cannot be read: {error}") from error
+    # Older members cannot read such a backup and refuse it, so all must. One of them may have proposed it.
+    if cluster_version(backup) > max(RESTORES, cluster_version(state)):
+        raise Refusal(
+            "BACKUP_REJECTED",
+            f"the backup needs cluster version {cluster_version(backup)}, and this cluster has "
+            f"{cluster_version(state)}; upgrade every member, then start the restore again",
+        )
     lacking = sorted(
         e for e, root in backup.roots.items() if root.state in _IN_USE and e not in record.commitments
     )

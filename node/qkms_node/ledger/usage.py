@@ -51,6 +51,12 @@ def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:
             raise Refusal("VERSION_STAGED", f"{name} is staged: it is not used before it is activated")
         case VersionState.DEACTIVATED if version.version != key.primary:
             require_primary(key, version.version)
+        case VersionState.DEACTIVATED:
+            raise Refusal(
+                "VERSION_DISABLED",
+                f"{name} is DEACTIVATED: it only decrypts and verifies; rotate the key, or use another",
+                state=version.state.name,
+            )
         case VersionState.COMPROMISED:
             if use is Use.PROCESS and key.allow_compromised_decrypt:
                 return

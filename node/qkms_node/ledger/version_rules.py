@@ -1,4 +1,4 @@
-"""Rules for commands on single versions: disable, mark as compromised, destroy, restore.
+"""Rules for commands on single versions: deactivate, disable, mark as compromised, destroy, restore.
 
 `transitions` defines which steps a state allows. A step that leads to the version's
 current state is a repetition: it changes nothing, and the outcome notes that.
@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from qkms_node.ledger.commands import (
     CompromiseVersion,
+    DeactivateVersion,
     DestroyVersion,
     DisableVersion,
     EnableVersion,
@@ -16,12 +17,27 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.key_conditions import public, require_unprotected
 from qkms_node.ledger.key_records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.key_rules import deactivated
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.state import Refusal, State
 from qkms_node.ledger.transitions import Step, next_state
 
 DESTROY = "destroy"
+
+
+@applies(DeactivateVersion)
+def deactivate_version(state: State, command: DeactivateVersion) -> Outcome:
+    """Deactivates the primary version, permanently, and stops automatic rotation until the key has a new one.
+
+    A version that is suspended or scheduled for destruction keeps its state, and is DEACTIVATED once enabled.
+    """
+    key = state.key(command.key_id)
+    version = state.version(command.key_id, command.version)
+    target = allowed(key, version, Step.DEACTIVATE)
+    if key.deactivate_ms or key.primary != version.version:
+        return Outcome(state.revision, note="already deactivated", key=key, version=public(version))
+    return store(state, deactivated(state, key), replace(version, state=target))
 
 
 @applies(DisableVersion)
@@ -32,9 +48,10 @@ def disable_version(state: State, command: DisableVersion) -> Outcome:
 
 @applies(EnableVersion)
 def enable_version(state: State, command: EnableVersion) -> Outcome:
-    """Reverses a suspension: the primary version becomes ACTIVE, any other DEACTIVATED."""
-    primary = state.key(command.key_id).primary == command.version
-    return _step(state, command.key_id, command.version, Step.ENABLE_PRIMARY if primary else Step.ENABLE)
+    """Reverses a suspension: a version becomes ACTIVE if it is primary and was never deactivated."""
+    key = state.key(command.key_id)
+    protects = key.primary == command.version and not key.deactivate_ms
+    return _step(state, command.key_id, command.version, Step.ENABLE_PRIMARY if protects else Step.ENABLE)
 
 
 @applies(CompromiseVersion)

@@ -20,6 +20,7 @@ ENDING = (
     c.AbortVersion,
     c.CloseSession,
     c.CompromiseVersion,
+    c.DeactivateVersion,
     c.DeleteKey,
     c.DestroyVersion,
     c.DisableKey,

@@ -8,9 +8,11 @@ import asyncio
 from msgspec.structs import replace
 
 from qkms_node.access.guard import Guard
+from qkms_node.ledger.cluster_version import cluster_version
 from qkms_node.ledger.commands import (
     CompromiseVersion,
     CreateKey,
+    DeactivateVersion,
     DeleteKey,
     DestroyVersion,
     DisableKey,
@@ -104,6 +106,16 @@ class Keys:
         """Disables, enables or restores a version; `action` is one of VERSION_CHANGES."""
         self._guard.require(request.principal, action, key_id)
         return await self._proposer.effect(VERSION_CHANGES[action](request, key_id, version))
+
+    def can_deactivate(self) -> bool:
+        """Whether every member can apply `deactivate`; until then it raises NOT_COMMITTED."""
+        with self._store.view() as state:
+            return cluster_version(state) >= 6
+
+    async def deactivate(self, command: DeactivateVersion) -> Outcome:
+        """Ends the use of a version for new data, permanently. Raises QkmsError."""
+        self._guard.require(command.request.principal, "keys.update", command.key_id)
+        return await self._proposer.effect(command)
 
     async def compromise(self, request: Request, key_id: str, version: int, reason: str) -> Outcome:
         """Marks a version as compromised, permanently."""

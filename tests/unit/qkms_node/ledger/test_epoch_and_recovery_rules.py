@@ -5,6 +5,7 @@ import pytest
 from ledger_world import NODES, World, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.cluster_version import needed
 from qkms_node.ledger.member_records import MemberRecord, MemberRole
 from qkms_node.ledger.rewrap_rules import uses
 from qkms_node.ledger.root_records import EpochState
@@ -185,6 +186,21 @@ def test_a_backup_replaces_an_empty_ledger_in_one_entry(same_cluster: bool) -> N
     assert world.do(finish(3, same_cluster)).note == "already restored"
     assert world.do(c.RestorePart("r", 0, (), commitments)).note == "already there"
     refused(world, c.RestorePart("another", 0, ()), "CLUSTER_NOT_EMPTY")
+
+
+@pytest.mark.parametrize(
+    ("of_backup", "of_cluster", "code"),
+    [(3, 5, ""), (5, 5, ""), (6, 5, "BACKUP_REJECTED"), (5, 6, ""), (6, 6, "")],
+)
+def test_restore_needs_the_cluster_version_of_the_backup(of_backup: int, of_cluster: int, code: str) -> None:
+    source, world = seeded(), seeded()
+    source.do(c.RaiseVersion(of_backup))
+    source.create()
+    world.do(c.RaiseVersion(of_cluster))
+    world.do(c.RestorePart("r", 0, tuple(snapshot(source.state)), {1: b"own"}))
+    assert needed(finish(1)) <= of_cluster
+    assert world.do(finish(1)).code == code
+    assert bool(world.state.keys) == (not code)
 
 
 def test_a_restore_keeps_scheduled_actions_and_ended_epochs() -> None:

@@ -30,7 +30,7 @@ class KeysInAnyOrder(RuleBasedStateMachine):
             *(c.CreateKey, c.UpdateKey, c.DisableKey, c.EnableKey, c.DeleteKey, c.RotateKey, c.StageVersion),
             *(c.ValidateVersion, c.ActivateVersion, c.AbortVersion, c.ConfirmVersion, c.RejectVersion),
             *(c.DisableVersion, c.EnableVersion, c.CompromiseVersion, c.DestroyVersion, c.RestoreVersion),
-            *(c.OpenImport, c.ImportVersion, c.AdvanceTime),
+            *(c.DeactivateVersion, c.OpenImport, c.ImportVersion, c.AdvanceTime),
         }
     )
 
@@ -171,6 +171,11 @@ class KeysInAnyOrder(RuleBasedStateMachine):
         self.do(
             c.AbortVersion(request(), key_id, number, "why"), self.expect(key_id, self.key(key_id).abort(number))
         )
+
+    @rule(key_id=names, number=numbers)
+    def deactivate(self, key_id: str, number: int) -> None:
+        code = self.expect(key_id, self.key(key_id).deactivate(number))
+        self.do(c.DeactivateVersion(request(), key_id, number), code)
 
     @rule(key_id=names, number=numbers)
     def disable(self, key_id: str, number: int) -> None:

@@ -16,6 +16,7 @@ STATES = list(S)
 
 # The client commands that are allowed or refused by the table alone, for a version that is not primary.
 COMMANDS: dict[Step, type[c.Mutation]] = {
+    Step.DEACTIVATE: c.DeactivateVersion,
     Step.DISABLE: c.DisableVersion,
     Step.ENABLE: c.EnableVersion,
     Step.COMPROMISE: c.CompromiseVersion,
@@ -57,6 +58,8 @@ def command_of(step: Step, version: int) -> c.AnyCommand:
             return c.CompromiseVersion(request(), "payments", version, "why")
         case Step.ABORT:
             return c.AbortVersion(request(), "payments", version, "why")
+        case Step.DEACTIVATE:
+            return c.DeactivateVersion(request(), "payments", version)
         case Step.DISABLE:
             return c.DisableVersion(request(), "payments", version)
         case Step.ENABLE:
