@@ -14,17 +14,12 @@ from typing import Any, ClassVar
 
 from qkms.programs.pem import load_tls
 from qkms.programs.redaction import redact
+from qkms.tls import TlsFilesError as TlsFilesError
 from qkms_qkd.identity import identities, normal_identity
 
 OLD_CIPHERS = "DEFAULT:@SECLEVEL=1"
 """Also allows what older devices use: RSA key exchange, CBC with SHA-1, RSA keys of 1024 bits."""
 _SHOWN = 8
-
-
-class TlsFilesError(Exception):
-    """TLS material could not be loaded; the message names the files."""
-
-    code = "TLS_FILES"
 
 
 @dataclass(frozen=True, slots=True)

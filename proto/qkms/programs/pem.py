@@ -51,13 +51,13 @@ def read_pem(source: PemSource) -> bytes:
 
 def load_tls(context: ssl.SSLContext, ca: PemSource, certificate: PemSource, private_key: PemSource) -> None:
     """Makes `context` trust `ca` and present `certificate`. Raises OSError, which includes ssl.SSLError."""
-    with _as_file(ca) as ca_file, _as_file(certificate) as certificate_file, _as_file(private_key) as key_file:
+    with as_file(ca) as ca_file, as_file(certificate) as certificate_file, as_file(private_key) as key_file:
         context.load_verify_locations(ca_file)
         context.load_cert_chain(certificate_file, key_file, _refuse_passphrase)
 
 
 @contextmanager
-def _as_file(source: PemSource) -> Iterator[Path]:
+def as_file(source: PemSource) -> Iterator[Path]:
     """Yields a file with the normalized content, because `ssl` loads keys only from files."""
     content = source.read_bytes()
     normalized = normalize_pem(content)
