@@ -1,10 +1,8 @@
 """Implements `qkms-node serve`: runs a node until it is asked to stop."""
 
 import asyncio
-import ctypes
 import gc
 import logging
-import resource
 import signal
 import sys
 from collections.abc import Coroutine
@@ -17,18 +15,17 @@ from qkms.programs.folders import held_folder
 from qkms.programs.notify import notify
 from qkms_node.config import Config
 from qkms_node.descriptors import raise_limit
+from qkms_node.memory_protection import protect_memory
 from qkms_node.node import Node
 from qkms_node.reloading import reload
 from qkms_node.tls_files import settle
 from qkms_node.wiring import make_links, replica_maker
 
-PR_SET_DUMPABLE = 4
-
 
 def serve(config: Config, path: Path) -> None:
     """Returns when the node has stopped on request; exits with 1 if it failed. `path`: the file of `config`."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there is something to reload
-    _protect_memory()
+    protect_memory()
     raise_limit()
     _log_as_json(config)
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
@@ -67,13 +64,6 @@ def _run(main: Coroutine[Any, Any, None]) -> None:
         asyncio.run(main)
     else:
         uvloop.run(main)
-
-
-def _protect_memory() -> None:
-    """Prevents core files, and tracing by the user's other processes: both would expose key material."""
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(PR_SET_DUMPABLE, 0, 0, 0, 0)
 
 
 def _log_as_json(config: Config) -> None:

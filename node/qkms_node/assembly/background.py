@@ -56,10 +56,12 @@ class Background:
         self.versions = Versions(store, roots, freshness)
         base.metrics.collect_from(CacheState(self.versions.cache_use))
         self.plans = Plans(base.guard, self.versions, store, roots)
-        self._factory = VersionFactory(store, roots)
+        self._factory = VersionFactory(store, roots, base.work)
         self.materials = Materials(store, roots, self._factory, proposer, freshness)
         self._rotator = Rotator(replica, store, self.materials, proposer, now_ms)
-        self.audit = Audit(config, base.guard, store, roots, proposer, freshness, base.calls, base.spool)
+        self.audit = Audit(
+            config, base.guard, store, roots, proposer, freshness, base.calls, base.spool, base.work
+        )
         self.upkeep = Upkeep(
             replica,
             store,
@@ -106,6 +108,7 @@ class Background:
         self.plans.wipe()
         self.versions.wipe()
         self._factory.wipe()
+        self._base.work.wipe()
 
 
 def make_ca(config: Config) -> SigningCa | None:

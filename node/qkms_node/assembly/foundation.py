@@ -30,12 +30,14 @@ from qkms_node.service.qkd.monitoring.scraped import scraped
 from qkms_node.service.refusals import RefusalCheck
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.work import WorkQueue
 from qkms_node.telemetry.audit import AuditState
 from qkms_node.telemetry.links import LinkState
 from qkms_node.telemetry.measured import MeasuredReplica
 from qkms_node.telemetry.metrics import Metrics
 from qkms_node.telemetry.state import CapacityState, NodeState
 from qkms_node.telemetry.traces import NoSpans, OtlpSpans, Spans
+from qkms_node.telemetry.work import WorkState
 
 
 class Foundation:
@@ -52,6 +54,8 @@ class Foundation:
         self.calls = CallLog(files, config.audit.on_failure == "refuse", now_ms, loop)
         self.store = LedgerStore(loop, self.spool, config.node.data_dir)
         self.metrics = Metrics()
+        self.work = WorkQueue()
+        self.metrics.collect_from(WorkState(self.work.use))
         self.spans = make_spans(config)
         self.replica = MeasuredReplica(make_replica(self.store), self.metrics, self.spans)
         self.metrics.collect_from(AuditState(self.calls, self.spool, self.store.view))
@@ -102,6 +106,7 @@ class Foundation:
 
     def close(self) -> None:
         """Closes the files and wipes the roots; stop the replica first."""
+        self.work.close()
         self.calls.close()
         self.spool.close()
         self.spans.close()

@@ -181,7 +181,9 @@ class Listeners:
         proposer, freshness = base.proposer, base.freshness
         keys = Keys(guard, store, proposer, freshness, materials)
         staging = Staging(guard, base.replica, store, proposer, freshness, materials)
-        import_export = ImportExport(guard, base.replica, store, roots, self._background.versions, materials)
+        import_export = ImportExport(
+            guard, base.replica, store, roots, self._background.versions, materials, base.work
+        )
         sessions = Sessions(guard, store, roots, proposer, freshness)
         keeping = KeyServicer(keys, staging, import_export, self._watch, self._headers, base.config.limits)
         key_pb2_grpc.add_KeyServiceServicer_to_server(keeping, server)

@@ -8,7 +8,7 @@ so RSA has separate entries for signatures and encryption.
 from collections.abc import Mapping
 
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, mlkem
-from cryptography.hazmat.primitives.hashes import SHA256, SHA384
+from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
 
 from qkms_node.keys.kem import MlKem, X25519MlKem768
 from qkms_node.keys.mac import Hmac
@@ -26,17 +26,17 @@ from qkms_node.keys.slh_dsa import SLH_DSA_SHA2_128F, SLH_DSA_SHA2_192F
 
 SEALING: Mapping[str, SealingScheme] = {"AES_256_GCM": SealingScheme()}
 
-MACS: Mapping[str, MacScheme] = {"HMAC_SHA256": Hmac("sha256"), "HMAC_SHA512": Hmac("sha512")}
+MACS: Mapping[str, MacScheme] = {"HMAC_SHA256": Hmac(SHA256()), "HMAC_SHA512": Hmac(SHA512())}
 
 SIGNATURES: Mapping[str, SignatureScheme] = {
     "ED25519": Ed25519(),
-    "ECDSA_P256_SHA256": Ecdsa(ec.SECP256R1(), SHA256()),
-    "ECDSA_P384_SHA384": Ecdsa(ec.SECP384R1(), SHA384()),
+    "ECDSA_P256_SHA256": Ecdsa(ec.SECP256R1(), SHA256(), {}),
+    "ECDSA_P384_SHA384": Ecdsa(ec.SECP384R1(), SHA384(), {"sign": 0.4, "verify": 0.7}),
     "RSA_3072_PSS_SHA256": RsaPss(3072),
     "RSA_4096_PSS_SHA256": RsaPss(4096),
-    "ML_DSA_44": MlDsa(mldsa.MLDSA44PrivateKey),
-    "ML_DSA_65": MlDsa(mldsa.MLDSA65PrivateKey),
-    "ML_DSA_87": MlDsa(mldsa.MLDSA87PrivateKey),
+    "ML_DSA_44": MlDsa(mldsa.MLDSA44PrivateKey, {"sign": 0.8}),
+    "ML_DSA_65": MlDsa(mldsa.MLDSA65PrivateKey, {"sign": 1.3}),
+    "ML_DSA_87": MlDsa(mldsa.MLDSA87PrivateKey, {"sign": 1.5, "verify": 0.35}),
     "SLH_DSA_SHA2_128F": SLH_DSA_SHA2_128F,
     "SLH_DSA_SHA2_192F": SLH_DSA_SHA2_192F,
 }

@@ -18,7 +18,7 @@ from qkms.wrapping import Method, WrappingPrivateKey
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.encoding import ENCODINGS
 from qkms_node.keys.errors import MaterialRejected, WrapRejected
-from qkms_node.keys.scheme import RandomBytes
+from qkms_node.keys.scheme import RandomBytes, holds_gil
 from qkms_node.keys.secret import KeyEncryptionKey, VersionSecret
 
 _NONCE = bytes(12)
@@ -52,6 +52,7 @@ def open_import_key(kek: KeyEncryptionKey, sealed: bytes, bound: ImportBinding) 
         raise WrapRejected(f"{bound.purpose}: the key cannot be opened under root epoch {bound.epoch}") from error
 
 
+@holds_gil
 def imported_material(algorithm: str, outside: bytes, random: RandomBytes) -> VersionSecret:
     """Converts external bytes to a version's material. RSA takes a second. Raises MaterialRejected."""
     try:

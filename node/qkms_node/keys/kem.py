@@ -5,15 +5,16 @@ bytes) follows. The public half of ML-KEM is a SubjectPublicKeyInfo (RFC 9935); 
 of the hybrid is raw, because it has no object identifier.
 """
 
+from collections.abc import Callable
 from typing import Any, cast
 
 from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PrivateKey, MLKEM768PublicKey
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_der_public_key
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from qkms.errors import CiphertextMalformed, CiphertextRejected, KemRejected
 from qkms.hybrid import CIPHERTEXT_BYTES, hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
 from qkms.kem import MLKEM_SEED_BYTES, X25519_BYTES, HybridPrivateKey
-from qkms_node.keys.scheme import KemScheme, RandomBytes
+from qkms_node.keys.scheme import KemScheme, RandomBytes, loaded_public
 from qkms_node.keys.secret import VersionSecret
 
 
@@ -21,7 +22,7 @@ class MlKem(KemScheme):
     """ML-KEM of one parameter set."""
 
     def __init__(self, private: Any, ciphertext_bytes: int) -> None:
-        self._private_type = private
+        self._load: Callable[[memoryview], MLKEM768PrivateKey] = private.from_seed_bytes
         self._ciphertext_bytes = ciphertext_bytes
 
     def draw(self, random: RandomBytes) -> VersionSecret:
@@ -30,21 +31,18 @@ class MlKem(KemScheme):
 
     def public_key(self, material: VersionSecret) -> bytes:
         """SubjectPublicKeyInfo."""
-        public = self._private(material).public_key()
+        public = material.loaded(self._load).public_key()
         return public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
     def encapsulate(self, public_key: bytes) -> tuple[bytes, bytes]:
         """A ciphertext of 1088 or 1568 bytes and the shared secret of 32 bytes (FIPS 203, 7.2)."""
-        secret, ciphertext = cast(MLKEM768PublicKey, load_der_public_key(public_key)).encapsulate()
+        secret, ciphertext = cast(MLKEM768PublicKey, loaded_public(public_key)).encapsulate()
         return ciphertext, secret
 
     def decapsulate(self, material: VersionSecret, ciphertext: bytes) -> bytes:
         """FIPS 203, 7.3: a ciphertext for another key gives a different secret. Raises CiphertextMalformed."""
         _sized(ciphertext, self._ciphertext_bytes)
-        return self._private(material).decapsulate(ciphertext)
-
-    def _private(self, material: VersionSecret) -> MLKEM768PrivateKey:
-        return cast(MLKEM768PrivateKey, self._private_type.from_seed_bytes(material.reveal()))
+        return material.loaded(self._load).decapsulate(ciphertext)
 
 
 class X25519MlKem768(KemScheme):
@@ -56,7 +54,7 @@ class X25519MlKem768(KemScheme):
 
     def public_key(self, material: VersionSecret) -> bytes:
         """The two public keys, 1216 bytes."""
-        return hybrid_public_bytes(_hybrid(material).public)
+        return hybrid_public_bytes(material.loaded(_load_hybrid).public)
 
     def encapsulate(self, public_key: bytes) -> tuple[bytes, bytes]:
         """A ciphertext of 1120 bytes and the shared secret of 32 bytes."""
@@ -66,13 +64,13 @@ class X25519MlKem768(KemScheme):
         """Raises CiphertextMalformed, or CiphertextRejected for an X25519 key of small order."""
         _sized(ciphertext, CIPHERTEXT_BYTES)
         try:
-            return hybrid_decapsulate(_hybrid(material), ciphertext)
+            return hybrid_decapsulate(material.loaded(_load_hybrid), ciphertext)
         except KemRejected as error:
             raise CiphertextRejected(str(error)) from error
 
 
-def _hybrid(material: VersionSecret) -> HybridPrivateKey:
-    return HybridPrivateKey.from_bytes(bytes(material.reveal()))
+def _load_hybrid(material: memoryview) -> HybridPrivateKey:
+    return HybridPrivateKey.from_bytes(bytes(material))
 
 
 def _sized(ciphertext: bytes, size: int) -> None:

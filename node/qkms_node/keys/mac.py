@@ -5,26 +5,26 @@ caller who can request MACs of chosen data could compute derived keys. Only the 
 is derived from every kind of material, so the input whose MAC would reveal it is refused.
 """
 
-import hmac
-from typing import Literal
+from hmac import compare_digest
+
+from cryptography.hazmat.primitives.hashes import HashAlgorithm
+from cryptography.hazmat.primitives.hmac import HMAC
 
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.scheme import MacScheme, RandomBytes
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import CHECK_KEY_INPUT
 
-HASH_BYTES = {"sha256": 32, "sha512": 64}
-
 
 class Hmac(MacScheme):
     """HMAC with one hash and its full output of 32 or 64 bytes."""
 
-    def __init__(self, hash_name: Literal["sha256", "sha512"]) -> None:
-        self._hash = hash_name
+    def __init__(self, digest: HashAlgorithm) -> None:
+        self._digest = digest
 
     def draw(self, random: RandomBytes) -> VersionSecret:
         """A key as long as the hash; a longer one adds no security (NIST SP 800-107, 5.3.4)."""
-        return VersionSecret(random(HASH_BYTES[self._hash]))
+        return VersionSecret(random(self._digest.digest_size))
 
     def mac(self, material: VersionSecret, data: bytes) -> bytes:
         """The MAC, 32 or 64 bytes. Raises InputRefused for the one input that is reserved for check values."""
@@ -34,7 +34,12 @@ class Hmac(MacScheme):
 
     def verify(self, material: VersionSecret, data: bytes, mac: bytes) -> bool:
         """Returns True if `mac` is the full MAC of `data`; a truncated one does not match."""
-        return hmac.compare_digest(self._mac(material, data), mac)
+        return compare_digest(self._mac(material, data), mac)
 
     def _mac(self, material: VersionSecret, data: bytes) -> bytes:
-        return hmac.digest(bytes(material.reveal()), data, self._hash)
+        state = material.loaded(self._load).copy()
+        state.update(data)
+        return state.finalize()
+
+    def _load(self, material: memoryview) -> HMAC:
+        return HMAC(material, self._digest)

@@ -10,10 +10,8 @@
 | n does not come from Infineon's vulnerable library (CVE-2017-15361) | Nemec et al., CCS 2017 |
 | p and q are prime: Miller-Rabin, random bases | FIPS 186-5, B.3.1 |
 
-The library does most of these checks when it loads a key, but blocks every thread
-meanwhile. Here the longest step is one exponentiation, 15 ms at 4096 bits, so the
-checks can run in a thread while the node serves requests. They are not constant-time,
-but run only once per import, with random bases.
+The library does only some of these checks when it loads a key, and does not say which
+one failed. They are not constant-time, but run only once per import, with random bases.
 """
 
 import math

@@ -1,14 +1,16 @@
 """Interfaces of the key algorithms, one per family of operations.
 
-A scheme has no state: material and public halves are arguments. Library objects
-that hold a private key exist only during a call, because only the buffer of a
-`VersionSecret` can be wiped.
+A scheme has no state: material and public halves are arguments. The library's object
+for a private key belongs to its `VersionSecret`, and is released when that is wiped.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import ClassVar
+from functools import lru_cache
+from typing import Any, ClassVar, TypeVar
+
+from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.secret import VersionSecret
@@ -16,13 +18,33 @@ from qkms_node.keys.secret import VersionSecret
 RandomBytes = Callable[[int], bytes]
 """Returns the given number of fresh random bytes; passed as an argument, because this layer is pure."""
 
+F = TypeVar("F", bound=Callable[..., Any])
+
+CHEAP_MS = 0.1
+CACHED_PUBLIC_KEYS = 1_024
+
+
+def holds_gil(function: F) -> F:
+    """Marks a slow function that blocks all other threads, so that it is run in a worker process."""
+    function.holds_gil = True  # type: ignore[attr-defined]
+    return function
+
+
+@lru_cache(CACHED_PUBLIC_KEYS)
+def loaded_public(public_key: bytes) -> Any:
+    """The library's object for a SubjectPublicKeyInfo in DER."""
+    return load_der_public_key(public_key)
+
 
 class Scheme(ABC):
     """One algorithm. `operations`: readable names of the protocol methods that it supports."""
 
     operations: ClassVar[tuple[str, ...]]
-    slow_to_draw: ClassVar[bool] = False
-    """True if generating a key would block an event loop for too long."""
+    _costs_ms: Mapping[str, float] = {}
+
+    def cost_ms(self, operation: str) -> float:
+        """Estimated CPU time of "draw", "import", or a method such as "sign", with a loaded key."""
+        return self._costs_ms.get(operation, CHEAP_MS)
 
     @abstractmethod
     def draw(self, random: RandomBytes) -> VersionSecret:

@@ -9,7 +9,7 @@ gone. SECURITY.md lists what wiping does not reach (copies inside the libraries,
 
 from collections.abc import Callable
 from types import TracebackType
-from typing import ClassVar, NoReturn, Self, SupportsIndex
+from typing import Any, ClassVar, NoReturn, Self, SupportsIndex, TypeVar, cast
 
 from qkms.errors import InvalidInput
 from qkms.hkdf import Octets
@@ -18,6 +18,8 @@ from qkms_node.keys.errors import SecretWiped
 
 SECRET_BYTES = 32
 MAX_MATERIAL_BYTES = 4096
+
+K = TypeVar("K")
 
 
 class _Buffer(bytearray):
@@ -78,6 +80,11 @@ class Secret(Redacted):
             allowed = f"{least}" if least == most else f"{least} to {most}"
             raise InvalidInput(f"{cls.__name__} must have {allowed} bytes, not {size}")
 
+    @property
+    def wiped(self) -> bool:
+        """Whether `wipe` has begun."""
+        return self._wiped
+
     def reveal(self) -> memoryview:
         """A read-only view of the bytes, for one cryptographic call. Raises SecretWiped.
 
@@ -117,9 +124,28 @@ class KeyEncryptionKey(Secret):
 class VersionSecret(Secret):
     """The material of one key version, K_v: 32 to 4096 bytes in the encoding of its algorithm."""
 
-    __slots__ = ()
+    __slots__ = ("_loaded",)
 
     SIZES = range(SECRET_BYTES, MAX_MATERIAL_BYTES + 1)
+
+    def __init__(self, data: Octets) -> None:
+        super().__init__(data)
+        self._loaded: tuple[object, Any] | None = None
+
+    def loaded(self, load: Callable[[memoryview], K]) -> K:
+        """The library's key object that `load` makes of the material, kept until `wipe`. Raises SecretWiped."""
+        kept = self._loaded
+        if kept is None or kept[0] != load:
+            kept = self._loaded = (load, load(self.reveal()))
+            if self._wiped:  # by another thread, while this one was loading
+                self._loaded = None
+                raise SecretWiped("this VersionSecret has been wiped")
+        return cast(K, kept[1])
+
+    def wipe(self) -> None:
+        """Also releases the library's key object; OpenSSL zeroes private keys when it frees them."""
+        super().wipe()
+        self._loaded = None
 
 
 class EncryptionKey(Secret):

@@ -11,6 +11,7 @@ Ed25519ctx and Ed25519ph are not supported, because the library lacks them. The
 library generates the random nonces of ECDSA and never exposes them.
 """
 
+from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, cast
 
 from cryptography.exceptions import InvalidSignature
@@ -28,11 +29,10 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     PublicFormat,
     load_der_private_key,
-    load_der_public_key,
 )
 
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.scheme import Manner, RandomBytes, SignatureScheme
+from qkms_node.keys.scheme import Manner, RandomBytes, SignatureScheme, loaded_public
 from qkms_node.keys.secret import VersionSecret
 
 SEED_BYTES = 32
@@ -48,16 +48,16 @@ class Ed25519(SignatureScheme):
 
     def public_key(self, material: VersionSecret) -> bytes:
         """SubjectPublicKeyInfo (RFC 8410)."""
-        public = Ed25519PrivateKey.from_private_bytes(material.reveal()).public_key()
+        public = material.loaded(Ed25519PrivateKey.from_private_bytes).public_key()
         return public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
     def sign(self, material: VersionSecret, message: bytes, manner: Manner) -> bytes:
         """64 bytes."""
-        return Ed25519PrivateKey.from_private_bytes(material.reveal()).sign(message)
+        return material.loaded(Ed25519PrivateKey.from_private_bytes).sign(message)
 
     def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: Manner) -> bool:
         """RFC 8032, 5.1.7."""
-        public = cast(Ed25519PublicKey, load_der_public_key(public_key))
+        public: Ed25519PublicKey = loaded_public(public_key)
         try:
             public.verify(signature, message)
         except InvalidSignature:
@@ -70,9 +70,11 @@ class Ecdsa(SignatureScheme):
 
     has_raw = True
 
-    def __init__(self, curve: ec.EllipticCurve, digest: SHA256 | SHA384) -> None:
+    def __init__(self, curve: ec.EllipticCurve, digest: SHA256 | SHA384, costs_ms: Mapping[str, float]) -> None:
         self._curve = curve
-        self._digest = digest
+        self._costs_ms = costs_ms
+        self._of_message = ec.ECDSA(digest)
+        self._of_digest = ec.ECDSA(Prehashed(digest))
         self._scalar_bytes = curve.key_size // 8
         self.digest_bytes = digest.digest_size  # type: ignore[misc]
 
@@ -83,12 +85,12 @@ class Ecdsa(SignatureScheme):
 
     def public_key(self, material: VersionSecret) -> bytes:
         """SubjectPublicKeyInfo with the named curve (RFC 5480)."""
-        public = self._private(material).public_key()
+        public = material.loaded(_load_ecdsa).public_key()
         return public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
     def sign(self, material: VersionSecret, message: bytes, manner: Manner) -> bytes:
         """The signature in DER, or r || s of 64 or 96 bytes if `manner.raw`."""
-        signature = self._private(material).sign(message, self._algorithm(manner))
+        signature = material.loaded(_load_ecdsa).sign(message, self._algorithm(manner))
         if not manner.raw:
             return signature
         return b"".join(n.to_bytes(self._scalar_bytes, "big") for n in decode_dss_signature(signature))
@@ -101,18 +103,19 @@ class Ecdsa(SignatureScheme):
                 return False
             r, s = (int.from_bytes(part, "big") for part in (signature[:half], signature[half:]))
             signature = encode_dss_signature(r, s)
-        public = cast(ec.EllipticCurvePublicKey, load_der_public_key(public_key))
+        public: ec.EllipticCurvePublicKey = loaded_public(public_key)
         try:
             public.verify(signature, message, self._algorithm(manner))
         except InvalidSignature:
             return False
         return True
 
-    def _private(self, material: VersionSecret) -> ec.EllipticCurvePrivateKey:
-        return cast(ec.EllipticCurvePrivateKey, load_der_private_key(material.reveal(), None))
-
     def _algorithm(self, manner: Manner) -> ec.ECDSA:
-        return ec.ECDSA(Prehashed(self._digest) if manner.digested else self._digest)
+        return self._of_digest if manner.digested else self._of_message
+
+
+def _load_ecdsa(material: memoryview) -> ec.EllipticCurvePrivateKey:
+    return cast(ec.EllipticCurvePrivateKey, load_der_private_key(material, None))
 
 
 class MlDsa(SignatureScheme):
@@ -121,8 +124,9 @@ class MlDsa(SignatureScheme):
     digest_bytes = MU_BYTES
     context_bytes: ClassVar[int] = 255
 
-    def __init__(self, private: Any) -> None:
-        self._private_type = private
+    def __init__(self, private: Any, costs_ms: Mapping[str, float]) -> None:
+        self._load: Callable[[memoryview], mldsa.MLDSA65PrivateKey] = private.from_seed_bytes
+        self._costs_ms = costs_ms
 
     def draw(self, random: RandomBytes) -> VersionSecret:
         """The seed xi of 32 bytes."""
@@ -130,17 +134,17 @@ class MlDsa(SignatureScheme):
 
     def public_key(self, material: VersionSecret) -> bytes:
         """SubjectPublicKeyInfo (RFC 9881)."""
-        public = self._private(material).public_key()
+        public = material.loaded(self._load).public_key()
         return public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
     def sign(self, material: VersionSecret, message: bytes, manner: Manner) -> bytes:
         """The signature of FIPS 204, 7.2."""
-        private = self._private(material)
+        private = material.loaded(self._load)
         return private.sign_mu(message) if manner.digested else private.sign(message, manner.context)
 
     def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: Manner) -> bool:
         """FIPS 204, 5.3."""
-        public = cast(mldsa.MLDSA65PublicKey, load_der_public_key(public_key))
+        public: mldsa.MLDSA65PublicKey = loaded_public(public_key)
         try:
             if manner.digested:
                 public.verify_mu(signature, message)
@@ -155,6 +159,3 @@ class MlDsa(SignatureScheme):
         super().check(message, manner)
         if manner.digested and manner.context:
             raise InputRefused("context", "is already part of the digest mu; send a context only with a message")
-
-    def _private(self, material: VersionSecret) -> mldsa.MLDSA65PrivateKey:
-        return cast(mldsa.MLDSA65PrivateKey, self._private_type.from_seed_bytes(material.reveal()))

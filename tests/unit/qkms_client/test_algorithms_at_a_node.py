@@ -55,7 +55,7 @@ def keys(owner: Client) -> Mapping[str, str]:
         made[algorithm.value] = owner.create_key(
             f"key-{uuid4().hex[:12]}", algorithm=algorithm, timeout=patient(60)
         ).key_id
-        if not ALGORITHMS[algorithm].slow_to_draw:
+        if "RSA" not in algorithm:
             owner.rotate_key(made[algorithm.value], expected_primary_version=1)
     return made
 

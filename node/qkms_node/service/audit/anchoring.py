@@ -32,6 +32,7 @@ from qkms_node.service.proposer import Proposer
 from qkms_node.service.proposer import request as make_request
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.seal import SealError
+from qkms_node.service.work import WorkQueue
 
 log = structlog.get_logger(__name__)
 
@@ -52,6 +53,7 @@ class Audit:
         freshness: Freshness,
         calls: CallLog,
         spool: Spool,
+        work: WorkQueue,
     ) -> None:
         self._config = config
         self._guard = guard
@@ -61,6 +63,7 @@ class Audit:
         self._freshness = freshness
         self._calls = calls
         self._spool = spool
+        self._work = work
         self._folder = config.node.data_dir / FOLDER
         self._key: AuditKey | None = None
         self._trouble = ""
@@ -85,7 +88,7 @@ class Audit:
         """Returns up to `limit` records after number `after`. Raises QkmsError."""
         self._guard.require(principal, "audit.query")
         try:
-            return await asyncio.to_thread(self._page, chain, wanted, after, limit)
+            return await self._work.read(principal, self._page, chain, wanted, after, limit)
         except OSError as error:
             why = f"the audit of {self.node_id} {unreadable(error)}; fix the cause, or ask another node"
             raise QkmsError("AUDIT_UNAVAILABLE", why) from None
@@ -93,7 +96,7 @@ class Audit:
     async def verify(self, principal: str) -> list[Verdict]:
         """Verifies this node's files against the ledger and its anchors."""
         self._guard.require(principal, "audit.verify")
-        return await asyncio.to_thread(self._verify)
+        return await self._work.read(principal, self._verify)
 
     def heads(self, principal: str) -> tuple[Head, SignedHead]:
         """Returns the heads of the mutations and of this node's calls, signed if the audit key is open."""

@@ -1,14 +1,14 @@
 """Use cases for importing and exporting key material: always wrapped, never in clear outside this process."""
 
-import asyncio
 import secrets
 import uuid
 
 from qkms.errors import InvalidInput
-from qkms.wrapping import Method, WrappingPrivateKey, WrappingRejected, wrap
+from qkms.wrapping import RSA_BITS, Method, WrappingPrivateKey, WrappingRejected, wrap
 from qkms_node.access.guard import Guard
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.importing import (
     ImportBinding,
@@ -28,8 +28,11 @@ from qkms_node.service.keys.staging import voters
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.work import WorkQueue
 
 IMPORT_TTL_MS = 3_600_000
+WRAP_MS = 1.0
+UNWRAP_MS = 6.0
 
 _NOTHING = NewVersion(0, 0, b"", b"")
 
@@ -45,6 +48,7 @@ class ImportExport:
         roots: RootStore,
         versions: Versions,
         materials: Materials,
+        work: WorkQueue,
     ) -> None:
         self._guard = guard
         self._replica = replica
@@ -52,13 +56,14 @@ class ImportExport:
         self._roots = roots
         self._versions = versions
         self._materials = materials
-        self._slowly = asyncio.Semaphore(1)
+        self._work = work
 
     async def open_import(self, request: Request, key_id: str, method: Method) -> Outcome:
         """Creates a one-time wrapping key, stored in the ledger under the key encryption key. Raises QkmsError."""
         self._guard.require(request.principal, "keys.import", key_id)
-        # In a thread: generating an RSA key takes a second and would block the event loop.
-        private = await asyncio.to_thread(WrappingPrivateKey.generate, method)
+        private = await self._work.run(
+            request.principal, _generation_ms(method), WrappingPrivateKey.generate, method
+        )
 
         async def propose() -> OpenImport:
             with self._store.view() as state:
@@ -76,7 +81,7 @@ class ImportExport:
         self._guard.require(request.principal, "keys.import", key_id)
 
         async def propose() -> ImportVersion:
-            new = await self._taken_in(key_id, import_id, wrapped)
+            new = await self._taken_in(request.principal, key_id, import_id, wrapped)
             return ImportVersion(request, key_id, import_id, new, voters(self._replica))
 
         return await self._materials.submit(propose)
@@ -100,14 +105,21 @@ class ImportExport:
                 f"keys/{key_id} was not created exportable, and that cannot be changed; its material stays here",
                 name=f"keys/{key_id}",
             )
+        purpose = f"keys/{key_id}/versions/{version.version}"
         with self._materials.open(key, version, root) as material:
             try:
-                purpose = f"keys/{key_id}/versions/{version.version}"
-                return wrap(method, public, exported_material(key.algorithm, material), purpose), version
+                wrapped = await self._work.run(
+                    principal, WRAP_MS, _wrapped, material, key.algorithm, method, public, purpose
+                )
             except (WrappingRejected, InvalidInput) as error:
                 raise InvalidField("public_key", str(error), code="WRAPPING_REJECTED") from error
+        # Access may have been withdrawn, or the version disabled, while the job was queued.
+        self._guard.still(principal, "keys.export", key_id)
+        with self._store.view() as state:
+            version_for(state, key_id, version.version, Use.PROCESS)
+        return wrapped, version
 
-    async def _taken_in(self, key_id: str, import_id: str, wrapped: bytes) -> NewVersion:
+    async def _taken_in(self, principal: str, key_id: str, import_id: str, wrapped: bytes) -> NewVersion:
         with self._store.view() as state:
             key = state.key(key_id)
             known = state.wrappings.get(key_id)
@@ -116,18 +128,26 @@ class ImportExport:
             # Already used, perhaps by this very request: the ledger then repeats its answer, or refuses.
             return _NOTHING
         private = open_import_key(self._roots.kek(root), known.sealed, _binding(known))
-        # In a thread, one at a time: checking the factors of an RSA key takes a second.
-        async with self._slowly:
-            material = await asyncio.to_thread(_opened, private, wrapped, _binding(known).purpose, key.algorithm)
+        cost_ms = ALGORITHMS[key.algorithm].cost_ms("import")
+        try:
+            outside = await self._work.run(principal, UNWRAP_MS, private.unwrap, wrapped, _binding(known).purpose)
+            self._roots.root(root)  # raises if the node was sealed meanwhile
+            material = await self._work.run(
+                principal, cost_ms, imported_material, key.algorithm, outside, secrets.token_bytes
+            )
+        except (WrappingRejected, MaterialRejected) as error:
+            raise InvalidField("wrapped_material", str(error), code=error.code) from None
         with material:
             return self._materials.wrap(material, key_id, key.version_count + 1, key.algorithm)
 
 
-def _opened(private: WrappingPrivateKey, wrapped: bytes, purpose: str, algorithm: str) -> VersionSecret:
-    try:
-        return imported_material(algorithm, private.unwrap(wrapped, purpose), secrets.token_bytes)
-    except (WrappingRejected, MaterialRejected) as error:
-        raise InvalidField("wrapped_material", str(error), code=error.code) from None
+def _generation_ms(method: Method) -> float:
+    bits = RSA_BITS.get(method)
+    return ALGORITHMS[f"RSA_{bits}_OAEP_SHA256" if bits else "ML_KEM_768"].cost_ms("draw")
+
+
+def _wrapped(material: VersionSecret, algorithm: str, method: Method, public: bytes, purpose: str) -> bytes:
+    return wrap(method, public, exported_material(algorithm, material), purpose)
 
 
 def _binding(known: WrappingRecord) -> ImportBinding:

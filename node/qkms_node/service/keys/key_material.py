@@ -42,9 +42,9 @@ class Materials:
         self._proposer = proposer
         self._freshness = freshness
 
-    async def draw(self, key_id: str, version: int, algorithm: str) -> NewVersion:
-        """Generates random material. Raises QkmsError ROOT_NOT_READY."""
-        return await self._factory.draw(key_id, version, algorithm)
+    async def draw(self, principal: str, key_id: str, version: int, algorithm: str) -> NewVersion:
+        """Generates random material. Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED."""
+        return await self._factory.draw(principal, key_id, version, algorithm)
 
     def wrap(self, material: VersionSecret, key_id: str, version: int, algorithm: str) -> NewVersion:
         """Validates material and wraps it for a proposal. Raises QkmsError ROOT_NOT_READY."""

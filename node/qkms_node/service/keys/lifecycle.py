@@ -71,7 +71,8 @@ class Keys:
         async def propose() -> CreateKey:
             if not with_version:
                 return command
-            return replace(command, new=await self._materials.draw(command.key_id, 1, command.algorithm))
+            new = await self._materials.draw(command.request.principal, command.key_id, 1, command.algorithm)
+            return replace(command, new=new)
 
         return await self._materials.submit(propose)
 
@@ -82,7 +83,7 @@ class Keys:
         async def propose() -> RotateKey:
             with self._store.view() as state:
                 key = state.key(key_id)
-            new = await self._materials.draw(key_id, key.version_count + 1, key.algorithm)
+            new = await self._materials.draw(request.principal, key_id, key.version_count + 1, key.algorithm)
             return RotateKey(request, key_id, expected_primary, new)
 
         return await self._materials.submit(propose)

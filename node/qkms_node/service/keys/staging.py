@@ -47,7 +47,7 @@ class Staging:
         async def propose() -> StageVersion:
             with self._store.view() as state:
                 key = state.key(key_id)
-            new = await self._materials.draw(key_id, key.version_count + 1, key.algorithm)
+            new = await self._materials.draw(request.principal, key_id, key.version_count + 1, key.algorithm)
             return StageVersion(request, key_id, new, voters(self._replica))
 
         return await self._materials.submit(propose)

@@ -1,12 +1,11 @@
 """Generates new key versions: wraps them under the active root epoch, then opens and compares them.
 
-A version that cannot be opened, or whose public key does not match its material, is never proposed. RSA keys take
-seconds to generate. That happens in a thread, for one caller at a time, so that creating keys cannot use every
-CPU.
+A version that cannot be opened, or whose public key does not match its material, is never proposed. Slow keys are
+generated in the work queue.
 """
 
-import asyncio
 import secrets
+from collections import defaultdict
 
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
@@ -17,21 +16,21 @@ from qkms_node.keys.version import VersionBinding, check_value, check_version, u
 from qkms_node.ledger.commands import NewVersion
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.work import LONG_MS, WorkQueue
 
 
 class VersionFactory:
     """Generates key material for proposals."""
 
-    def __init__(self, store: LedgerStore, roots: RootStore) -> None:
+    def __init__(self, store: LedgerStore, roots: RootStore, work: WorkQueue) -> None:
         self._store = store
         self._roots = roots
-        self._slowly = asyncio.Semaphore(1)
-        self._begun: dict[str, asyncio.Task[VersionSecret]] = {}
+        self._work = work
+        self._generated: defaultdict[Scheme, list[VersionSecret]] = defaultdict(list)
 
-    async def draw(self, key_id: str, version: int, algorithm: str) -> NewVersion:
-        """Generates a version, ready to be proposed. Raises QkmsError ROOT_NOT_READY."""
-        scheme = ALGORITHMS[algorithm]
-        with await self._material(scheme, algorithm) as material:
+    async def draw(self, principal: str, key_id: str, version: int, algorithm: str) -> NewVersion:
+        """Generates a version, ready to be proposed. Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED."""
+        with await self._material(principal, ALGORITHMS[algorithm]) as material:
             # Look up the root afterwards: generating a key may take longer than an epoch lasts.
             return self.wrap(material, key_id, version, algorithm)
 
@@ -53,27 +52,22 @@ class VersionFactory:
         return NewVersion(version, root.epoch, wrapped, check, public)
 
     def wipe(self) -> None:
-        """Wipes material generated for callers that have left, including unfinished material when it is ready."""
-        while self._begun:
-            _, drawing = self._begun.popitem()
-            drawing.add_done_callback(_wipe_drawn)
+        """Wipes material generated for callers that have left. Unfinished material wipes itself when it is ready,
+        because nothing refers to it any more."""
+        while self._generated:
+            for material in self._generated.popitem()[1]:
+                material.wipe()
 
-    async def _material(self, scheme: Scheme, algorithm: str) -> VersionSecret:
-        if not scheme.slow_to_draw:
-            return scheme.draw(secrets.token_bytes)
-        async with self._slowly:
-            drawing = self._begun.pop(algorithm, None)
-            if drawing is None:
-                drawing = asyncio.create_task(asyncio.to_thread(scheme.draw, secrets.token_bytes))
-            try:
-                return await asyncio.shield(drawing)
-            except asyncio.CancelledError:
-                # A caller that gave up before the key was ready will retry. Keep the key for it:
-                # on a slow machine, no caller would succeed if each attempt started from scratch.
-                self._begun[algorithm] = drawing
-                raise
+    async def _material(self, principal: str, scheme: Scheme) -> VersionSecret:
+        cost_ms = scheme.cost_ms("draw")
+        if cost_ms < LONG_MS:
+            return await self._work.run(principal, cost_ms, scheme.draw, secrets.token_bytes)
+        # A key whose caller gave up stays in the list for the next one: on a slow machine, no caller would succeed
+        # if each attempt started from scratch.
+        while not (generated := self._generated[scheme]):
+            await self._work.run(principal, cost_ms, _generate, scheme, generated)
+        return generated.pop()
 
 
-def _wipe_drawn(drawing: asyncio.Task[VersionSecret]) -> None:
-    if not drawing.cancelled() and drawing.exception() is None:
-        drawing.result().wipe()
+def _generate(scheme: Scheme, generated: list[VersionSecret]) -> None:
+    generated.append(scheme.draw(secrets.token_bytes))

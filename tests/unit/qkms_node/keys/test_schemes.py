@@ -54,7 +54,7 @@ def test_wrapped_material_keeps_its_public_half(algorithm: str) -> None:
     assert check_value(other, "orders", 3, public) != check_value(material, "orders", 3, public)
 
 
-@pytest.mark.parametrize("algorithm", sorted(name for name in ALGORITHMS if not ALGORITHMS[name].slow_to_draw))
+@pytest.mark.parametrize("algorithm", sorted(name for name in ALGORITHMS if "RSA" not in name))
 def test_every_generated_key_is_different(algorithm: str) -> None:
     scheme = ALGORITHMS[algorithm]
     one, other = scheme.draw(token_bytes), scheme.draw(token_bytes)

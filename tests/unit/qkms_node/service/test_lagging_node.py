@@ -23,6 +23,7 @@ from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.work import WorkQueue
 
 BOUND = Wanted(Level.BOUNDED, 0, 60_000)
 CHECK = commitment(RootSecret(bytes(32)), "test", 1)
@@ -59,7 +60,7 @@ class Node:
         )
         self.roots.keep(1, CHECK, RootSecret(bytes(32)))
         freshness = Freshness(self.replica, self.store, 1.0)
-        factory = VersionFactory(self.store, self.roots)
+        factory = VersionFactory(self.store, self.roots, WorkQueue())
         self.materials = Materials(self.store, self.roots, factory, Proposer(self.replica, 1.0), freshness)
         versions = Versions(self.store, self.roots, freshness)
         self.crypto = Crypto(Guard([Rule(principals=("*",), actions=("*",))]), versions)
@@ -98,13 +99,13 @@ async def pair(tmp_path: Path) -> Pair:
         *(c.ConfirmRoot(1, n, CHECK) for n in NODES),
         c.ActivateRoot(1),
     )
-    new = await made.ahead.materials.draw("payments", 1, "AES_256_GCM")
+    new = await made.ahead.materials.draw("alice", "payments", 1, "AES_256_GCM")
     made.both(c.CreateKey(request(), "payments", "AES_256_GCM", 0, 0, {}, new))
     return made
 
 
 async def test_the_node_catches_up_on_a_version_it_knows_only_as_staged(pair: Pair) -> None:
-    new = await pair.ahead.materials.draw("payments", 2, "AES_256_GCM")
+    new = await pair.ahead.materials.draw("alice", "payments", 2, "AES_256_GCM")
     pair.both(c.StageVersion(request(), "payments", new, NODES))
     pair.later(
         *(c.ConfirmVersion("payments", 2, n, new.check_value, 10_000) for n in NODES[:2]),
@@ -116,7 +117,9 @@ async def test_the_node_catches_up_on_a_version_it_knows_only_as_staged(pair: Pa
 
 async def test_the_node_catches_up_on_an_unknown_version(pair: Pair) -> None:
     pair.later(
-        c.RotateKey(request(), "payments", 1, await pair.ahead.materials.draw("payments", 2, "AES_256_GCM"))
+        c.RotateKey(
+            request(), "payments", 1, await pair.ahead.materials.draw("alice", "payments", 2, "AES_256_GCM")
+        )
     )
     assert await pair.opened(await pair.sealed()) == b"data"
 
@@ -124,7 +127,9 @@ async def test_the_node_catches_up_on_an_unknown_version(pair: Pair) -> None:
 async def test_without_a_quorum_it_refuses_with_an_error_that_clients_retry_elsewhere(pair: Pair) -> None:
     pair.both(c.UpdateKey(request(), "payments", c.KeyChanges(max_staleness_ms=60_000)))
     pair.later(
-        c.RotateKey(request(), "payments", 1, await pair.ahead.materials.draw("payments", 2, "AES_256_GCM"))
+        c.RotateKey(
+            request(), "payments", 1, await pair.ahead.materials.draw("alice", "payments", 2, "AES_256_GCM")
+        )
     )
     sealed = await pair.sealed()
     pair.behind.replica.cut()

@@ -28,6 +28,7 @@ from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.work import WorkQueue
 
 ROOT = RootSecret(bytes(range(32)))
 PERIOD_MS = 60_000
@@ -46,7 +47,7 @@ class Site:
         self.materials = Materials(
             cluster.store,
             self.roots,
-            VersionFactory(cluster.store, self.roots),
+            VersionFactory(cluster.store, self.roots, WorkQueue()),
             cluster.proposer,
             cluster.freshness,
         )
@@ -98,12 +99,12 @@ class Cluster:
     async def create(
         self, rotation_period_ms: int = 0, *, key_id: str = "payments", prefer_qkd: bool = False
     ) -> None:
-        new = await self.sites["node-1"].materials.draw(key_id, 1, "AES_256_GCM")
+        new = await self.sites["node-1"].materials.draw("alice", key_id, 1, "AES_256_GCM")
         made = c.CreateKey(request(), key_id, "AES_256_GCM", 0, 0, {}, new, rotation_period_ms)
         await self.do(replace(made, prefer_qkd=prefer_qkd))
 
     async def stage(self, wrapped: bytes = b"", check_value: bytes = b"") -> None:
-        new = await self.sites["node-1"].materials.draw("payments", 2, "AES_256_GCM")
+        new = await self.sites["node-1"].materials.draw("alice", "payments", 2, "AES_256_GCM")
         new = c.NewVersion(2, 1, wrapped or new.wrapped, check_value or new.check_value)
         await self.do(c.StageVersion(request(), "payments", new, NODES))
 

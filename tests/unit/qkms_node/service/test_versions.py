@@ -10,6 +10,7 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
+from eventually import eventually
 from qkms_node.access.guard import Guard
 from qkms_node.config_sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
@@ -32,8 +33,9 @@ from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer, accepted
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.work import WorkQueue
 
-QUICK = sorted(name for name, scheme in ALGORITHMS.items() if not scheme.slow_to_draw)
+QUICK = sorted(name for name in ALGORITHMS if "RSA" not in name)
 
 
 def request() -> c.Request:
@@ -76,11 +78,13 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     ):
         accepted(await proposer.submit(command))
     guard = Guard((Rule(principals=("*",), actions=("*",)),))
-    factory, versions = VersionFactory(store, roots), Versions(store, roots, freshness)
+    work = WorkQueue()
+    factory, versions = VersionFactory(store, roots, work), Versions(store, roots, freshness)
     materials = Materials(store, roots, factory, proposer, freshness)
     keys, plans = Keys(guard, store, proposer, freshness, materials), Plans(guard, versions, store, roots)
     yield World(store, versions, factory, keys, plans)
     versions.wipe()
+    work.close()
 
 
 @pytest.mark.parametrize("algorithm", QUICK)
@@ -180,16 +184,17 @@ async def test_a_key_generated_for_a_cancelled_call_is_used_by_the_next(
         return draw(random)
 
     monkeypatch.setattr(scheme, "draw", counted)
-    left = asyncio.create_task(world.factory.draw("payments", 1, "RSA_3072_PSS_SHA256"))
+    left = asyncio.create_task(world.factory.draw("alice", "payments", 1, "RSA_3072_PSS_SHA256"))
     assert await asyncio.to_thread(begun.wait, 20)
     left.cancel()
     with pytest.raises(asyncio.CancelledError):
         await left
     cancelled.set()
-    new = await world.factory.draw("payments", 1, "RSA_3072_PSS_SHA256")
+    await eventually(lambda: asyncio.sleep(0, world.factory._generated[scheme]))
+    new = await world.factory.draw("alice", "payments", 1, "RSA_3072_PSS_SHA256")
     assert (new.version, drawn) == (1, 1)
     assert new.public_key
-    await world.factory.draw("payments", 2, "RSA_3072_PSS_SHA256")
+    await world.factory.draw("alice", "payments", 2, "RSA_3072_PSS_SHA256")
     assert drawn == 2, "a generated key is used once"
 
 
@@ -204,15 +209,14 @@ async def test_an_unused_generated_key_is_wiped_at_the_end(world: World, monkeyp
         return made[0]
 
     monkeypatch.setattr(scheme, "draw", kept)
-    left = asyncio.create_task(world.factory.draw("payments", 1, "RSA_3072_PSS_SHA256"))
+    left = asyncio.create_task(world.factory.draw("alice", "payments", 1, "RSA_3072_PSS_SHA256"))
     assert await asyncio.to_thread(begun.wait, 20)
     left.cancel()
     with pytest.raises(asyncio.CancelledError):
         await left
     cancelled.set()
-    [drawing] = world.factory._begun.values()
+    await eventually(lambda: asyncio.sleep(0, world.factory._generated[scheme]))
     world.factory.wipe()
-    await drawing
     with pytest.raises(SecretWiped):
         made[0].reveal()
 
