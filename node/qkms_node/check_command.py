@@ -20,6 +20,7 @@ from qkms.programs.leaf import host_names
 from qkms.programs.pem import read_pem
 from qkms.programs.pem_pair import PairInvalid, check_pair
 from qkms.programs.secret_files import exposure
+from qkms.tls import TlsFilesError
 from qkms_node import tls_files
 from qkms_node.access.rule_warnings import check_configured
 from qkms_node.ca import CaUnusable, SigningCa
@@ -113,9 +114,8 @@ def _certificate_errors(config: Config) -> Iterator[str]:
     except tls_files.TlsFilesInvalid as error:
         yield f"tls: {error}"
         return
-    except ssl.SSLError as error:
-        why = getattr(error, "verify_message", "") or error.reason
-        yield f"tls.certificate: other nodes would refuse {tls.certificate} under {tls.ca}: {why}"
+    except (ssl.SSLError, TlsFilesError) as error:
+        yield f"tls.certificate: other nodes would refuse {tls.certificate} under {tls.ca}: {error}"
         return
     try:
         names = x509.load_pem_x509_certificate(pem.certificate).extensions

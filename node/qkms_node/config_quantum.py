@@ -69,6 +69,8 @@ class SourceFields(Section, frozen=True):
     is set, otherwise the SPIFFE id of a KME under the cluster's own CA."""
     old_ciphers: bool = False
     """Also allows obsolete TLS ciphers."""
+    require_hybrid: bool = False
+    """Refuses a KME whose TLS lacks the post-quantum key exchange X25519MLKEM768."""
     take_turns: bool | None = None
     """Prevents the nodes at both ends from requesting keys at the same time. Must be equal at both ends; default:
     true if `ca` is set."""
@@ -87,7 +89,16 @@ class KmeSection(SourceFields, frozen=True, kw_only=True):
 
 
 SOURCE_FIELDS = SourceFields.__struct_fields__
-KME_FIELDS = ("ca", "certificate", "private_key", "kme_identity", "old_ciphers", "take_turns", "peer_ids")
+KME_FIELDS = (
+    "ca",
+    "certificate",
+    "private_key",
+    "kme_identity",
+    "old_ciphers",
+    "require_hybrid",
+    "take_turns",
+    "peer_ids",
+)
 
 
 class PrefetchSection(Section, frozen=True):

@@ -69,6 +69,8 @@ class RaftSection(Section, frozen=True):
     """Time after which such a key is replaced."""
     link_rekey_mib: Annotated[int, msgspec.Meta(ge=1, le=65_536)] = 1_024
     """Amount of traffic, in MiB, after which such a key is replaced."""
+    require_hybrid: bool = False
+    """Refuses members whose TLS lacks the post-quantum key exchange X25519MLKEM768."""
 
 
 class RpcSection(Section, frozen=True):

@@ -35,6 +35,8 @@ from qkms.programs.pem import normalize_pem
 from qkms.programs.redaction import redact
 from qkms.programs.saved_text import plain
 from qkms.redacted import Redacted
+from qkms.tls import Session, unverified_context
+from qkms.tls_adapter import shake_hands_over
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
 from qkms_node.config import load
@@ -138,28 +140,14 @@ def check_folder(config: Path, node_id: str) -> TlsPaths:
 
 def _shown(server: str) -> list[bytes]:
     """Returns the certificates (DER) that a TLS server presents. Verifies nothing and sends nothing."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    context.set_alpn_protocols(["h2"])
     try:
         host, port = split_address(server)
-        with (
-            socket.create_connection((host, port), CONNECT_S) as plain,
-            context.wrap_socket(plain, server_hostname=host) as tls,
-        ):
-            return _chain(tls)
+        session = Session(unverified_context(alpn=["h2"]), host, check_host=False)
+        with socket.create_connection((host, port), CONNECT_S) as sock:
+            shake_hands_over(sock, session)
     except (OSError, ValueError) as error:
         raise JoinFailed(f"--server: {server} cannot be reached over TLS: {error}") from None
-
-
-def _chain(tls: ssl.SSLSocket) -> list[bytes]:
-    if hasattr(tls, "get_unverified_chain"):  # public from Python 3.13 on
-        return list(tls.get_unverified_chain())
-    import _ssl
-
-    inner: Any = tls._sslobj  # type: ignore[attr-defined]
-    return [certificate.public_bytes(_ssl.ENCODING_DER) for certificate in inner.get_unverified_chain()]
+    return session.unverified_certificates
 
 
 def read_pending(path: Path) -> _Pending:

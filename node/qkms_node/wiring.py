@@ -34,7 +34,13 @@ def replica_maker(config: Config, links: Links) -> Callable[[StateMachine], Repl
             node_id=config.node.id,
             members={m.id: m.raft_address for m in config.cluster.members},
             listen=raft.listen,
-            tls=Tls(config.tls.ca, config.tls.certificate, config.tls.private_key, config.tls.trust_domain),
+            tls=Tls(
+                config.tls.ca,
+                config.tls.certificate,
+                config.tls.private_key,
+                config.tls.trust_domain,
+                raft.require_hybrid,
+            ),
             data_dir=config.node.data_dir / "raft",
             state_machine=machine,
             cluster_id=config.cluster.id,
@@ -94,6 +100,7 @@ def link_source(own: TlsSection, qkd: QkdSection, kme: KmeSection) -> LinkSource
         kme_identity=kme.kme_identity or by_default,
         priority=kme.priority,
         old_ciphers=kme.old_ciphers,
+        require_hybrid=kme.require_hybrid,
         take_turns=kme.ca is not None if kme.take_turns is None else kme.take_turns,
         peer_ids=kme.peer_ids,
     )

@@ -26,6 +26,10 @@ from qkms.programs.pem import PemSource, as_file, read_pem
 from qkms.programs.redaction import redact
 
 HYBRID_GROUP = "X25519MLKEM768"
+# Values of `TlsError.verify_code`.
+EXPIRED = 10
+REFUSED_BY_CALLER = 50
+OTHER_HOST = frozenset({62, 64})
 
 ClientCertificates = Literal["required", "optional", "none"]
 Version = Literal["1.2", "1.3"]
@@ -89,9 +93,10 @@ class Chain:
 class Context:
     """Certificates and settings for sessions; immutable, and usable from any thread. See the two builders."""
 
-    def __init__(self, openssl: SSL.Context, *, server_side: bool) -> None:
+    def __init__(self, openssl: SSL.Context, *, server_side: bool, require_hybrid: bool = False) -> None:
         self.openssl = openssl
         self.server_side = server_side
+        self.require_hybrid = require_hybrid
 
     def verify(self, certificates: Sequence[bytes]) -> Chain | None:
         """Verifies a peer's certificate (DER), followed by any intermediates, against this context's CAs, now.
@@ -134,7 +139,7 @@ def server_context(
         )
     _load(context, cas, certificate, private_key)
     _set_trust(context, _lib.X509_PURPOSE_SSL_CLIENT, partial_chain)
-    return Context(context, server_side=True)
+    return Context(context, server_side=True, require_hybrid=require_hybrid)
 
 
 def client_context(
@@ -155,30 +160,36 @@ def client_context(
         context.set_alpn_protos([name.encode() for name in alpn])
     _load(context, cas, certificate, private_key)
     _set_trust(context, _lib.X509_PURPOSE_SSL_SERVER, partial_chain)
-    return Context(context, server_side=False)
+    return Context(context, server_side=False, require_hybrid=require_hybrid)
 
 
-def unverified_context(certificate: PemSource | None = None, private_key: PemSource | None = None) -> Context:
+def unverified_context(
+    certificate: PemSource | None = None, private_key: PemSource | None = None, *, alpn: Sequence[str] = ()
+) -> Context:
     """Builds a client context that accepts any peer, cipher and version, to inspect a server.
 
     Send nothing over it. Raises TlsFilesError.
     """
-    context = _configure("1.2", "ALL:@SECLEVEL=0", require_hybrid=False)
+    context = _configure("1.2", "ALL:!aNULL:@SECLEVEL=0", require_hybrid=False)
     context.set_min_proto_version(0)
+    if alpn:
+        context.set_alpn_protos([name.encode() for name in alpn])
     _load(context, (), certificate, private_key)
     return Context(context, server_side=False)
 
 
 class Session:
-    """One connection, for one thread at a time. `host`: the name or address that a server's certificate must have;
-    without it, the caller must identify the server by `peer`.
+    """One connection, for one thread at a time.
+
+    `host`: the name or address that a server's certificate must have. Without it, or without `check_host`, the
+    caller must identify the server by `peer`.
 
     Pass all received bytes to `receive`. Send what `drain` returns after each `receive` up to the one that sets
     `established`, and after a TlsError, which leaves an alert. A client begins with `receive(b"")`.
     `peer_closed`: close_notify has arrived.
     """
 
-    def __init__(self, context: Context, host: str | None = None) -> None:
+    def __init__(self, context: Context, host: str | None = None, *, check_host: bool = True) -> None:
         self.context = context
         self.established = False
         self.peer_closed = False
@@ -191,7 +202,7 @@ class Session:
         else:
             connection.set_connect_state()
         if host is not None:
-            self._expect_host(host)
+            self._name_host(host, check_host)
 
     def receive(self, data: bytes) -> bytes:
         """Takes bytes from the peer and returns the plaintext that they complete. Raises TlsError."""
@@ -261,6 +272,12 @@ class Session:
         return self._connection.get_alpn_proto_negotiated().decode() or None
 
     @property
+    def unverified_certificates(self) -> list[bytes]:
+        """The certificates (DER) that a server has sent, whether or not they are trusted."""
+        sent = self._connection.get_peer_cert_chain() or []
+        return [crypto.dump_certificate(crypto.FILETYPE_ASN1, one) for one in sent]
+
+    @property
     def peer(self) -> Chain | None:
         """The peer's verified chain; None before the handshake has ended, or if it has shown no certificate."""
         return self._verified_chain if self.established else None
@@ -271,22 +288,15 @@ class Session:
         chain = self._connection.get_verified_chain()
         return _build_chain(chain) if verified and chain else None
 
-    def _expect_host(self, host: str) -> None:
+    def _name_host(self, host: str, check: bool) -> None:
+        try:
+            value, expect = ip_address(host).packed, _lib.X509_VERIFY_PARAM_set1_ip
+        except ValueError:
+            value, expect = _encode_host(host), _lib.X509_VERIFY_PARAM_set1_host
+            self._connection.set_tlsext_host_name(value)
         parameters = _lib.SSL_get0_param(self._ssl)
         _lib.X509_VERIFY_PARAM_set_hostflags(parameters, _lib.X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS)
-        try:
-            address = ip_address(host).packed
-        except ValueError:
-            accepted = False
-            with suppress(UnicodeError):
-                # To OpenSSL, an empty name means any host and a leading dot any subdomain; idna refuses the dot.
-                name = host.encode("idna")
-                accepted = bool(name) and _lib.X509_VERIFY_PARAM_set1_host(parameters, name, len(name))
-            if accepted:
-                self._connection.set_tlsext_host_name(name)
-        else:
-            accepted = _lib.X509_VERIFY_PARAM_set1_ip(parameters, address, len(address))
-        if not accepted:
+        if check and not expect(parameters, value, len(value)):
             _lib.ERR_clear_error()
             raise TlsError(f"{host!r} is not a valid host name")
 
@@ -313,6 +323,14 @@ class Session:
         if code == _lib.X509_V_OK or self._connection.get_verify_mode() == SSL.VERIFY_NONE:
             return TlsError(reason)
         return TlsError(f"{reason}: {_ffi.string(_lib.X509_verify_cert_error_string(code)).decode()}", code)
+
+
+def _encode_host(host: str) -> bytes:
+    """To OpenSSL, an empty name means any host, and a leading dot, which idna refuses, any subdomain."""
+    with suppress(UnicodeError):
+        if 0 < len(name := host.encode("idna")) < 256 and b"\0" not in name:
+            return name
+    raise TlsError(f"{host!r} is not a valid host name")
 
 
 def _configure(minimum_version: Version, ciphers: str, require_hybrid: bool) -> SSL.Context:

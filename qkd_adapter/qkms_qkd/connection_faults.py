@@ -18,13 +18,16 @@ from ipaddress import ip_address
 
 import httpx
 
+from qkms import tls
+from qkms.tls_adapter import AdaptedContext
 from qkms_qkd.errors import LinkErrorCode
-from qkms_qkd.tls import TlsFiles, TlsFilesError, client_context, lenient_context
+from qkms_qkd.tls import TlsFiles, TlsFilesError, client_context
 
 _CONNECT_S = 5.0
 _PROBE_S = 1.0
-_NO_TLS = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNKNOWN_PROTOCOL", "RECORD_LAYER_FAILURE"})
-_OTHER_NAME = frozenset({62, 64})  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
+_NO_TLS = frozenset(
+    {"wrong version number", "http request", "unknown protocol", "record layer failure", "packet length too long"}
+)
 _CLOSED = "the KME closed the connection right after the handshake, so it probably refuses our certificate"
 
 
@@ -36,7 +39,7 @@ class ConnectionFault:
     reason: str
 
 
-async def explained(error: Exception, url: str, context: ssl.SSLContext, files: TlsFiles) -> ConnectionFault:
+async def explained(error: Exception, url: str, context: AdaptedContext, files: TlsFiles) -> ConnectionFault:
     """Explains the failure of a request to `url`, which was made with this context of these files."""
     tls_error = _tls_error(error)
     refusal = "" if tls_error is None else await _tls_refusal(tls_error, url, context, files)
@@ -53,22 +56,18 @@ async def explained(error: Exception, url: str, context: ssl.SSLContext, files: 
     )
 
 
-async def _tls_refusal(error: ssl.SSLError, url: str, context: ssl.SSLContext, files: TlsFiles) -> str:
+async def _tls_refusal(error: ssl.SSLError, url: str, context: AdaptedContext, files: TlsFiles) -> str:
     """The reason for having no TLS connection with the KME, and what to do about it."""
-    reason = _tls_reason(error)
-    if getattr(error, "reason", None) in _NO_TLS:
+    reason, verify_code = str(error), getattr(error, "verify_code", 0)
+    if reason in _NO_TLS:
         return f"the KME does not use it on this port ({reason}); put a TLS proxy in front of a plain HTTP server"
-    if getattr(error, "verify_code", None) in _OTHER_NAME:
+    if verify_code in tls.OTHER_HOST:
         named = await _other_names(url, files)
         return f"{named or reason}; if this is the right KME, set kme_identity to a name of its certificate"
-    if re.search("too (weak|small)", reason.replace("_", " "), re.IGNORECASE):
+    if re.search("too (weak|small)", reason):
         return f"{reason}; give the KME a key of 2048 bits or more, or set old_ciphers"
-    if not isinstance(error, ssl.SSLCertVerificationError) and (old := await _old_tls(url, context, files)):
-        return (
-            f"the KME supports only {old}, which is obsolete; ask its vendor for an update. For TLS 1.2 with such "
-            "a cipher, set old_ciphers; for anything older, put a TLS proxy in front of the KME"
-        )
-    return _of_certificates(reason)
+    mismatch = "" if verify_code else await _find_mismatch(url, context.get_context(), files)
+    return mismatch or _of_certificates(reason)
 
 
 async def _other_names(url: str, files: TlsFiles) -> str:
@@ -92,24 +91,33 @@ def _host_identity(url: str) -> str:
         return f"dns:{host}"
 
 
-async def _old_tls(url: str, context: ssl.SSLContext, files: TlsFiles) -> str:
-    """The version and cipher that the KME chooses when all are offered; empty if this context has them."""
+async def _find_mismatch(url: str, context: tls.Context, files: TlsFiles) -> str:
+    """What the KME chooses when everything is offered, and what to do; empty if `context` allows its choice."""
     address = httpx.URL(url)
     try:
+        unverified = tls.unverified_context(files.certificate, files.private_key)
         async with asyncio.timeout(_CONNECT_S):
             _, writer = await asyncio.open_connection(
-                address.host, address.port or 443, ssl=lenient_context(files)
+                address.host, address.port or 443, ssl=AdaptedContext(lambda: unverified, lambda _: None)
             )
     except (OSError, TimeoutError, TlsFilesError):
         return ""
-    tls: ssl.SSLObject = writer.get_extra_info("ssl_object")
+    chosen: tls.Session = writer.get_extra_info("ssl_object").tls
     writer.close()
-    version, (cipher, *_) = tls.version(), tls.cipher() or ("no cipher",)
-    known = {one["name"] for one in context.get_ciphers()}
-    return "" if cipher in known and version in ("TLSv1.2", "TLSv1.3") else f"{version} with {cipher}"
+    if context.require_hybrid and chosen.group != tls.HYBRID_GROUP:
+        return (
+            f"the KME does not support {tls.HYBRID_GROUP}; ask its vendor for an update, or unset require_hybrid"
+        )
+    if chosen.cipher in tls.Session(context).offered_ciphers and chosen.version in ("TLSv1.2", "TLSv1.3"):
+        return ""
+    return (
+        f"the KME supports only {chosen.version} with {chosen.cipher}, which is obsolete; ask its vendor for an "
+        "update. For TLS 1.2 with such a cipher, set old_ciphers; for anything older, put a TLS proxy in front of "
+        "the KME"
+    )
 
 
-async def _refused_after_handshake(url: str, context: ssl.SSLContext) -> str:
+async def _refused_after_handshake(url: str, context: AdaptedContext) -> str:
     """The reason of a refusal, from a new connection; empty if the server waits for a request as it should."""
     address = httpx.URL(url)
     now_s = asyncio.get_running_loop().time
@@ -123,7 +131,7 @@ async def _refused_after_handshake(url: str, context: ssl.SSLContext) -> str:
             finally:
                 writer.close()
     except ssl.SSLError as error:
-        return _tls_reason(error)
+        return str(error)
     except (TimeoutError, ConnectionRefusedError):
         return ""
     except OSError:
@@ -133,12 +141,6 @@ async def _refused_after_handshake(url: str, context: ssl.SSLContext) -> str:
 
 def _tls_error(error: Exception) -> ssl.SSLError | None:
     return next((cause for cause in _causes(error) if isinstance(cause, ssl.SSLError)), None)
-
-
-def _tls_reason(error: ssl.SSLError) -> str:
-    # Only errors that OpenSSL itself raised have these attributes.
-    verdict = getattr(error, "verify_message", None) or getattr(error, "reason", None)
-    return str(verdict or error.strerror or error)
 
 
 def _words(error: Exception) -> str:

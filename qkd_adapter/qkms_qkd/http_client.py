@@ -5,7 +5,6 @@ Requests are not retried here: they consume keys, so the caller decides whether 
 """
 
 import asyncio
-import ssl
 from collections.abc import Mapping
 from urllib.parse import quote, urlencode
 
@@ -24,7 +23,8 @@ class KmeHttpClient:
     """Sends requests to the KME `kme_id` under the URL `base`; `timeout_s` bounds each request as a whole.
 
     `kme_identity` is the identity that the KME's certificate must have (see `identity`), by default the host of
-    `base`. `old_ciphers` also allows old ciphers, for KMEs that have no others. Raises TlsFilesError.
+    `base`. `old_ciphers` also allows old ciphers, for KMEs that have no others. `require_hybrid` refuses
+    classical key exchange. Raises TlsFilesError.
     """
 
     def __init__(
@@ -36,12 +36,13 @@ class KmeHttpClient:
         kme_identity: str | None,
         *,
         old_ciphers: bool = False,
+        require_hybrid: bool = False,
     ) -> None:
         self.kme_id = kme_id
         self._base = base.rstrip("/")
         self._timeout_s = timeout_s
         self._files = files
-        self._context = client_context(files, kme_identity, old_ciphers=old_ciphers)
+        self._context = client_context(files, kme_identity, old_ciphers=old_ciphers, require_hybrid=require_hybrid)
         self._http = httpx.AsyncClient(
             verify=self._context,
             timeout=timeout_s,
@@ -88,7 +89,7 @@ class KmeHttpClient:
                 f"{redact(self._base)} is not a valid address: {error}; correct kme_url",
             ) from error
         # An ExceptionGroup is what httpx lets through if the port is over 65535.
-        except (httpx.HTTPError, ssl.SSLError, OSError, ExceptionGroup) as error:
+        except (httpx.HTTPError, OSError, ExceptionGroup) as error:
             self._require_open(operation)
             fault = await explained(error, self._base, self._context, self._files)
             raise LinkError(self.kme_id, fault.code, f"{operation} failed: {fault.reason}") from error

@@ -26,9 +26,9 @@ LinkProtocol = Literal["etsi014", "skip", "files"]
 class LinkSource:
     """A source of keys; `place` is the KME's URL (etsi014, skip) or the folder of key files (files).
 
-    `kme_identity`, `old_ciphers`: see `http_client.KmeHttpClient`; `take_turns`: see `turn_taking`.
-    The source with the lowest `priority` is preferred. `peer_ids`: SAE ids of peers that have another id at
-    this KME.
+    `kme_identity`, `old_ciphers`, `require_hybrid`: see `http_client.KmeHttpClient`. `take_turns`: see
+    `turn_taking`. The source with the lowest `priority` is preferred. `peer_ids`: SAE ids of peers that have
+    another id at this KME.
     """
 
     protocol: LinkProtocol
@@ -41,6 +41,7 @@ class LinkSource:
     old_ciphers: bool = False
     take_turns: bool = False
     peer_ids: Mapping[str, str] = field(default_factory=dict)
+    require_hybrid: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +128,7 @@ def open_link(source: LinkSource, local_sae: str, peer_sae: str) -> Link:
         timeout_s=source.timeout_s,
         kme_identity=source.kme_identity,
         old_ciphers=source.old_ciphers,
+        require_hybrid=source.require_hybrid,
         peer_name=source.peer_ids.get(peer_sae),
     )
     return TurnTakingLink(ZeroCountLink(link), local_sae, source.take_turns)

@@ -1,24 +1,18 @@
 """TLS contexts of the quantum side: mutual, TLS 1.2 or later, optionally pinned to one peer identity.
 
-The CA file may hold the peer's own certificate instead. Then only that certificate is trusted.
-
-Key exchange: OpenSSL 3.5 and later offer the X25519MLKEM768 group first by default, so the contexts keep the
-default group list. Older versions do not know the group and use X25519. Not covered: certificate reload and
-revocation lists.
+A client's CA file may hold the peer's own certificate instead. Then only that certificate is trusted.
 """
 
 import ssl
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar
 
-from qkms.programs.pem import load_tls
-from qkms.programs.redaction import redact
+from qkms import tls
 from qkms.tls import TlsFilesError as TlsFilesError
+from qkms.tls_adapter import AdaptedContext, describe_certificate
 from qkms_qkd.identity import identities, normal_identity
 
-OLD_CIPHERS = "DEFAULT:@SECLEVEL=1"
-"""Also allows what older devices use: RSA key exchange, CBC with SHA-1, RSA keys of 1024 bits."""
 _SHOWN = 8
 
 
@@ -32,83 +26,47 @@ class TlsFiles:
 
 
 def hybrid_group_available() -> bool:
-    """Whether the linked OpenSSL offers X25519MLKEM768 (3.5 and later)."""
+    """Whether the listeners that still use `ssl` offer X25519MLKEM768."""
     return ssl.OPENSSL_VERSION_INFO >= (3, 5)
 
 
 def client_context(
-    files: TlsFiles, peer_identity: str | None = None, *, old_ciphers: bool = False
-) -> ssl.SSLContext:
+    files: TlsFiles, peer_identity: str | None = None, *, old_ciphers: bool = False, require_hybrid: bool = False
+) -> AdaptedContext:
     """Context for clients. The peer is identified by `peer_identity` (see `identity`), or else by the host name.
 
-    Raises TlsFilesError.
+    `old_ciphers`: see `legacy_ciphers` in `qkms.tls`. Raises TlsFilesError.
     """
-    context = _context(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if old_ciphers:
-        context.set_ciphers(OLD_CIPHERS)
-    if peer_identity is not None:
-        context.check_hostname = False
-        context.sslobject_class = _pinned(peer_identity)
-    return _loaded(context, files)
+    context = build_client_context(files, old_ciphers=old_ciphers, require_hybrid=require_hybrid)
+    return AdaptedContext(
+        lambda: context, None if peer_identity is None else partial(require_identity, peer_identity)
+    )
 
 
-def lenient_context(files: TlsFiles) -> ssl.SSLContext:
-    """Context to diagnose a failed handshake, and nothing else: accepts any peer, cipher and version."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
-    context.set_ciphers("ALL:@SECLEVEL=0")
-    return _loaded(context, files)
+def build_client_context(
+    files: TlsFiles, *, old_ciphers: bool = False, require_hybrid: bool = False
+) -> tls.Context:
+    """Loads the files for a client. Raises TlsFilesError."""
+    return tls.client_context(
+        [files.ca],
+        files.certificate,
+        files.private_key,
+        alpn=["http/1.1"],
+        legacy_ciphers=old_ciphers,
+        require_hybrid=require_hybrid,
+        partial_chain=True,
+    )
 
 
-def server_context(files: TlsFiles) -> ssl.SSLContext:
-    """Context for servers. Clients need a certificate of our CA.
-
-    Raises TlsFilesError.
-    """
-    context = _context(ssl.PROTOCOL_TLS_SERVER)
-    context.verify_mode = ssl.CERT_REQUIRED
-    return _loaded(context, files)
-
-
-def _context(protocol: int) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    return context
-
-
-def _loaded(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
-    try:
-        load_tls(context, files.ca, files.certificate, files.private_key)
-    except (OSError, ssl.SSLError) as error:
-        raise TlsFilesError(
-            f"cannot load the TLS files ca={files.ca}, certificate={files.certificate}, "
-            f"private_key={redact(str(files.private_key))}: {error.strerror or error}; "
-            "check that they exist and belong together"
-        ) from None
-    return context
-
-
-class _PinnedConnection(ssl.SSLObject):
-    """Fails the handshake unless the peer's certificate has the expected identity.
+def require_identity(identity: str, session: tls.Session) -> None:
+    """Raises TlsError unless the peer's certificate has this identity.
 
     Every member of a deployment has a certificate of the same CA for the same host names. Without the pin, any of
     them could answer in place of the peer.
     """
-
-    expected: ClassVar[str]
-
-    def do_handshake(self) -> None:
-        super().do_handshake()
-        found = list(identities(self.getpeercert() or {}, self.getpeercert(binary_form=True) or b""))
-        if self.expected not in found:
-            shown = ", ".join(found[:_SHOWN])
-            raise ssl.SSLCertVerificationError(
-                ssl.SSL_ERROR_SSL, f"the peer's certificate is for {shown}, not for {self.expected}"
-            )
-
-
-def _pinned(identity: str) -> Any:
-    return type("PinnedConnection", (_PinnedConnection,), {"expected": normal_identity(identity)})
+    assert session.peer is not None
+    der, expected = session.peer.certificates[0], normal_identity(identity)
+    found = list(identities(describe_certificate(der), der))
+    if expected not in found:
+        shown = ", ".join(found[:_SHOWN])
+        raise tls.TlsError(f"the peer's certificate is for {shown}, not for {expected}", tls.REFUSED_BY_CALLER)

@@ -8,14 +8,20 @@ import structlog
 
 from qkms.programs.files import Stamp, stamp
 from qkms.programs.pair_files import TlsPaths
-from qkms_qkd.tls import TlsFiles, TlsFilesError, server_context
+from qkms.programs.pem import load_tls
+from qkms_qkd.tls import TlsFiles, TlsFilesError
 
 log = structlog.get_logger(__name__)
 
 
 def build_listener_context(files: TlsFiles) -> ssl.SSLContext:
     """Builds a server context without session tickets, which could outlive the client's certificate."""
-    context = server_context(files)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.verify_mode = ssl.CERT_REQUIRED
+    try:
+        load_tls(context, files.ca, files.certificate, files.private_key)
+    except OSError as error:
+        raise TlsFilesError(f"cannot load the TLS files of {files.certificate}: {error.strerror}") from None
     context.num_tickets = 0
     return context
 

@@ -103,7 +103,7 @@ class SyncObjReplica:
     async def start(self) -> None:
         """Loads journal and snapshot, binds the listener and starts the engine.
 
-        Raises OSError (address, PEM files), ssl.SSLError, JournalDamaged, SnapshotDamaged, DataDirInUse,
+        Raises OSError (address), TlsFilesError, JournalDamaged, SnapshotDamaged, DataDirInUse,
         DiskFault.
         """
         self._loop = loop = asyncio.get_running_loop()
@@ -217,6 +217,7 @@ class SyncObjReplica:
             disk_problem=view.disk_problem,
             free_bytes=view.free_bytes,
             clock_error_ms=view.clock_error_ms,
+            tls_groups=view.tls_groups,
         )
 
     # Called on the engine's thread.

@@ -82,6 +82,7 @@ class View(NamedTuple):
     disk_problem: str = ""
     free_bytes: int = 0
     clock_error_ms: int = 0
+    tls_groups: Mapping[str, str] = {}
 
 
 Ended = Callable[[list[Proposal | Waiter]], None]
@@ -240,6 +241,7 @@ class TickThread(threading.Thread):
             raft.room.problem,
             raft.room.free,
             raft.clocks.error_ms,
+            self._mesh.groups if self._mesh is not None else {},
         )
 
     def _end(self, raft: Raft, fault: BaseException | None) -> None:

@@ -149,6 +149,11 @@ class NodeState(Collector):
         for peer in sorted(status.configuration.members.keys() - {self._identity["node"]}):
             sealed.add_metric((peer,), float(peer in status.sealed))
         yield sealed
+        what = "1 for the TLS key exchange of the Raft connections with the member."
+        groups = GaugeMetricFamily("qkms_raft_peer_tls_group", what, labels=("peer", "group"))
+        for labels in sorted(status.tls_groups.items()):
+            groups.add_metric(labels, 1)
+        yield groups
         what = "1 if this node's clock differs from most voters' clocks, or no majority of them agrees."
         yield gauge("qkms_clock_wrong", what, bool(status.clock_problem))
         if status.staleness_s is not None:

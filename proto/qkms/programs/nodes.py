@@ -13,14 +13,14 @@ from urllib.parse import urlsplit
 
 from cryptography import x509
 
+from qkms import tls
 from qkms.addresses import split_address
 from qkms.certificates import UNREADABLE
-from qkms.programs.pem import PemSource, PemText, load_tls, read_pem
+from qkms.programs.pem import PemSource, PemText, read_pem
+from qkms.tls_adapter import receive_over, shake_hands_over
 
 DIRECT = (("grpc.enable_http_proxy", 0),)
 """Options of gRPC channels between nodes: they ignore proxies that are set in the environment."""
-X509_V_ERR_CERT_HAS_EXPIRED = 10
-"""A verify_code of OpenSSL."""
 NODE = re.compile(r"spiffe://[^/]+/node/[^/]+")
 
 
@@ -42,42 +42,40 @@ def node_certificate(
     """
     try:
         host, port = split_address(address)
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False  # gRPC checks it on the actual connection
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # like gRPC: an intermediate CA is sufficient
-        load_tls(context, PemText(ca), certificate, private_key)
-        context.set_alpn_protocols(["h2"])
-        with (
-            _connected(host, port, timeout_s, proxy) as plain,
-            context.wrap_socket(plain, server_hostname=host) as tls,
-        ):
-            shown = tls.getpeercert(binary_form=True) or b""
+        # Like gRPC, an intermediate CA is sufficient. gRPC checks the host name on the actual connection.
+        context = tls.client_context([PemText(ca)], certificate, private_key, alpn=["h2"], partial_chain=True)
+        session = tls.Session(context, host, check_host=False)
+        with _connected(host, port, timeout_s, proxy) as sock:
+            spoke = shake_hands_over(sock, session)
+            assert session.peer is not None
+            shown = session.peer.certificates[0]
             require_node(address, shown)
-            if not _accepted(tls):
+            if not spoke and not _accepted(sock, session):
                 raise NotANode(f"{address} refuses the certificate {certificate}: {_why_refused(certificate)}")
-    except (OSError, ValueError, HTTPException) as error:
+    except (OSError, ValueError, HTTPException, tls.TlsFilesError) as error:
         kind: type[NotANode] = NoConnection
         why = str(error)
-        if isinstance(error, ssl.SSLCertVerificationError):
+        if isinstance(error, tls.TlsError) and error.verify_code:
             kind = NotANode
-            if error.verify_code == X509_V_ERR_CERT_HAS_EXPIRED:
+            if error.verify_code == tls.EXPIRED:
                 why = "its certificate has expired; an operator can renew it (docs/certificates.md)"
         raise kind(f"failed to connect to {address}: {why}") from None
     return ssl.DER_cert_to_PEM_cert(shown)
 
 
-def _accepted(tls: ssl.SSLSocket) -> bool:
+def _accepted(sock: socket.socket, session: tls.Session) -> bool:
     """Whether the server accepts the client's certificate.
 
     In TLS 1.3 the client's handshake ends before the server checks it. A gRPC server then either speaks first,
     with its HTTP/2 settings, or closes the connection.
     """
     try:
-        return bool(tls.recv(1))
-    except TimeoutError:
-        raise
-    except (ssl.SSLError, ConnectionError):
+        while not receive_over(sock, session):
+            if session.peer_closed:
+                return False
+    except (tls.TlsError, ConnectionError):
         return False
+    return True
 
 
 def _why_refused(certificate: PemSource) -> str:

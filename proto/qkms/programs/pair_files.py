@@ -6,15 +6,15 @@ certificate that matches the installed key belongs to it. Symbolic links stay: t
 """
 
 import os
-import ssl
 import stat
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
+from qkms import tls
 from qkms.programs import pem_pair
 from qkms.programs.files import sync_folder, write_durably
-from qkms.programs.pem import PemSource, load_tls
+from qkms.programs.pem import PemSource
 
 ASIDE = ".renewed"
 
@@ -57,15 +57,14 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
         _write_like(key_file, private_key, 0o600)
         _write_like(certificate_file, certificate, 0o644)
         shake_hands(paths.ca, asides[1], asides[0])
-    except OSError as error:  # ssl.SSLError is one
+    except (OSError, tls.TlsFilesError) as error:  # TlsError is an OSError
         for aside in asides:
             with suppress(OSError):
                 aside.unlink()
-        if not isinstance(error, ssl.SSLError):
+        if not isinstance(error, tls.TlsError | tls.TlsFilesError):
             raise
-        why = getattr(error, "verify_message", "") or error.reason
         raise NotReplaced(
-            f"{paths.certificate}: other nodes would refuse the new certificate ({why}); the old one stays; "
+            f"{paths.certificate}: other nodes would refuse the new certificate ({error}); the old one stays; "
             f"check {paths.ca}"
         ) from None
     asides[0].rename(key_file)
@@ -92,21 +91,12 @@ def settle(paths: PairPaths) -> None:
 
 
 def shake_hands(ca: PemSource, certificate: Path, private_key: Path) -> None:
-    """Tests that two ends with this certificate accept each other under the CA. Raises ssl.SSLError."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = []
-    for protocol, incoming, outgoing in (
-        (ssl.PROTOCOL_TLS_CLIENT, back, there),
-        (ssl.PROTOCOL_TLS_SERVER, there, back),
-    ):
-        context = ssl.SSLContext(protocol)
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_REQUIRED
-        load_tls(context, ca, certificate, private_key)
-        ends.append(context.wrap_bio(incoming, outgoing, server_side=protocol is ssl.PROTOCOL_TLS_SERVER))
-    for end in (*ends, *ends):
-        with suppress(ssl.SSLWantReadError):
-            end.do_handshake()
+    """Tests that two ends with this certificate accept each other under the CA. Raises TlsError, TlsFilesError."""
+    client = tls.Session(tls.client_context([ca], certificate, private_key))
+    server = tls.Session(tls.server_context([ca], certificate, private_key))
+    while not server.established:
+        client.receive(server.drain())
+        server.receive(client.drain())
 
 
 def _write_like(path: Path, content: bytes, mode: int) -> None:

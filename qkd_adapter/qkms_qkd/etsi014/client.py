@@ -22,8 +22,8 @@ class Etsi014Link:
     """The link from `local_sae` to `peer_sae` through the KME `kme_id` at `url`; satisfies Link.
 
     `ca`, `certificate` and `private_key` are PEM paths; `timeout_s` bounds each call as a whole.
-    `kme_identity`, `old_ciphers`: see `http_client.KmeHttpClient`. `peer_name`: the peer's SAE id at this KME,
-    if it differs. Raises TlsFilesError.
+    `kme_identity`, `old_ciphers`, `require_hybrid`: see `http_client.KmeHttpClient`. `peer_name`: the peer's SAE
+    id at this KME, if it differs. Raises TlsFilesError.
     """
 
     def __init__(
@@ -39,6 +39,7 @@ class Etsi014Link:
         timeout_s: float = 5.0,
         kme_identity: str | None = None,
         old_ciphers: bool = False,
+        require_hybrid: bool = False,
         peer_name: str | None = None,
     ) -> None:
         self.kme_id = kme_id
@@ -51,6 +52,7 @@ class Etsi014Link:
             timeout_s,
             kme_identity,
             old_ciphers=old_ciphers,
+            require_hybrid=require_hybrid,
         )
 
     async def status(self) -> LinkStatus:

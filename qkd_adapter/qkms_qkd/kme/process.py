@@ -5,7 +5,7 @@ Shutdown closes the listeners first, so that no new request comes in, then the l
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
@@ -15,6 +15,9 @@ from aiohttp import web
 from aiohttp.typedefs import Middleware
 
 from qkms.addresses import split_address
+from qkms.tls import server_context
+from qkms.tls_adapter import AdaptedContext
+from qkms.tls_reload import Reloader
 from qkms_qkd.kme.admin_api import AdminApi
 from qkms_qkd.kme.channel import MAX_MESSAGE_BYTES, Channel
 from qkms_qkd.kme.database import Database
@@ -37,8 +40,7 @@ from qkms_qkd.seal import load_seal
 from qkms_qkd.serving.sae_api import SaeApi
 from qkms_qkd.serving.skip_api import SkipApi
 from qkms_qkd.serving.web import listen, plain_errors
-from qkms_qkd.tls import client_context, hybrid_group_available
-from qkms_qkd.tls_reload import ReloadingContext
+from qkms_qkd.tls import build_client_context, require_identity
 
 if TYPE_CHECKING:
     from qkms_qkd.kme.network.relaying import Relaying
@@ -60,10 +62,16 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
 
     Raises TlsFilesError, SealError, ListenError, OSError.
     """
-    incoming = ReloadingContext(settings.tls.files())
+    files = settings.tls.files()
+    contexts = Reloader(
+        [files.ca, files.certificate, files.private_key],
+        lambda: (server_context([files.ca], files.certificate, files.private_key), build_client_context(files)),
+        lambda problem: log.warning("tls.certificate_unusable", problem=problem),
+    )
+    incoming = AdaptedContext(lambda: contexts.get_current()[0])
     outgoing = {
-        link.peer: ReloadingContext(
-            settings.tls.files(), partial(client_context, peer_identity=link.identity(settings.kme.trust_domain))
+        link.peer: AdaptedContext(
+            lambda: contexts.get_current()[1], partial(require_identity, link.identity(settings.kme.trust_domain))
         )
         for link in settings.links
     }
@@ -92,7 +100,7 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
         for link in links.values():
             await stack.enter_async_context(_background(link.run(), f"link to {link.peer}", stop))
         await stack.enter_async_context(_background(_keep_house(delivery, worker), "housekeeping", stop))
-        reloading = _reload_certificates([incoming, *outgoing.values()], reload)
+        reloading = _reload_certificates(contexts.reload, reload)
         await stack.enter_async_context(_background(reloading, "certificates", stop))
         await _listen(incoming, "kme.link_listen", settings.kme.link_listen, link_app, stack)
         await _listen(incoming, "kme.listen", settings.kme.listen, sae_app, stack)
@@ -107,7 +115,7 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
             link_listen=settings.kme.link_listen,
             skip_listen=settings.skip.listen if settings.skip else None,
             links=sorted(links),
-            hybrid_tls_group=hybrid_group_available(),
+            hybrid_tls_group=True,
         )
         await stop.wait()
         log.info("kme.stopping", kme=settings.kme.id)
@@ -175,10 +183,10 @@ async def _background(work: Coroutine[None, None, None], name: str, stop: asynci
             task.result()
 
 
-async def _reload_certificates(contexts: Sequence[ReloadingContext], reload: asyncio.Event) -> None:
+async def _reload_certificates(read_files: Callable[[], bool], reload: asyncio.Event) -> None:
     while await reload.wait():
         reload.clear()
-        if all(context.reload() for context in contexts):
+        if read_files():
             log.info("kme.certificates_reloaded")
 
 

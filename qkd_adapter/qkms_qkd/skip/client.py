@@ -39,6 +39,7 @@ class SkipLink:
         timeout_s: float = 5.0,
         kme_identity: str | None = None,
         old_ciphers: bool = False,
+        require_hybrid: bool = False,
         peer_name: str | None = None,
     ) -> None:
         self.kme_id = kme_id
@@ -46,7 +47,9 @@ class SkipLink:
         self.peer_sae = peer_sae
         self._peer_name = peer_name or peer_sae
         files = TlsFiles(Path(ca), Path(certificate), Path(private_key))
-        self._kme = KmeHttpClient(kme_id, url, files, timeout_s, kme_identity, old_ciphers=old_ciphers)
+        self._kme = KmeHttpClient(
+            kme_id, url, files, timeout_s, kme_identity, old_ciphers=old_ciphers, require_hybrid=require_hybrid
+        )
 
     async def status(self) -> LinkStatus:
         """The KME's status, from its capabilities. Raises LinkError."""

@@ -11,6 +11,8 @@ import pytest
 from aiohttp import web
 
 from faulty_kme import FaultyKme, Settings
+from qkms.tls import server_context
+from qkms.tls_adapter import AdaptedContext
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.waits import patient
 from qkms_qkd.conformance.checks import refused
@@ -18,7 +20,7 @@ from qkms_qkd.conformance.command import TABLES
 from qkms_qkd.conformance.runner import Bench, DeviationError, Party, UnusualError, Verdict, run
 from qkms_qkd.http_answers import HttpAnswer
 from qkms_qkd.kme.__main__ import main
-from qkms_qkd.tls import TlsFiles, server_context
+from qkms_qkd.tls import TlsFiles
 
 from .certificates import Leaf
 from .kme_network import KmeNetwork, qkms_kme
@@ -124,7 +126,7 @@ async def lying(network: KmeNetwork, protocol: str, deviation: str) -> AsyncIter
     )
     runner = web.AppRunner(FaultyKme(settings).application(), access_log=None, shutdown_timeout=0.1)
     await runner.setup()
-    context = server_context(TlsFiles(kme.ca, kme.certificate, kme.private_key))
+    context = AdaptedContext(lambda: server_context([kme.ca], kme.certificate, kme.private_key))
     await web.TCPSite(runner, "127.0.0.1", port, ssl_context=context).start()
     try:
         yield f"https://127.0.0.1:{port}"

@@ -35,6 +35,7 @@ class ReplicaStatus:
     node support. `may_vote`: False while this node votes only to found a cluster, because its disk may lack
     entries that it acknowledged. `disk_problem`: how little disk space is left, in words; empty while there is
     enough. `clock_error_ms`: how far this node's clock is ahead of the other voters', 0 while they agree.
+    `tls_groups`: the key exchange with each connected peer.
     """
 
     role: Role
@@ -53,6 +54,7 @@ class ReplicaStatus:
     disk_problem: str = ""
     free_bytes: int = 0
     clock_error_ms: int = 0
+    tls_groups: Mapping[str, str] = field(default_factory=dict)
 
 
 class ConsensusError(Exception):

@@ -21,13 +21,14 @@ class SettingsRejected(ValueError):
 class Tls:
     """PEM files of this member: the cluster's CA, its certificate and its private key.
 
-    `trust_domain` is the host part of the members' SPIFFE ids.
+    `trust_domain` is the host part of the members' SPIFFE ids. `require_hybrid`: refuse classical key exchange.
     """
 
     ca: Path
     certificate: Path
     private_key: Path
     trust_domain: str = "qkms.dev"
+    require_hybrid: bool = False
 
 
 @dataclass(frozen=True)

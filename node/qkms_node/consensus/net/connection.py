@@ -7,11 +7,12 @@ the engine relies on. The owner identifies the peer.
 """
 
 import socket
-import ssl
 from collections import deque
+from contextlib import suppress
 from functools import cached_property
 
 from qkms.errors import InvalidInput
+from qkms.tls import Chain, Context, Session, TlsError
 from qkms_node.consensus.model.messages import Received
 from qkms_node.consensus.net.frames import RECORD_BYTES, FrameReader, FrameRejected, frame
 from qkms_node.consensus.net.identity import common_version
@@ -27,7 +28,7 @@ class ConnectionLost(Exception):
 
 
 class Connection:
-    """`established`: the TLS handshake is complete. `peer`: set by the owner once it has identified the peer.
+    """`peer`: set by the owner once it has identified the peer. `tls_failed`: the connection ended in a TLS error.
 
     `sealed_only`: see FrameReader.
     """
@@ -35,21 +36,19 @@ class Connection:
     def __init__(
         self,
         sock: socket.socket,
-        context: ssl.SSLContext,
+        context: Context,
         *,
-        accepted: bool,
         max_frame: int,
         max_queue: int,
         sealed_only: bool = False,
     ) -> None:
         self.sock = sock
-        self.accepted = accepted
+        self.accepted = context.server_side
         self.peer: str | None = None
-        self.established = False
         self.closed = False
-        self._incoming = ssl.MemoryBIO()
-        self._outgoing = ssl.MemoryBIO()
-        self.tls = context.wrap_bio(self._incoming, self._outgoing, server_side=accepted)
+        self.tls_failed = False
+        self.tls = Session(context)
+        self._trusted_by = context
         self.sealing, self.opening = Sealing(), Opening()
         self._reader = FrameReader(max_frame, self.opening.opened, sealed_only=sealed_only)
         self._max_queue = max_queue
@@ -60,12 +59,25 @@ class Connection:
     @property
     def wants_write(self) -> bool:
         """True if data is waiting for the socket."""
-        return bool(self._sealed) or self._outgoing.pending > 0 or (self.established and bool(self._frames))
+        return bool(self._sealed) or (self.tls.established and bool(self._frames))
 
     @cached_property
     def version(self) -> int:
         """The newest version that both ends support; known after the handshake."""
         return common_version(self.tls)
+
+    @property
+    def chain(self) -> Chain:
+        """The peer's certificates, after the handshake."""
+        assert self.tls.peer is not None
+        return self.tls.peer
+
+    def is_trusted_by(self, context: Context) -> bool:
+        """Whether the CAs of `context`, which may be newer than the handshake, accept the peer's certificates."""
+        if context is not self._trusted_by and context.verify(self.chain.certificates) is None:
+            return False
+        self._trusted_by = context
+        return True
 
     def queue(self, message: Received) -> None:
         """Queues a message, which `on_writable` sends. Raises ConnectionLost if the queue is full."""
@@ -85,48 +97,31 @@ class Connection:
             raise ConnectionLost(f"receiving failed: {error.strerror}") from error
         if not data:
             raise ConnectionLost("closed by the peer")
-        self._incoming.write(data)
-        if not self.established and not self._handshake():
-            return []
-        return self._read_messages()
+        plain = self._receive(data)
+        if self.tls.peer_closed:
+            raise ConnectionLost("closed by the peer")
+        try:
+            return self._reader.feed(plain)
+        except FrameRejected as error:
+            raise ConnectionLost(str(error)) from error
 
     def start(self) -> None:
         """Starts the handshake. Raises ConnectionLost."""
-        self._handshake()
+        self._receive(b"")
 
-    def _handshake(self) -> bool:
+    def _receive(self, data: bytes) -> bytes:
+        shaking_hands = not self.tls.established
         try:
-            self.tls.do_handshake()
-            self.established = True
-        except ssl.SSLWantReadError:
-            return False
-        except ssl.SSLError as error:
-            self._send_alert()
-            raise ConnectionLost(f"TLS handshake failed: {error.reason}") from error
-        return True
-
-    def _send_alert(self) -> None:
-        # Lets the other end log the reason; not worth waiting for if it does not fit at once.
-        try:
-            self.sock.send(self._outgoing.read())
-        except OSError:
-            return
-
-    def _read_messages(self) -> list[Received]:
-        messages: list[Received] = []
-        try:
-            while self._incoming.pending or self.tls.pending():
-                plain = self.tls.read(READ_BYTES)
-                if not plain:
-                    raise ConnectionLost("closed by the peer")
-                messages += self._reader.feed(plain)
-        except ssl.SSLWantReadError:
-            return messages
-        except ssl.SSLError as error:
-            raise ConnectionLost(f"TLS failed: {error.reason}") from error
-        except FrameRejected as error:
-            raise ConnectionLost(str(error)) from error
-        return messages
+            plain = self.tls.receive(data)
+        except TlsError as error:
+            self.tls_failed = True
+            # The alert lets the other end log the reason; not worth waiting for if it does not fit at once.
+            with suppress(OSError):
+                self.sock.send(self.tls.drain())
+            raise ConnectionLost(f"TLS {'handshake ' if shaking_hands else ''}failed: {error}") from error
+        if shaking_hands:
+            self._sealed = memoryview(bytes(self._sealed) + self.tls.drain())
+        return plain
 
     def on_writable(self) -> None:
         """Sends as much as the socket accepts. Raises ConnectionLost."""
@@ -143,7 +138,7 @@ class Connection:
         """Prepares encrypted bytes if there is anything to send; returns True if there are any."""
         if self._sealed:
             return True
-        if self.established and self._frames:
+        if self.tls.established and self._frames:
             plain: list[bytes] = []
             size = 0
             while self._frames and size < RECORD_BYTES:
@@ -151,10 +146,9 @@ class Connection:
                 size += len(plain[-1])
             self._frames_bytes -= size
             try:
-                self.tls.write(self.sealing.sealed(b"".join(plain)))
-            except InvalidInput as error:
+                self._sealed = memoryview(self.tls.send(self.sealing.sealed(b"".join(plain))))
+            except (InvalidInput, TlsError) as error:
                 raise ConnectionLost(str(error)) from error
-        self._sealed = memoryview(self._outgoing.read())
         return bool(self._sealed)
 
     def close(self) -> None:

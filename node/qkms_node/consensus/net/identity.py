@@ -6,15 +6,16 @@ members are known by id, and an address may belong to a proxy.
 """
 
 import re
-import ssl
-import time
 from collections.abc import Callable
-from typing import Any
+from typing import NamedTuple
 
-from qkms.programs.pem import load_tls
+from cryptography import x509
+
+from qkms import tls
+from qkms.certificates import UNREADABLE
+from qkms.tls_reload import Reloader
 from qkms_node.consensus.model.settings import Tls
 from qkms_node.ledger.cluster_version import SUPPORTED
-from qkms_node.tls_files import TlsFilesInvalid, check_pair, stamp
 
 # ALPN names of the versions that a member supports (`ledger.cluster_version`), the newest first. The two ends of a
 # connection thereby agree on the newest that both support. Nodes of version 1 offer no name.
@@ -29,82 +30,51 @@ class PeerRefused(Exception):
     code = "PEER_REFUSED"
 
 
-def server_context(tls: Tls) -> ssl.SSLContext:
-    """Context for accepted connections. Raises OSError or ssl.SSLError if the PEM files are unusable."""
-    return _context(ssl.PROTOCOL_TLS_SERVER, tls)
+class Contexts(NamedTuple):
+    """For accepted and for dialled connections."""
+
+    server: tls.Context
+    client: tls.Context
 
 
-def client_context(tls: Tls) -> ssl.SSLContext:
-    """Context for dialled connections. Raises OSError or ssl.SSLError if the PEM files are unusable."""
-    return _context(ssl.PROTOCOL_TLS_CLIENT, tls)
+def follow_files(settings: Tls, report: Callable[..., None]) -> Reloader[Contexts]:
+    """Loads the PEM files, and again when they change. Raises TlsFilesError."""
+
+    def build() -> Contexts:
+        server, client = (
+            build_context(
+                [settings.ca],
+                settings.certificate,
+                settings.private_key,
+                alpn=PROTOCOLS,
+                minimum_version="1.3",
+                require_hybrid=settings.require_hybrid,
+            )
+            for build_context in (tls.server_context, tls.client_context)
+        )
+        return Contexts(server, client)
+
+    return Reloader(
+        [settings.ca, settings.certificate, settings.private_key],
+        build,
+        lambda problem: report("consensus.certificate_unusable", problem=problem),
+        lambda: report("consensus.certificate_reloaded"),
+    )
 
 
-class Contexts:
-    """Both contexts, reloaded when the PEM files change, so that the next connection uses a renewed certificate.
-
-    Files that do not match, as in the middle of a renewal, leave the contexts unchanged.
-    """
-
-    def __init__(self, tls: Tls, report: Callable[..., None]) -> None:
-        self._tls = tls
-        self._report = report
-        self._stamp = stamp(tls)
-        self._server, self._client = server_context(tls), client_context(tls)
-
-    def server(self) -> ssl.SSLContext:
-        """Context for the next accepted connection."""
-        self._look()
-        return self._server
-
-    def client(self) -> ssl.SSLContext:
-        """Context for the next dialled connection."""
-        self._look()
-        return self._client
-
-    def _look(self) -> None:
-        now = stamp(self._tls)
-        if now == self._stamp:
-            return
-        self._stamp = now
-        try:
-            check_pair(self._tls)
-            self._server, self._client = server_context(self._tls), client_context(self._tls)
-        except (TlsFilesInvalid, OSError, ssl.SSLError) as problem:
-            self._report("consensus.certificate_unusable", problem=str(problem))
-        else:
-            self._report("consensus.certificate_reloaded")
+def peer_id(chain: tls.Chain, trust_domain: str) -> str:
+    """Returns the member id from the peer's certificate. Raises PeerRefused."""
+    try:
+        names = chain.leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    except UNREADABLE:
+        uris = []
+    return node_id(uris, trust_domain)
 
 
-def _context(protocol: int, tls: Tls) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_REQUIRED
-    load_tls(context, tls.ca, tls.certificate, tls.private_key)
-    context.set_alpn_protocols(PROTOCOLS)
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
-        # Tickets would let a session outlive the certificate that authenticated it.
-        context.num_tickets = 0
-    return context
-
-
-def peer_id(connection: ssl.SSLObject, trust_domain: str) -> str:
-    """Returns the member id from the certificate after the handshake. Raises PeerRefused."""
-    certificate: dict[str, Any] = connection.getpeercert() or {}
-    names: tuple[tuple[str, str], ...] = certificate.get("subjectAltName", ())
-    return node_id([value for kind, value in names if kind == "URI"], trust_domain)
-
-
-def common_version(connection: ssl.SSLObject) -> int:
+def common_version(session: tls.Session) -> int:
     """Returns the newest version that both ends support, after the handshake."""
-    agreed = connection.selected_alpn_protocol()
-    return int(agreed.removeprefix(_ALPN)) if agreed else 1
-
-
-def seconds_left(connection: ssl.SSLObject) -> float:
-    """Returns the time until the peer's certificate expires, after the handshake."""
-    certificate: dict[str, Any] = connection.getpeercert() or {}
-    return ssl.cert_time_to_seconds(certificate["notAfter"]) - time.time()
+    return int(session.alpn.removeprefix(_ALPN)) if session.alpn else 1
 
 
 def node_id(uris: list[str], trust_domain: str) -> str:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from qkms.tls import HYBRID_GROUP
 from qkms_node.consensus.model.messages import (
     SINCE,
     Hello,
@@ -28,19 +29,16 @@ from qkms_node.consensus.model.messages import (
 from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing, Tls
 from qkms_node.consensus.net.connection import Connection, ConnectionLost
 from qkms_node.consensus.net.dialling import Backoff, Resolver
-from qkms_node.consensus.net.identity import (
-    Contexts,
-    PeerRefused,
-    peer_id,
-    require_member,
-    seconds_left,
-)
+from qkms_node.consensus.net.identity import PeerRefused, follow_files, peer_id, require_member
 from qkms_node.consensus.net.link_keys import LinkKeys
 from qkms_node.consensus.net.peer_keys import PeerKeys
+from qkms_node.consensus.net.report_limit import ReportLimit
 from qkms_node.consensus.net.sockets import Sockets
 
 _MAX_STRANGERS = 32
 _MAX_EARLY_MESSAGES = 1024
+_TRUST_CHECK_S = 1.0
+_UNTRUSTED = "the CA file no longer trusts the peer's certificate"
 
 
 class Events(Protocol):
@@ -94,7 +92,11 @@ class Mesh:
         self._addresses: dict[str, str] = {}
         self._dial_instead = dial or {}
         self._trust_domain = tls.trust_domain
-        self._tls = Contexts(tls, report)
+        self._tls = follow_files(tls, report)
+        self._trust_check_at = 0.0
+        self._failures = ReportLimit(report)
+        self.groups: Mapping[str, str] = {}
+        """The TLS group of each route that is up; a classical one if either direction has it."""
         self._timing = timing
         self._report = report
         self._events: Events | None = None
@@ -166,6 +168,9 @@ class Mesh:
         for peer, route in self._routes.items():
             if route.ends <= now:
                 self._take_down(peer, route, "the peer's certificate has expired")
+        if self._trust_check_at <= now:
+            self._trust_check_at = now + _TRUST_CHECK_S
+            self._drop_untrusted()
         next_due = self._dial_due(now)
         if self._keys is not None:
             next_due = min(next_due, self._keys.poll(now))
@@ -177,6 +182,13 @@ class Mesh:
         """Closes all connections without reporting events."""
         self._sockets.close()
         self._resolver.close()
+
+    def _drop_untrusted(self) -> None:
+        contexts = self._tls.get_current()
+        for peer, route in self._routes.items():
+            ways = ((route.accepted, contexts.server), (route.dialled if route.greeted else None, contexts.client))
+            if not all(way is None or way.is_trusted_by(context) for way, context in ways):
+                self._take_down(peer, route, _UNTRUSTED)
 
     def _dial_due(self, now: float) -> float:
         """Dials members that are due; returns when the next one is."""
@@ -195,7 +207,7 @@ class Mesh:
             address = self._resolver.find(self._addresses[peer])
             if address is None:
                 return
-            connection = self._sockets.connect(address, self._tls.client())
+            connection = self._sockets.connect(address, self._tls.get_current().client)
         except OSError as error:
             route.backoff.failed(now)
             self._report("consensus.dial_failed", peer=peer, problem=error.strerror or str(error))
@@ -212,7 +224,7 @@ class Mesh:
         strangers = [c for c in self._young if c.accepted]
         if len(strangers) >= _MAX_STRANGERS:
             self.lost(strangers[0], "too many unidentified connections")
-        connection = self._sockets.adopt(sock, self._tls.server(), accepted=True)
+        connection = self._sockets.adopt(sock, self._tls.get_current().server)
         self._young[connection] = time.monotonic() + self._timing.handshake_s
 
     def arrived(self, connection: Connection, messages: list[Received]) -> None:
@@ -234,8 +246,12 @@ class Mesh:
         self._sockets.drop(connection)
         route = self._routes.get(connection.peer or "")
         if route is None or connection not in (route.dialled, route.accepted):
-            self._report("consensus.stranger_refused", problem=why)
+            self._failures.report("consensus.stranger_refused", time.monotonic(), problem=why)
             return
+        if connection.tls_failed and not route.up:
+            self._failures.report(
+                "consensus.handshake_failed", time.monotonic(), peer=connection.peer, problem=why
+            )
         self._take_down(connection.peer or "", route, why)
 
     def _take_down(self, peer: str, route: _Route, why: str) -> None:
@@ -252,6 +268,7 @@ class Mesh:
         route.early.clear()
         route.backoff.failed(time.monotonic())
         if was_up:
+            self.groups = {other: group for other, group in self.groups.items() if other != peer}
             self._report("consensus.disconnected", peer=peer, problem=why)
             if self._events is not None:
                 self._events.on_disconnected(peer)
@@ -259,7 +276,7 @@ class Mesh:
     # Identification.
 
     def _greet(self, connection: Connection, hello: Received) -> None:
-        found = peer_id(connection.tls, self._trust_domain)
+        found = peer_id(connection.chain, self._trust_domain)
         expected = (self._cluster_id, found, self._id)
         matches = isinstance(hello, Hello) and (hello.cluster_id, hello.sender, hello.receiver) == expected
         if matches and found not in self._routes and self._events is not None:
@@ -287,7 +304,7 @@ class Mesh:
             route.greeted = True
             if self._keys is not None:
                 self._keys.greeted(connection, found)
-        route.ends = min(route.ends, time.monotonic() + seconds_left(connection.tls))
+        route.ends = min(route.ends, time.monotonic() + connection.chain.expires - time.time())
         route.sealed_only = self._sealed_only or hello.sealed_only
         self._open(found, route)
 
@@ -298,7 +315,9 @@ class Mesh:
             return
         route.up = True
         route.backoff.reset(time.monotonic())
-        self._report("consensus.connected", peer=peer)
+        group = route.accepted.tls.group if route.dialled.tls.group == HYBRID_GROUP else route.dialled.tls.group
+        self.groups = {**self.groups, peer: group}
+        self._report("consensus.connected", peer=peer, tls_group=group)
         if self._events is not None:
             self._events.on_connected(peer)
             early, route.early = route.early, []

@@ -6,13 +6,13 @@ unknown here. `poll` runs on the engine's thread; `wake` may be called from any 
 
 import selectors
 import socket
-import ssl
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol
 
 from qkms.addresses import split_address
+from qkms.tls import Context
 from qkms_node.consensus.model.messages import Received
 from qkms_node.consensus.net.connection import Connection, ConnectionLost
 from qkms_node.consensus.net.dialling import SocketAddress
@@ -79,19 +79,19 @@ class Sockets:
             return  # the client is gone, or no descriptor is free; the next poll retries
         self._owner.accepted(sock)
 
-    def connect(self, address: SocketAddress, context: ssl.SSLContext) -> Connection:
+    def connect(self, address: SocketAddress, context: Context) -> Connection:
         """Starts to connect; a failure is reported later as a lost connection. Raises OSError."""
         family, target = address
         sock = socket.socket(family, socket.SOCK_STREAM)
         sock.setblocking(False)
         with suppress(BlockingIOError):
             sock.connect(target)
-        connection = self.adopt(sock, context, accepted=False)
+        connection = self.adopt(sock, context)
         connection.start()
         self._watch(connection, writing=True)
         return connection
 
-    def adopt(self, sock: socket.socket, context: ssl.SSLContext, *, accepted: bool) -> Connection:
+    def adopt(self, sock: socket.socket, context: Context) -> Connection:
         """Takes over `sock` and moves its bytes from now on."""
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -99,7 +99,6 @@ class Sockets:
         connection = Connection(
             sock,
             context,
-            accepted=accepted,
             max_frame=self._max_frame,
             max_queue=self._max_queue,
             sealed_only=self._sealed_only,

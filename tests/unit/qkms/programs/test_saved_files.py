@@ -14,7 +14,6 @@ from qkms_client.credentials import Credentials
 from qkms_client.errors import ProfileInvalid
 from qkms_node.pki import Authority, Identity, Material
 from qkms_node.tls_files import TlsFilesInvalid, read, shake_hands
-from qkms_qkd.tls import TlsFiles, server_context
 
 TEXT = 'name = "Zürich"\n'
 
@@ -98,8 +97,9 @@ def test_pem_works_however_it_was_saved(files, tmp_path, monkeypatch, save, memf
         monkeypatch.delattr("os.memfd_create", raising=False)
     for path in (files.ca, files.certificate, files.private_key):
         path.write_bytes(save(path.read_text()))
-    other = Authority(tmp_path / "other").certificate_path.read_text()
-    files.ca.write_bytes(save(other) + files.ca.read_bytes())
+    other = Authority(tmp_path / "other")
+    files.ca.write_bytes(save(other.certificate_path.read_text()) + files.ca.read_bytes())
     assert len(x509.load_pem_x509_certificates(read(files).ca)) == 2
-    assert len(server_context(TlsFiles(files.ca, files.certificate, files.private_key)).get_ca_certs()) == 2
+    theirs = other.issue(Identity("node", "node-2"))
+    shake_hands(files.ca, theirs.certificate, theirs.private_key)
     shake_hands(files.ca, files.certificate, files.private_key)

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from qkms_node.consensus.model.settings import Limits, Timing, Tls
 from qkms_node.consensus.net.frames import frame
 from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.consensus.net.mesh import Mesh
+from qkms_node.consensus.net.report_limit import LINES, WINDOW_S, ReportLimit
 from qkms_node.consensus.net.sockets import Sockets
 
 TIMING = Timing(handshake_s=patient(1), reconnect_max_s=0.2, idle_s=patient(2))
@@ -296,3 +298,44 @@ def test_a_configured_dial_address_overrides_the_members_own(
     one, two = Recorder(mesh), start(three_members, "node-2", authority.node("node-2"))[0]
     with closing(one, two):
         run([one, two], lambda: one.up == {"node-2"})
+
+
+def test_removing_a_ca_ends_the_routes_that_depend_on_it(authority, three_members, tmp_path):
+    other = type(authority)(tmp_path, "other")
+    both, own = tmp_path / "both.pem", tmp_path / "own.pem"
+    for path in (both, own):
+        path.write_bytes(authority.ca.read_bytes() + other.ca.read_bytes())
+    one, reports = start(three_members, "node-1", replace(authority.node("node-1"), ca=own))
+    two, _ = start(three_members, "node-2", replace(other.node("node-2"), ca=both))
+    three, _ = start(three_members, "node-3", replace(authority.node("node-3"), ca=both))
+    with closing(one, two, three):
+        run([one, two, three], lambda: one.up == {"node-2", "node-3"})
+        assert one.mesh.groups == {"node-2": "X25519MLKEM768", "node-3": "X25519MLKEM768"}
+        reports.clear()
+        own.write_bytes(authority.ca.read_bytes())
+        run([one, two, three], lambda: any(event == "consensus.handshake_failed" for event, _ in reports))
+        lost = [fields for event, fields in reports if event == "consensus.disconnected"]
+        assert lost == [{"peer": "node-2", "problem": "the CA file no longer trusts the peer's certificate"}]
+        assert "certificate verify failed: self-signed" in dict(reports)["consensus.handshake_failed"]["problem"]
+        assert list(one.mesh.groups) == ["node-3"]
+
+
+def test_require_hybrid_refuses_a_classical_member(authority, three_members, monkeypatch):
+    strict, reports = start(three_members, "node-1", replace(authority.node("node-1"), require_hybrid=True))
+    lenient, _ = start(three_members, "node-2", authority.node("node-2"))
+    monkeypatch.setattr("qkms.tls._GROUPS", "X25519")
+    classical, _ = start(three_members, "node-3", authority.node("node-3"))
+    with closing(strict, lenient, classical):
+        run([strict, lenient, classical], lambda: len(lenient.up) == 2 and strict.up and refusals(reports))
+        assert lenient.mesh.groups == {"node-1": "X25519MLKEM768", "node-3": "x25519"}
+        assert strict.up == {"node-2"}
+
+
+def test_failed_connections_are_logged_up_to_a_limit():
+    reports = []
+    limit = ReportLimit(lambda event, **fields: reports.append((event, fields)))
+    for _ in range(LINES + 7):
+        limit.report("refused", 1.0)
+    limit.report("other", 2.0)
+    limit.report("refused", 1.0 + WINDOW_S)
+    assert reports == [("refused", {})] * LINES + [("other", {}), ("refused", {"suppressed": 7})]

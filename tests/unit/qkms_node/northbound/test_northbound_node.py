@@ -18,6 +18,8 @@ import pytest
 
 from eventually import eventually
 from local_node import LocalNode, local_node
+from qkms.tls import Session
+from qkms.tls_adapter import shake_hands_over
 from qkms.v1 import audit_pb2, audit_pb2_grpc
 from qkms_chaos.cluster.northbound import Answer, Encryptor
 from qkms_chaos.cluster.ports import free_ports
@@ -238,12 +240,10 @@ async def test_a_renewed_certificate_is_used_for_the_next_connection(tmp_path: P
 def certificate_at(served: Served) -> bytes:
     """Returns the certificate that the listener presents, as DER."""
     host, port = served.url.removeprefix("https://").split(":")
-    context = client_context(served.a.files)
-    with (
-        socket.create_connection((host, int(port))) as plain,
-        context.wrap_socket(plain, server_hostname=host) as secured,
-    ):
-        return secured.getpeercert(binary_form=True) or b""
+    session = Session(client_context(served.a.files).get_context(), host)
+    with socket.create_connection((host, int(port))) as plain:
+        shake_hands_over(plain, session)
+    return session.peer.certificates[0]
 
 
 async def test_without_a_quorum_no_key_is_returned_or_consumed(tmp_path: Path) -> None:
