@@ -180,6 +180,8 @@ class AuditRecord:
 
     `count`: the number of similar refused calls that the record summarizes; 0: it records a single call.
     `encrypted`, `decrypted`: uses of a leased key since the caller's last report, by its own account.
+    `listener`, `credential` (`tokens/ID` or `accessKeys/ID`; empty for a certificate) and `tls_group` say how a
+    call arrived. `subject`: the principal of the token that it created. Records of 0.1.0 lack these four.
     """
 
     number: int
@@ -197,6 +199,10 @@ class AuditRecord:
     count: int = 0
     encrypted: int = 0
     decrypted: int = 0
+    listener: str = ""
+    credential: str = ""
+    tls_group: str = ""
+    subject: str = ""
 
 
 @dataclass(frozen=True)

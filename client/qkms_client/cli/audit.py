@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 MUTATIONS, CALLS = "mutations", "calls"
 EXPORT_PAGE = 1_000
+DETAILS = ("listener", "credential", "tls_group", "subject")
 TAMPERED = """\
   what to do: the records were altered, by someone or by a faulty disk. Keep the files unchanged, export the
   chain from the other nodes too, and compare; SECURITY.md, Audit, explains how a node begins a new chain."""
@@ -110,7 +111,10 @@ def query(
             click.echo(record.line.decode("ascii", "replace"))
     else:
         columns = ("number", "time", "principal", "method", "resource", "code", "decided by")
-        click.echo(table(columns, map(_row, found)))
+        # Details that no record has get no column.
+        details = [name for name in DETAILS if any(getattr(record, name) for record in found)]
+        rows = [(*_row(record), *(getattr(record, name) or None for name in details)) for record in found]
+        click.echo(table((*columns, *(name.replace("_", " ") for name in details)), rows))
     _tell_damage([f"{chain}: {record.damage}" for record in found if record.damage])
 
 

@@ -104,10 +104,20 @@ def add_pages(watch: Watch) -> None:
                     problem(error)
                     return
                 rows = [
-                    (one.time, one.principal, one.method, one.resource, one.code, one.damage or one.request_id)
+                    (
+                        one.time,
+                        one.principal,
+                        " ".join(filter(None, (one.listener, one.tls_group, one.credential))),
+                        one.method,
+                        f"{one.resource} for {one.subject}" if one.subject else one.resource,
+                        one.code,
+                        one.damage or one.request_id,
+                    )
                     for one in found
                 ]
-                listing(("time", "principal", "call", "resource", "result", "request"), rows, "no such records")
+                listing(
+                    ("time", "principal", "via", "call", "resource", "result", "request"), rows, "no such records"
+                )
 
         async def verify() -> None:
             result.clear()

@@ -95,6 +95,10 @@ class AuditRecord(_message.Message):
     COUNT_FIELD_NUMBER: _builtins.int
     ENCRYPTED_FIELD_NUMBER: _builtins.int
     DECRYPTED_FIELD_NUMBER: _builtins.int
+    LISTENER_FIELD_NUMBER: _builtins.int
+    CREDENTIAL_FIELD_NUMBER: _builtins.int
+    TLS_GROUP_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     principal: _builtins.str
     method: _builtins.str
@@ -117,6 +121,16 @@ class AuditRecord(_message.Message):
     encrypted: _builtins.int
     """How often the caller has used a leased key since its last report, by its own account."""
     decrypted: _builtins.int
+    listener: _builtins.str
+    """The following are only in CALLS, and empty in records and responses of 0.1.0.
+    The listener that received the call: rpc, crypto, enrol, vault, xks, kmip, etsi014, skip or metrics.
+    """
+    credential: _builtins.str
+    """tokens/{token_id} or accessKeys/{access_key_id}; empty for a client certificate."""
+    tls_group: _builtins.str
+    """The key exchange group of the connection, such as X25519MLKEM768; empty if the listener cannot tell."""
+    subject: _builtins.str
+    """The principal of the token that the call created."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -143,10 +157,14 @@ class AuditRecord(_message.Message):
         count: _builtins.int = ...,
         encrypted: _builtins.int = ...,
         decrypted: _builtins.int = ...,
+        listener: _builtins.str = ...,
+        credential: _builtins.str = ...,
+        tls_group: _builtins.str = ...,
+        subject: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "context_keys", b"context_keys", "count", b"count", "damage", b"damage", "decisions", b"decisions", "decrypted", b"decrypted", "encrypted", b"encrypted", "line", b"line", "method", b"method", "number", b"number", "principal", b"principal", "request_id", b"request_id", "resource", b"resource", "revision", b"revision", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "context_keys", b"context_keys", "count", b"count", "credential", b"credential", "damage", b"damage", "decisions", b"decisions", "decrypted", b"decrypted", "encrypted", b"encrypted", "line", b"line", "listener", b"listener", "method", b"method", "number", b"number", "principal", b"principal", "request_id", b"request_id", "resource", b"resource", "revision", b"revision", "subject", b"subject", "time", b"time", "tls_group", b"tls_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

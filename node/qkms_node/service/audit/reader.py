@@ -45,6 +45,10 @@ class Fields(msgspec.Struct, frozen=True):
     count: Annotated[int, msgspec.Meta(ge=0, le=MAX_NUMBER)] = 0
     encrypted: Annotated[int, msgspec.Meta(ge=0, le=MAX_NUMBER)] = 0
     decrypted: Annotated[int, msgspec.Meta(ge=0, le=MAX_NUMBER)] = 0
+    listener: str = ""
+    credential: str = ""
+    tls_group: str = ""
+    subject: str = ""
 
 
 _decoder = msgspec.json.Decoder(Fields)
