@@ -7,7 +7,7 @@ A rule matches a call if its principals, actions, keys and conditions match. The
 3. A matching allow allows the call: adding an allow never narrows access. If all matching allows
    have a rate limit, one of them must have a token left.
 4. A grant allows what its grantor may currently do by rules, and no more.
-5. Otherwise the call is denied.
+5. Otherwise the call is denied, unless it only concerns the caller's own credentials (ALLOWED_BY_DEFAULT).
 
 A rule for some keys covers only actions on those keys. An action that concerns no key needs a rule with keys `*`,
 except for listings, which decide separately for each key shown.
@@ -32,6 +32,9 @@ N = TypeVar("N", "Rule", "Grant")
 
 MANAGES_ACCESS = ("policies.*", "roles.*", "tenants.*", "grants.*")
 """Actions that an admin may always perform."""
+
+ALLOWED_BY_DEFAULT = frozenset({"auth.login", "auth.renew", "certificates.renew"})
+"""Actions on the caller's own credentials. A rate limit applies only if its rule names them without a wildcard."""
 
 FILTERED = ("keys.list", "keys.watch")
 """Listings that show each caller only the keys it may list or watch."""
@@ -118,7 +121,7 @@ class Reason(Enum):
     DENIED = "a rule denies it, and deny wins"
     ALLOWED = "a rule allows it"
     GRANTED = "a grant allows it, and its grantor may do it"
-    RENEWAL = "every principal may renew its certificate unless a rule denies it"
+    DEFAULT = "every principal may log in and renew its own credentials unless a rule denies it"
     NO_RULE = "no rule allows it"
 
 
@@ -184,10 +187,7 @@ def explain(rules: Rules, call: Call, now_ms: int = 0) -> Explanation:
         for grant in _by_name(rules.grants)
         if grant.grantee == call.principal
     ]
-    decision = decide(rules, call, now_ms)
-    if call.action == "certificates.renew" and decision.reason is Reason.NO_RULE:
-        decision = Decision(True, Reason.RENEWAL)
-    return Explanation(decision, tuple(considered))
+    return Explanation(decide(rules, call, now_ms), tuple(considered))
 
 
 def rule_mismatch(rule: Rule, call: Call) -> str:
@@ -237,9 +237,12 @@ def _by_rules(rules: Rules, call: Call) -> Decision:
             continue
         if rule.rate is None:
             return Decision(True, Reason.ALLOWED, rule.name)
-        limited.append(rule)
+        if call.action not in ALLOWED_BY_DEFAULT or call.action in rule.actions:
+            limited.append(rule)
     if limited:
         return Decision(True, Reason.ALLOWED, limited[0].name, tuple(limited), call.principal)
+    if call.action in ALLOWED_BY_DEFAULT:
+        return Decision(True, Reason.DEFAULT, "default")
     return Decision(False, Reason.NO_RULE)
 
 

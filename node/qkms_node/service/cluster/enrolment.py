@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 from qkms.programs.nodes import NODE
 from qkms.programs.pem import read_pem
 from qkms_node.access.guard import Guard
-from qkms_node.access.policy import Call, Reason
+from qkms_node.access.policy import Call
 from qkms_node.ca import CaUnusable, SigningCa
 from qkms_node.config import Config
 from qkms_node.csr import CsrRefused, check_csr, check_renewal, hosts_of, node_uri
@@ -152,15 +152,16 @@ class Enrolment:
         return certificate
 
     def _renew_client(self, ca: SigningCa, principal: str, present_pem: bytes, csr: bytes) -> bytes:
-        decision = self._guard.explain(Call(principal, "certificates.renew")).decision
-        if decision.reason is Reason.DENIED:
-            raise QkmsError(
-                "PERMISSION_DENIED",
-                f"{principal} may not renew its certificate: {decision.rule} denies certificates.renew; "
-                "ask an operator",
-                principal=principal,
-                action="certificates.renew",
+        try:
+            self._guard.require(principal, "certificates.renew")
+        except QkmsError as error:
+            if error.code != "PERMISSION_DENIED":
+                raise
+            rule = self._guard.explain(Call(principal, "certificates.renew")).decision.rule
+            problem = (
+                f"{principal} may not renew its certificate: {rule} denies certificates.renew; ask an operator"
             )
+            raise QkmsError(error.code, problem, None, **error.metadata) from None
         try:
             key, lifetime = check_renewal(csr, present_pem)
             certificate = ca.renew(present_pem, lifetime, key)

@@ -4,10 +4,12 @@ import dataclasses
 import re
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from qkms_node.access.policy import (
+    ALLOWED_BY_DEFAULT,
     FILTERED,
     Call,
     Grant,
@@ -180,7 +182,10 @@ def test_a_rule_for_some_keys_does_not_cover_actions_without_a_key(limited: tupl
     rules = Rules((Rule("r", ("ann",), ("*",), limited),))
     actions = actions_of_the_api()
     assert len(actions) > 50
-    assert {action for action in actions if decide(rules, Call("ann", action)).allowed} == set(FILTERED)
+    assert {action for action in actions if decide(rules, Call("ann", action)).allowed} == {
+        *FILTERED,
+        *ALLOWED_BY_DEFAULT,
+    }
     for action in actions:
         assert decide(Rules((*rules.rules, Rule("s", ("ann",), (action,)))), Call("ann", action)).allowed
     [considered] = explain(rules, Call("ann", "backup.save")).considered
@@ -221,3 +226,18 @@ def test_the_explanation_names_an_expired_grant_and_a_grantor_without_the_right(
     assert explain(Rules((), (grant,)), call, 9).considered[0].mismatch == "its grantor ann may not do it itself"
     assert explain(able, Call("bob", "keys.get", "other"), 9).considered[0].mismatch == "is for keys k"
     assert explain(able, Call("bob", "keys.list", "k"), 9).considered[0].mismatch == "is for actions keys.get"
+
+
+@pytest.mark.parametrize("action", sorted(ALLOWED_BY_DEFAULT))
+def test_own_credentials_are_allowed_unless_denied(action: str) -> None:
+    def decided(*rules: Rule) -> tuple[bool, bool]:
+        decision = decide(Rules(rules), Call("ann", action))
+        assert explain(Rules(rules), Call("ann", action)).decision == decision
+        return decision.allowed, bool(decision.limits)
+
+    assert decided() == (True, False)
+    assert decided(Rule("r", ("ann",), ("*",), allow=False)) == (False, False)
+    assert decided(Rule("r", ("ann",), ("*",), ("pay.*",), allow=False)) == (True, False)
+    assert decided(Rule("r", ("ann",), ("tokens.*",), allow=False)) == (True, False)
+    assert decided(Rule("r", ("ann",), ("*",), rate=Rate(1, 1))) == (True, False)
+    assert decided(Rule("r", ("ann",), (action,), rate=Rate(1, 1))) == (True, True)
