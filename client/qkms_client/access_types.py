@@ -1,7 +1,7 @@
 """Records of PolicyService and AuditService: frozen, without secrets."""
 
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import Enum
 
 from qkms_client.arguments import checked_calls
@@ -122,7 +122,11 @@ class Grant:
 
 @dataclass(frozen=True)
 class AccessToken:
-    """An access token, without its secret. `issuer`: who created it."""
+    """An access token, without its secret. `issuer`: who created it.
+
+    `ttl`: the most that a renewal grants; zero if a node of 0.1.0 responded. `max_expire_time`: no renewal goes
+    beyond it; None for a periodic token. `ca`: SHA-256 of the CA certificate with which a login token ends.
+    """
 
     name: str
     principal: str
@@ -132,6 +136,9 @@ class AccessToken:
     revision: int
     replayed: bool = field(default=False, compare=False)
     header: Header | None = field(default=None, compare=False, repr=False)
+    ttl: timedelta = timedelta(0)
+    max_expire_time: datetime | None = None
+    ca: str = ""
 
 
 @dataclass(frozen=True)

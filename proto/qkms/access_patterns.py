@@ -30,6 +30,7 @@ PAIR_ACTIONS = _expand(northbound="collect draw")
 """Actions on a pair of SAEs, which rules name in place of a key."""
 KEYLESS_ACTIONS = _expand(
     audit="anchor query verify",
+    auth="login renew",
     backup="restore save",
     certificates="renew",
     cluster="add members promote remove status transfer",

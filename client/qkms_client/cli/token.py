@@ -25,7 +25,7 @@ def token() -> None:
 
     \b
     Examples:
-      qkms token create spiffe://qkms.dev/service/vault --ttl 1h
+      qkms token create spiffe://qkms.dev/service/vault --ttl 1h --max-ttl 7d
       qkms token list
     """
 
@@ -37,19 +37,34 @@ def token() -> None:
     type=Duration(1, 30 * DAY_S),
     default="1d",
     show_default=True,
-    help="Lifetime of the token.",
+    help="Lifetime of the token, and the most that a renewal grants.",
+)
+@click.option(
+    "--max-ttl",
+    type=Duration(1, 3650 * DAY_S),
+    help="Longest total lifetime, renewals included. Default: it can be renewed for ever.",
 )
 @options.common
-def create_token(settings: Settings, principal: str, ttl: float) -> None:
+def create_token(settings: Settings, principal: str, ttl: float, max_ttl: float | None) -> None:
     """Create a token for PRINCIPAL and print it, alone on a line.
 
-    It cannot be shown again: the cluster keeps only its hash.
+    It cannot be shown again: the cluster keeps only its hash. A token for yourself also ends with your
+    certificate or its CA.
     """
     effects().again = "run the same command again; a token that nobody has seen only expires"
     with settings.client() as client:
-        made = client.create_token(principal, ttl=timedelta(seconds=ttl))
+        made = client.create_token(
+            principal, ttl=timedelta(seconds=ttl), max_ttl=timedelta(seconds=max_ttl) if max_ttl else None
+        )
     if settings.json:
-        print_json({"token": made.token, "name": made.record.name, "expire_time": made.record.expire_time})
+        print_json(
+            {
+                "token": made.token,
+                "name": made.record.name,
+                "expire_time": made.record.expire_time,
+                "max_expire_time": made.record.max_expire_time,
+            }
+        )
     else:
         click.echo(made.token)
 
@@ -81,5 +96,7 @@ def _show(settings: Settings, tokens: list[AccessToken]) -> None:
     if settings.json:
         print_json(tokens)
         return
-    rows = [(t.name.removeprefix("tokens/"), t.principal, t.issuer, t.expire_time) for t in tokens]
-    click.echo(table(("token", "principal", "created by", "expires"), rows))
+    rows = [
+        (t.name.removeprefix("tokens/"), t.principal, t.issuer, t.expire_time, t.max_expire_time) for t in tokens
+    ]
+    click.echo(table(("token", "principal", "created by", "expires", "renewable until"), rows))

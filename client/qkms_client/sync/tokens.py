@@ -4,6 +4,7 @@
 import hashlib
 import secrets
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import timedelta
 from uuid import UUID
 
@@ -12,6 +13,7 @@ from qkms_client.access_checks import validate_principal
 from qkms_client.access_types import AccessToken
 from qkms_client.base import new_request_id
 from qkms_client.consistency import Consistency, duration
+from qkms_client.errors import NotCommitted, QkmsError
 from qkms_client.flows import policy as flows
 from qkms_client.secret import IssuedToken
 from qkms_client.sync.runner import Runner
@@ -25,11 +27,15 @@ class TokenCalls(Runner):
         principal: str,
         *,
         ttl: timedelta,
+        max_ttl: timedelta | None = None,
         token: str | None = None,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> IssuedToken:
         """Creates a token that stands for `principal` until `ttl` has passed. The cluster keeps only its hash.
+
+        Renewals can keep it alive for `max_ttl` in all; without that, for ever. A token for the caller itself
+        also ends with the caller's certificate or CA.
 
         After OutcomeUnknown, repeat the call with the same `token` and request_id. Raises PermissionDenied,
         TokenExists.
@@ -40,9 +46,18 @@ class TokenCalls(Runner):
             token_hash=hashlib.sha256(token.encode()).digest(),
             principal=validate_principal("principal", principal),
             ttl=duration(ttl),
+            max_ttl=None if max_ttl is None else duration(max_ttl),
         )
         change = flows.change(self._rules, flows.TOKENS, request, pb.CreateTokenResponse, timeout)
-        return IssuedToken(token, self._run(change))
+        record = self._run(change)
+        if max_ttl is not None and record.max_expire_time is None:
+            with suppress(QkmsError):  # if the caller may not revoke it, it expires unused
+                self.revoke_token(record, timeout=timeout)
+            raise NotCommitted(
+                f"a node of 0.1.0 ignored max_ttl, so {record.name} is discarded; "
+                "upgrade every node, or omit max_ttl"
+            )
+        return IssuedToken(token, record)
 
     def renew_token(
         self,
@@ -52,9 +67,10 @@ class TokenCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> AccessToken:
-        """Lets a token, given by its name, expire after `ttl` from now; without it, as long as it was first given.
+        """Lets a token, given by its name, expire `ttl` from now.
 
-        Raises TokenNotFound.
+        Grants at most the TTL that the token was issued with, which is the default, and nothing beyond its
+        `max_expire_time`; the result has the new expiry. Raises PermissionDenied, TokenNotFound.
         """
         request = pb.RenewTokenRequest(
             request_id=new_request_id(request_id),

@@ -86,9 +86,9 @@ class Foundation:
         self.rejoining = Rejoining(config, self.members, self.store, self.freshness)
         self.refusals = RefusalCheck(self.freshness, self.store)
 
-    def _check(self, command: AnyCommand) -> None:
+    def _check(self, command: AnyCommand) -> AnyCommand:
         self.versions.check(command)
-        self.capacity.check(command)
+        return self.capacity.check(command)
 
     def holds_root(self, state: State) -> bool:
         """Whether this node holds the active root of `state`."""

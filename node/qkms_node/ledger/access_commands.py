@@ -1,5 +1,7 @@
 """Commands for access control and audit: policies, roles, tenants, grants, tokens, anchors. See `commands`."""
 
+from msgspec import UNSET, UnsetType
+
 from qkms_node.ledger.access_records import AnchorRecord, RuleRecord
 from qkms_node.ledger.command import Command, Mutation
 
@@ -102,15 +104,21 @@ class RevokeGrant(Mutation, frozen=True, tag="revoke_grant"):
 
 
 class CreateToken(Mutation, frozen=True, tag="create_token"):
-    """Adds an access token for `principal`, known by the first half of its SHA-256."""
+    """Adds an access token for `principal`, known by the first half of its SHA-256.
+
+    No renewal lets it live longer than `max_ttl_ms`, or beyond the time `not_after_ms`. `ca`: as in TokenRecord.
+    """
 
     token_id: str
     principal: str
     ttl_ms: int
+    max_ttl_ms: int | UnsetType = UNSET
+    not_after_ms: int | UnsetType = UNSET
+    ca: str | UnsetType = UNSET
 
 
 class RenewToken(Mutation, frozen=True, tag="renew_token"):
-    """Lets an access token expire `ttl_ms` from now; 0: as long as it was first given."""
+    """Lets an access token expire `ttl_ms` from now, or at its `max_expire_ms`; 0: its own TTL."""
 
     token_id: str
     ttl_ms: int

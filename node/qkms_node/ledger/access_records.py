@@ -3,6 +3,8 @@
 Like all records, they are frozen, hold times and durations in milliseconds, and contain no secret.
 """
 
+from msgspec import UNSET, UnsetType
+
 from qkms_node.ledger.records import Record
 
 
@@ -73,7 +75,11 @@ class GrantRecord(Record, frozen=True):
 
 
 class TokenRecord(Record, frozen=True):
-    """An access token, which stands for `principal`. `ttl_ms`: as first given; `issuer`: who created it."""
+    """An access token, which stands for `principal`. `ttl_ms`: as first given; `issuer`: who created it.
+
+    `max_expire_ms`: no renewal goes beyond it. `ca`: SHA-256, in hexadecimal, of the CA certificate that must
+    still be trusted. Both are omitted from the encoding while unset: older nodes cannot read them.
+    """
 
     token_id: str
     principal: str
@@ -82,6 +88,13 @@ class TokenRecord(Record, frozen=True):
     ttl_ms: int
     issuer: str
     revision: int = 0
+    max_expire_ms: int | UnsetType = UNSET
+    ca: str | UnsetType = UNSET
+
+    @property
+    def is_login(self) -> bool:
+        """Whether its principal created it."""
+        return self.issuer == self.principal
 
 
 class AuditKeyRecord(Record, frozen=True):

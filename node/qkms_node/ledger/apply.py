@@ -44,6 +44,7 @@ FORGOTTEN_AT_ONCE = 1_000
 def apply(state: State, command: c.AnyCommand, time_ms: int) -> c.Outcome:
     """Applies `command` at the leader's `time_ms`; a refusal is returned as an outcome, not raised."""
     advance(state, time_ms)
+    state.just_scheduled.clear()
     try:
         if isinstance(command, c.Mutation):
             remembered = _replay(state, command.request)
@@ -57,7 +58,7 @@ def apply(state: State, command: c.AnyCommand, time_ms: int) -> c.Outcome:
         audit_rules.record_effect(state, command)
         audit_rules.record_root_change(state)
         state.revision += 1
-    if isinstance(command, c.Mutation):
+    if isinstance(command, c.Mutation) and not command.request.forget:
         # Remember outcomes without a change too: if the request is repeated after a command
         # that reverses it, it must not take effect then.
         state.requests[command.request.request_id] = RequestRecord(
@@ -75,7 +76,7 @@ def advance(state: State, time_ms: int) -> None:
     state.time_ms = max(state.time_ms, time_ms)
     bounded = cluster_version.cluster_version(state) >= 3
     for _ in range(DUE_AT_ONCE) if bounded else count():
-        due = state.take_due()
+        due = state.take_due() or token_rules.first_expired(state)
         if due is None:
             break
         due_ms, kind, name, number = due

@@ -94,6 +94,11 @@ def record_due(state: State, kind: str, name: str, number: int) -> None:
     _add(state, principal=CLOCK, method=kind, resource=resource, request_id="")
 
 
+def record_eviction(state: State, token_id: str) -> None:
+    """Adds the audit record of a login token that made room for a new one."""
+    _add(state, principal=CLUSTER, method="evict_access_token", resource=f"tokens/{token_id}", request_id="")
+
+
 def resource_of(command: AnyCommand) -> str:
     """The name of the resource that a command affects; empty if no field names one."""
     if isinstance(command, AnchorAudit):

@@ -12,11 +12,12 @@ entry or snapshot that it cannot read.
 | 3 | | the cluster version, `required_context`, ForgetEpochs; scheduled actions run in bounded parts |
 | 4 | 0.1.0 | `allow_leases` |
 | 5 | 0.1.0 | access tokens |
-| 6 | | DeactivateVersion |
+| 6 | | DeactivateVersion, `Request.forget`, token limits; logins are evicted; expiries are not scheduled |
 """
 
 from qkms_node.ledger.commands import (
     AnyCommand,
+    Asked,
     CreateKey,
     CreateToken,
     DeactivateVersion,
@@ -47,6 +48,10 @@ def cluster_version(state: State) -> int:
 def needed(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
     match command:
+        case Asked() if command.request.forget:
+            return 6
+        case CreateToken() if command.max_ttl_ms or command.not_after_ms or command.ca:
+            return 6
         case CreateKey():
             return 4 if command.allow_leases else 3 if command.required_context else 1
         case UpdateKey(changes=changes):

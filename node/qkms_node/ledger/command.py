@@ -13,11 +13,14 @@ class Request(msgspec.Struct, frozen=True):
 
     `request_id` is a UUID chosen by the caller; `fingerprint` is SHA-256 (32
     bytes) over the principal, the method and the canonical request.
+    `forget`: the ledger does not remember the outcome, so a retry is applied
+    again. Needs cluster version 6.
     """
 
     request_id: str
     fingerprint: bytes
     principal: str
+    forget: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class Command(msgspec.Struct, frozen=True, tag_field="t", forbid_unknown_fields=True):

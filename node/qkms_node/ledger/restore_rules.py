@@ -130,6 +130,7 @@ def _replace(state: State, backup: State) -> None:
     state.forget_history()
     for due in sorted({*own, *backup.due}):
         state.schedule(*due)
+    state.just_scheduled.clear()  # they are not the restoring caller's
     state.access_revision = state.revision + 1
 
 

@@ -21,7 +21,6 @@ from qkms_node.ledger.access_records import (
     PolicyRecord,
     RoleRecord,
     TenantRecord,
-    TokenRecord,
 )
 from qkms_node.ledger.key_records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.link_records import LinkAlarmRecord
@@ -35,11 +34,11 @@ from qkms_node.ledger.tables import Sum, Table, prefix_of
 from qkms_node.ledger.tallies import (
     Names,
     Tally,
+    TokenTable,
     grant_tally,
     key_tally,
     sae_key_tally,
     session_tally,
-    token_tally,
     version_tally,
 )
 
@@ -93,7 +92,7 @@ class State:
     roles: Table[str, RoleRecord] = field(default_factory=Table)
     tenants: Table[str, TenantRecord] = field(default_factory=Table)
     grants: Tally[str, GrantRecord] = field(default_factory=grant_tally)
-    tokens: Tally[str, TokenRecord] = field(default_factory=token_tally)
+    tokens: TokenTable = field(default_factory=TokenTable)
     audit_length: int = 0
     audit_base: bytes = MUTATIONS_GENESIS
     audit_head: bytes = MUTATIONS_GENESIS
@@ -122,6 +121,8 @@ class State:
     restores: Table[str, RestoreRecord] = field(default_factory=Table)
     restore_parts: Table[int, bytes] = field(default_factory=Table)
     total: Sum = field(default_factory=Sum)
+    # Not replicated: the due times of the actions that the last command scheduled.
+    just_scheduled: list[int] = field(default_factory=list, compare=False)
 
     def __post_init__(self) -> None:
         for name, value in self.tables():
@@ -191,6 +192,7 @@ class State:
         due = (time_ms, kind, name, number)
         heapq.heappush(self.due, due)
         self.total.add(DUE, due)
+        self.just_scheduled.append(time_ms)
 
     def take_due(self) -> Due | None:
         """Removes and returns the earliest scheduled action that is due, or None."""
@@ -211,8 +213,8 @@ class State:
         self.first_event = self.revision + 2
 
     def next_due_ms(self) -> int | None:
-        """The time of the next scheduled action, or None."""
-        return self.due[0][0] if self.due else None
+        """The time of the next scheduled action or token expiry, or None."""
+        return min((entries[0][0] for entries in (self.due, self.tokens.by_expiry) if entries), default=None)
 
     def dismantle(self) -> Iterator[None]:
         """Frees a state that is no longer used, in small steps."""

@@ -124,6 +124,40 @@ class Names(Tally[str, V]):
         self._new.append(stored)
 
 
+class TokenTable(Tally[str, TokenRecord]):
+    """Counts access tokens by principal and kind, and orders them by expiry.
+
+    `by_expiry`: (expire_ms, token_id) of all tokens, ascending. `logins`: the same for each principal's logins.
+    """
+
+    __slots__ = ("by_expiry", "logins")
+
+    def __init__(self) -> None:
+        super().__init__(principal=lambda _, token: token.principal, login=lambda _, token: token.is_login)
+        self.by_expiry: list[tuple[int, str]] = []
+        self.logins: dict[str, list[tuple[int, str]]] = {}
+
+    def _count_in(self, key: str, value: TokenRecord) -> None:
+        super()._count_in(key, value)
+        entry = value.expire_ms, key
+        insort(self.by_expiry, entry)
+        if value.is_login:
+            insort(self.logins.setdefault(value.principal, []), entry)
+
+    def _forget(self, key: str) -> None:
+        super()._forget(key)
+        old = self.get(key)
+        if old is None:
+            return
+        entry = old.expire_ms, key
+        del self.by_expiry[bisect_left(self.by_expiry, entry)]
+        if old.is_login:
+            own = self.logins[old.principal]
+            del own[bisect_left(own, entry)]
+            if not own:
+                del self.logins[old.principal]
+
+
 def tenant_of(key_id: str) -> str:
     """The part of a key_id before its first dot; empty if there is no dot, and so no tenant."""
     tenant, dot, _ = key_id.partition(".")
@@ -150,11 +184,6 @@ def session_tally() -> Tally[str, SessionRecord]:
         initiator=lambda _, s: None if s.state in ENDED else s.initiator,
         epoch=lambda _, s: None if s.state in ENDED else s.epoch,
     )
-
-
-def token_tally() -> Tally[str, TokenRecord]:
-    """Counts access tokens by principal."""
-    return Tally(principal=lambda _, token: token.principal)
 
 
 def grant_tally() -> Tally[str, GrantRecord]:

@@ -1,14 +1,19 @@
 """Limits the size of the ledger: warns when it is 80% full, and refuses to add to it when it is full.
 
 Commands are checked before they are proposed, against this node's copy of the ledger, so concurrent calls may
-exceed a limit slightly. Commands that end or revoke something are always allowed.
+exceed a limit slightly. A principal may hold at most SHARE times as many requests and scheduled actions as are
+still free: alone it stops at 90% of a limit, and the rest stays for those that hold little.
+
+Withdrawing access is not refused. Beyond `max_requests` its outcome is not remembered, so it takes no room.
 """
 
 import structlog
+from msgspec.structs import replace
 
 from qkms_node.config_sections import LimitsSection
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.cluster_version import cluster_version
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.telemetry.state import Use
@@ -16,25 +21,22 @@ from qkms_node.telemetry.state import Use
 log = structlog.get_logger(__name__)
 
 WARN_AT = 0.8
-ENDING = (
-    c.AbortVersion,
-    c.CloseSession,
-    c.CompromiseVersion,
-    c.DeactivateVersion,
-    c.DeleteKey,
-    c.DestroyVersion,
-    c.DisableKey,
-    c.DisableVersion,
-    c.RemoveMember,
-    c.RevokeGrant,
-    c.RevokeToken,
+SHARE = 9
+RESERVE = 10_000
+"""Before cluster version 6, nothing is forgotten: a principal's withdrawals may exceed the limit by this."""
+
+_WITHDRAWALS = (
+    *(c.AbortVersion, c.CompromiseVersion, c.DeactivateVersion, c.DestroyVersion, c.DisableVersion),
+    *(c.DeleteKey, c.DisableKey, c.CloseSession, c.RemoveMember, c.RevokeGrant, c.RevokeToken),
+    # Any of these may add a deny or remove an allow. The number of policies and roles has its own limit.
+    *(c.CreatePolicy, c.UpdatePolicy, c.DeletePolicy, c.CreateRole, c.UpdateRole, c.DeleteRole),
 )
 # By name of the limit: the commands that count against it, and advice for the operator.
-_GROWING: dict[str, tuple[type[c.AnyCommand] | type[c.Mutation], str]] = {
-    "max_requests": (c.Mutation, "requests are remembered for a day: send fewer"),
-    "max_keys": (c.CreateKey, "the names of deleted keys count too and stay reserved"),
-    "max_sessions": (c.OpenSession, "close finished sessions; they count for another hour"),
-    "max_scheduled": (c.Mutation, "rotate keys, and change rotation periods, less often"),
+_GROWING: dict[str, tuple[tuple[type[c.Asked], ...], str]] = {
+    "max_requests": ((c.Mutation,), "requests are remembered for a day: send fewer"),
+    "max_keys": ((c.CreateKey,), "the names of deleted keys count too and stay reserved"),
+    "max_sessions": ((c.OpenSession,), "close finished sessions; they count for another hour"),
+    "max_scheduled": ((c.Mutation, c.DrawSaeKeys), "rotate keys, and change rotation periods, less often"),
 }
 
 
@@ -44,6 +46,7 @@ class Capacity:
     def __init__(self, limits: LimitsSection, store: LedgerStore) -> None:
         self._limits = limits
         self._store = store
+        self._holdings = {"max_requests": store.requests, "max_scheduled": store.scheduled}
         self._warned: frozenset[str] = frozenset()
 
     def uses(self) -> list[Use]:
@@ -51,23 +54,39 @@ class Capacity:
         with self._store.view() as state:
             return [Use(name, _held(state, name), getattr(self._limits, name)) for name in _GROWING]
 
-    def check(self, command: c.AnyCommand) -> None:
-        """Raises QkmsError LEDGER_FULL if the command would exceed a limit."""
-        if not isinstance(command, c.Mutation) or isinstance(command, ENDING):
-            return
-        for use in self.uses():
-            counted, advice = _GROWING[use.what]
-            if use.used < use.limit or not isinstance(command, counted):
-                continue
-            with self._store.view() as state:
-                if command.request.request_id in state.requests:
-                    return
-            raise QkmsError(
-                "LEDGER_FULL",
-                f"nothing was written: the ledger holds {use.used:,} of {use.limit:,} (limits.{use.what}); "
-                f"{advice}, or ask the operator to raise the limit",
-                limit=use.what,
-            )
+    def check(self, command: c.AnyCommand) -> c.AnyCommand:
+        """Returns the command to propose. Raises QkmsError LEDGER_FULL if it would exceed a limit."""
+        # Only withdrawals, logins and renewals are forgotten, and those schedule nothing.
+        if not isinstance(command, c.Asked) or command.request.forget:
+            return command
+        request, withdraws = command.request, _withdraws(command)
+        with self._store.view() as state:
+            for name in ("max_requests",) if withdraws else _GROWING:
+                counted, advice = _GROWING[name]
+                problem = isinstance(command, counted) and self._problem(state, name, request.principal)
+                if not problem or request.request_id in state.requests:
+                    continue
+                if withdraws and cluster_version(state) >= 6:
+                    return replace(command, request=replace(request, forget=True))
+                if withdraws and self._store.requests.of(request.principal) < self._limits.max_requests + RESERVE:
+                    return command
+                raise QkmsError(
+                    "LEDGER_FULL",
+                    f"nothing was written: {problem} (limits.{name}); {advice}, "
+                    "or ask the operator to raise the limit",
+                    limit=name,
+                )
+        return command
+
+    def _problem(self, state: State, name: str, principal: str) -> str:
+        """Why a limit admits no more from the principal; empty if it does."""
+        used, limit = _held(state, name), getattr(self._limits, name)
+        if used >= limit:
+            return f"the ledger holds {used:,} of {limit:,}"
+        own = min(used, self._holdings[name].of(principal)) if name in self._holdings else 0
+        if own >= SHARE * (limit - used):
+            return f"{principal} holds {own:,} of {limit:,} in the ledger, and the rest is kept for others"
+        return ""
 
     @property
     def warnings(self) -> list[str]:
@@ -91,3 +110,11 @@ def _held(state: State, name: str) -> int:
             return len(state.sessions)
         case _:
             return len(state.due)
+
+
+def _withdraws(command: c.Asked) -> bool:
+    if not isinstance(command, c.UpdateKey):
+        return isinstance(command, _WITHDRAWALS)
+    # An update of nothing but the settings that can restrict the use of a key.
+    restrictions = dict.fromkeys(("min_decrypt", "min_encrypt", "allow_leases", "allow_compromised_decrypt"))
+    return replace(command.changes, **restrictions) == c.KeyChanges()

@@ -15,11 +15,12 @@ from types import TracebackType
 from qkms_node.access.spool import Spool
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.apply import apply
-from qkms_node.ledger.commands import decode_command, encode_outcome
+from qkms_node.ledger.commands import AnyCommand, Asked, Mutation, Outcome, decode_command, encode_outcome
 from qkms_node.ledger.queues import Keep, Queue, in_memory
 from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.snapshot import digest, restore, snapshot
-from qkms_node.ledger.state import Refusal, State
+from qkms_node.ledger.state import REQUEST_MEMORY_MS, Refusal, State
+from qkms_node.service.holdings import Holdings
 from qkms_node.service.scratch_files import Scratch
 
 
@@ -59,18 +60,33 @@ class LedgerStore:
         self._changed = asyncio.Event()
         self._wake_pending = False
         self._view = _View(self._lock, lambda: self._state)
+        # What each principal holds; read them within a view.
+        self.requests = Holdings()
+        self.scheduled = Holdings()
 
     def apply(self, index: int, time_ms: int, command: bytes) -> bytes:
         """Applies one committed command and returns the encoded outcome."""
         decoded = decode_command(command)
         with self._lock:
             outcome = apply(self._state, decoded, time_ms)
+            self._count(decoded, outcome)
             if self._spool is not None:
                 self._spool.follow(self._state)
             self._state.index = index
             self._applied += 1
         self.wake()
         return encode_outcome(outcome)
+
+    def _count(self, command: AnyCommand, outcome: Outcome) -> None:
+        now_ms = self._state.time_ms
+        self.requests.expire(now_ms)
+        self.scheduled.expire(now_ms)
+        if not isinstance(command, Asked) or outcome.code or outcome.replayed:
+            return
+        if isinstance(command, Mutation) and not command.request.forget:
+            self.requests.add(command.request.principal, now_ms + REQUEST_MEMORY_MS)
+        for due_ms in self._state.just_scheduled:
+            self.scheduled.add(command.request.principal, due_ms)
 
     def snapshot(self) -> Iterator[bytes]:
         """Returns the current state, streamed while later commands are applied."""

@@ -34,9 +34,9 @@ class Proposer:
         replica: Replica,
         timeout_s: float,
         decided_within_s: float = 30.0,
-        check: Callable[[AnyCommand], None] = lambda _: None,
+        check: Callable[[AnyCommand], AnyCommand] = lambda command: command,
     ) -> None:
-        """`check` raises QkmsError for a command that must not be proposed."""
+        """`check` returns the command to propose, or raises QkmsError if it must not be proposed."""
         self._check = check
         self._replica = replica
         self._timeout_s = timeout_s
@@ -44,7 +44,7 @@ class Proposer:
 
     async def submit(self, command: AnyCommand) -> Outcome:
         """Returns the outcome, refusals included. Raises QkmsError NO_QUORUM, NOT_COMMITTED, OUTCOME_UNKNOWN."""
-        self._check(command)
+        command = self._check(command)
         try:
             if isinstance(command, Asked):
                 await self._decided_lately()

@@ -1,21 +1,41 @@
-"""Access tokens: secrets that stand for a principal at listeners for protocols without client certificates."""
+"""Access tokens: secrets that stand for a principal at listeners for protocols without client certificates.
 
+A token that a principal creates for itself is a login, and ends with the certificate that it came from. A command
+whose request has `forget` set comes from a protocol without request ids, so it is never retried.
+"""
+
+import asyncio
 import hashlib
 import secrets
 from collections.abc import Callable
 from heapq import nsmallest
+from math import inf
+from typing import TypeVar
+from uuid import uuid4
+
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.access_records import TokenRecord
+from qkms_node.ledger.cluster_version import cluster_version
 from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
+from qkms_node.ledger.token_rules import expiry_after
 from qkms_node.service.authorization import admit
 from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.proposer import Proposer, accepted
+from qkms_node.service.proposer import request as make_request
 
 ID_BYTES = 16
 PREFIX = "qkms."
+LEAST_GAIN_MS = 1_000
+"""A renewal that is never retried is skipped if it gains less than this, and less than a tenth of the TTL."""
+BARRIER_PAUSE_S = 0.02
+"""Unknown tokens share one read barrier at a time, with this pause between two."""
+
+C = TypeVar("C", CreateToken, RenewToken, RevokeToken)
 
 
 def token_id(token_hash: bytes) -> str:
@@ -49,22 +69,67 @@ class Tokens:
         self._proposer = proposer
         self._freshness = freshness
         self._now_ms = now_ms
+        self._evicting: set[str] = set()
+        self._next_barrier: asyncio.Task[bool] | None = None
+        self._one_barrier = asyncio.Lock()
 
-    async def create(self, command: CreateToken) -> Outcome:
-        """Creates a token for any principal; for its own, a caller needs no right. Raises QkmsError."""
-        if command.principal != command.request.principal:
-            self._guard.require(command.request.principal, "tokens.create")
-        return await self._proposer.effect(command)
+    async def create(
+        self, command: CreateToken, credential: str = "", expires_s: float = inf, ca: str = ""
+    ) -> Outcome:
+        """Creates a token. The other arguments describe the caller's own credential. Raises QkmsError."""
+        principal = command.request.principal
+        if command.principal == principal:
+            self._guard.require(principal, "auth.login")
+        else:
+            self._guard.require(principal, "tokens.create")
+        if credential:
+            raise QkmsError(
+                "PERMISSION_DENIED",
+                f"{credential} cannot create tokens; use a client certificate",
+                principal=principal,
+            )
+        if command.principal != principal:
+            return await self._proposer.effect(self._fit(command))
+        not_after_ms = int(expires_s * 1000) if expires_s < inf else UNSET
+        if not self._is_version_5():
+            return await self._proposer.effect(replace(command, not_after_ms=not_after_ms, ca=ca or UNSET))
+        if not_after_ms:
+            command = replace(command, ttl_ms=max(1, min(command.ttl_ms, not_after_ms - self._now_ms())))
+        while True:
+            outcome = await self._proposer.submit(self._fit(command))
+            if outcome.code != "QUOTA_EXCEEDED" or not await self._evict_login(principal):
+                return accepted(outcome)
 
     async def change(self, command: RenewToken | RevokeToken) -> Outcome:
-        """Renews or revokes a token, for its principal and for callers with tokens.revoke. Raises QkmsError."""
-        principal = command.request.principal
-        await self._freshness.ensure(LINEARIZABLE)
-        with self._store.view() as state:
-            token = state.tokens.get(command.token_id)
-        if token is None or token.principal != principal:
-            self._guard.require(principal, "tokens.revoke")
-        return await self._proposer.effect(command)
+        """Renews or revokes a token."""
+        return await (self.renew(command) if isinstance(command, RenewToken) else self.revoke(command))
+
+    async def renew(self, command: RenewToken) -> Outcome:
+        """Renews a token for at most the TTL that it was issued with. Raises QkmsError."""
+        token, is_own = await self._look_up(command)
+        if is_own:
+            self._guard.require(command.request.principal, "auth.renew")
+        else:
+            self._guard.require(command.request.principal, "tokens.create")
+        if token is None:  # the ledger refuses, or answers a retry from memory
+            return await self._proposer.effect(self._fit(replace(command, ttl_ms=0)))
+        command = replace(command, ttl_ms=min(command.ttl_ms or token.ttl_ms, token.ttl_ms))
+        now_ms = self._now_ms()
+        gain_ms = expiry_after(token, now_ms, command.ttl_ms) - token.expire_ms
+        if (
+            command.request.forget
+            and now_ms < token.expire_ms
+            and 0 <= gain_ms < min(LEAST_GAIN_MS, command.ttl_ms / 10)
+        ):
+            return Outcome(self._store.revision, token=token)
+        return await self._proposer.effect(self._fit(command))
+
+    async def revoke(self, command: RevokeToken) -> Outcome:
+        """Revokes a token; its principal always may. Raises QkmsError."""
+        _, is_own = await self._look_up(command)
+        if not is_own:
+            self._guard.require(command.request.principal, "tokens.revoke")
+        return await self._proposer.effect(self._fit(command))
 
     async def page(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[TokenRecord]:
         """Returns up to `limit` tokens by id, after `after`. Raises QkmsError."""
@@ -77,9 +142,10 @@ class Tokens:
     async def find(self, token: str) -> TokenRecord | None:
         """Like `known`, but also finds a token that another node has just created or renewed."""
         record = self.known(token)
-        if record is None and token.startswith(PREFIX) and await self._freshness.catch_up():
-            return self.known(token)
-        return record
+        if record is not None or not token.startswith(PREFIX):
+            return record
+        self._next_barrier = self._next_barrier or asyncio.create_task(self._catch_up())
+        return self.known(token) if await asyncio.shield(self._next_barrier) else None
 
     def known(self, token: str) -> TokenRecord | None:
         """The record of a token that is valid now; None if there is none.
@@ -93,3 +159,48 @@ class Tokens:
         with self._store.view() as state:
             record = state.tokens.get(token_id(hashed(token)))
         return record if record is not None and record.expire_ms > self._now_ms() else None
+
+    async def _catch_up(self) -> bool:
+        """Runs one read barrier for all lookups that arrive before it starts."""
+        await self._one_barrier.acquire()
+        self._next_barrier = None
+        try:
+            return await self._freshness.catch_up()
+        finally:
+            asyncio.get_running_loop().call_later(BARRIER_PAUSE_S, self._one_barrier.release)
+
+    async def _look_up(self, command: RenewToken | RevokeToken) -> tuple[TokenRecord | None, bool]:
+        """The token, and whether the caller may treat it as its own."""
+        await self._freshness.ensure(LINEARIZABLE)
+        with self._store.view() as state:
+            token = state.tokens.get(command.token_id)
+            if token is None:  # only the principal that made a request gets its remembered outcome
+                return None, command.request.request_id in state.requests
+        return token, token.principal == command.request.principal
+
+    def _is_version_5(self) -> bool:
+        """Whether the cluster has tokens, but members that know neither their limits nor `Request.forget`."""
+        with self._store.view() as state:
+            return cluster_version(state) == 5
+
+    def _fit(self, command: C) -> C:
+        """The command as every member can apply it."""
+        return (
+            replace(command, request=replace(command.request, forget=UNSET)) if self._is_version_5() else command
+        )
+
+    async def _evict_login(self, principal: str) -> bool:
+        """Revokes the login that expires first, as the ledger does from version 6 on; False if none."""
+        with self._store.view() as state:
+            others = (name for _, name in state.tokens.logins.get(principal, ()) if name not in self._evicting)
+            name = next(others, None)
+        if name is None:
+            return False
+        self._evicting.add(name)
+        try:
+            await self._proposer.submit(
+                RevokeToken(make_request(str(uuid4()), principal, "evict", name.encode()), name)
+            )
+        finally:
+            self._evicting.discard(name)
+        return True

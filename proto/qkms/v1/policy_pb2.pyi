@@ -349,16 +349,33 @@ class AccessToken(_message.Message):
     CREATE_TIME_FIELD_NUMBER: _builtins.int
     EXPIRE_TIME_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    MAX_EXPIRE_TIME_FIELD_NUMBER: _builtins.int
+    CA_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """tokens/{token_id}; the id is the first half of the token's SHA-256, in hexadecimal."""
     principal: _builtins.str
     issuer: _builtins.str
     """Who created it."""
     revision: _builtins.int
+    ca: _builtins.str
+    """For a token that its principal created: SHA-256, in hexadecimal, of the CA certificate behind the client
+    certificate. The token is accepted only while that CA is trusted.
+    """
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
     def expire_time(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def ttl(self) -> _duration_pb2.Duration:
+        """The TTL that the token was issued with; no renewal grants more. Absent from nodes of 0.1.0."""
+
+    @_builtins.property
+    def max_expire_time(self) -> _timestamp_pb2.Timestamp:
+        """No renewal goes beyond this time, which follows from max_ttl or, for a token that its principal created,
+        from the expiry of the client certificate. Absent: the token is periodic, and can be renewed for ever.
+        """
+
     def __init__(
         self,
         *,
@@ -368,10 +385,13 @@ class AccessToken(_message.Message):
         create_time: _timestamp_pb2.Timestamp | None = ...,
         expire_time: _timestamp_pb2.Timestamp | None = ...,
         revision: _builtins.int = ...,
+        ttl: _duration_pb2.Duration | None = ...,
+        max_expire_time: _timestamp_pb2.Timestamp | None = ...,
+        ca: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time", "max_expire_time", b"max_expire_time", "ttl", b"ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time", "issuer", b"issuer", "name", b"name", "principal", b"principal", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca", b"ca", "create_time", b"create_time", "expire_time", b"expire_time", "issuer", b"issuer", "max_expire_time", b"max_expire_time", "name", b"name", "principal", b"principal", "revision", b"revision", "ttl", b"ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1376,6 +1396,7 @@ class CreateTokenRequest(_message.Message):
     TOKEN_HASH_FIELD_NUMBER: _builtins.int
     PRINCIPAL_FIELD_NUMBER: _builtins.int
     TTL_FIELD_NUMBER: _builtins.int
+    MAX_TTL_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     token_hash: _builtins.bytes
     """SHA-256 of the token: at least 32 random bytes, as text."""
@@ -1384,6 +1405,12 @@ class CreateTokenRequest(_message.Message):
     def ttl(self) -> _duration_pb2.Duration:
         """Required; 1 second to 30 days."""
 
+    @_builtins.property
+    def max_ttl(self) -> _duration_pb2.Duration:
+        """The longest total lifetime, renewals included; 1 second to 3,650 days. Absent: no limit. Needs cluster
+        version 6. Nodes of 0.1.0 ignore it, and return a token without max_expire_time.
+        """
+
     def __init__(
         self,
         *,
@@ -1391,10 +1418,11 @@ class CreateTokenRequest(_message.Message):
         token_hash: _builtins.bytes = ...,
         principal: _builtins.str = ...,
         ttl: _duration_pb2.Duration | None = ...,
+        max_ttl: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["ttl", b"ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["max_ttl", b"max_ttl", "ttl", b"ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["principal", b"principal", "request_id", b"request_id", "token_hash", b"token_hash", "ttl", b"ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_ttl", b"max_ttl", "principal", b"principal", "request_id", b"request_id", "token_hash", b"token_hash", "ttl", b"ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1438,7 +1466,9 @@ class RenewTokenRequest(_message.Message):
     name: _builtins.str
     @_builtins.property
     def ttl(self) -> _duration_pb2.Duration:
-        """Counted from now; 1 second to 30 days. Absent: as long as the token was first given."""
+        """Counted from now; 1 second to 30 days. Capped at the token's own ttl, which is also the default, and at
+        its max_expire_time.
+        """
 
     def __init__(
         self,

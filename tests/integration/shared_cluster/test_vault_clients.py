@@ -112,7 +112,7 @@ def test_a_token_comes_from_a_certificate_and_ends_when_it_is_revoked(faces, hea
     made = certified.auth.cert.login(cert_pem=files[0], key_pem=files[1], cacert=False)["auth"]
     alone = hvac.Client(faces["vault"]["address"], made["client_token"], verify=faces["vault"]["ca"])
     assert alone.auth.token.lookup_self()["data"]["display_name"] == "spiffe://qkms.dev/service/payments"
-    assert alone.auth.token.renew_self(increment="2h")["auth"]["lease_duration"] > 7_000
+    assert 3_000 < alone.auth.token.renew_self(increment="2h")["auth"]["lease_duration"] <= 3_600
     elsewhere = hvac.Client(faces["vault"]["addresses"][1], made["client_token"], verify=faces["vault"]["ca"])
     healthy.observer.wait_agreement()
     assert elsewhere.is_authenticated()

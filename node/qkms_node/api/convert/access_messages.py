@@ -1,5 +1,7 @@
 """Records of access as protocol messages; nothing is decided here."""
 
+from datetime import timedelta
+
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.access.policy import Explanation
 from qkms_node.api.convert.mapping import MessageOf
@@ -51,7 +53,13 @@ grant = MessageOf(
 )
 
 
-token = MessageOf(pb.AccessToken, TokenRecord, name=lambda record: f"tokens/{record.token_id}")
+token = MessageOf(
+    pb.AccessToken,
+    TokenRecord,
+    name=lambda record: f"tokens/{record.token_id}",
+    ttl=lambda record: timedelta(milliseconds=record.ttl_ms),
+    ca=lambda record: record.ca or "",
+)
 
 
 def tenant(view: TenantView) -> pb.Tenant:

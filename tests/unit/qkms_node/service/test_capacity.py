@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 
@@ -11,7 +12,10 @@ from qkms_node.config_sections import LimitsSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.access_records import RuleRecord
+from qkms_node.service import capacity
 from qkms_node.service.capacity import Capacity
+from qkms_node.service.holdings import HOUR_MS, Holdings
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 
@@ -27,6 +31,17 @@ class World:
             await self.proposer.effect(command)
         for number in range(count):
             await self.proposer.effect(fill.create(fill.key_id(number), 1))
+
+    async def flood(self, command: Callable[[int], c.AnyCommand]) -> QkmsError:
+        """Proposes commands until one is refused."""
+        with pytest.raises(QkmsError) as refused:  # noqa: PT012
+            for number in range(1_000):
+                await self.proposer.effect(command(number))
+        assert refused.value.code == "LEDGER_FULL"
+        return refused.value
+
+    def used(self, name: str) -> int:
+        return next(use.used for use in self.capacity.uses() if use.what == name)
 
 
 @pytest.mark.parametrize(
@@ -60,3 +75,79 @@ async def test_a_full_ledger_accepts_endings_and_repetitions() -> None:
     assert (await world.proposer.effect(c.DisableKey(request(), fill.key_id(1)))).changed
     with pytest.raises(QkmsError, match="for a day"):
         await world.proposer.effect(c.EnableKey(request(), fill.key_id(1)))
+
+
+KEY = fill.key_id(0)
+DENY = (RuleRecord(("*",), effect="deny"),)
+
+
+def enable(principal: str) -> c.EnableKey:
+    return c.EnableKey(request(principal=principal), KEY)
+
+
+def grant(principal: str, number: int) -> c.CreateGrant:
+    return c.CreateGrant(request(principal=principal), f"{principal}-{number}", "bob", (), (), (), HOUR_MS)
+
+
+@pytest.mark.parametrize(
+    ("limit", "command"), [("max_requests", lambda principal, _: enable(principal)), ("max_scheduled", grant)]
+)
+async def test_one_principal_leaves_room_for_others(limit: str, command: Callable[[str, int], c.Mutation]) -> None:
+    world = World(**{limit: 200})
+    await world.keys(1)
+    refusal = await world.flood(lambda number: command("mallory", number))
+    assert "mallory holds" in refusal.message
+    assert 175 <= world.used(limit) <= 185
+    for number in range(15):
+        await world.proposer.effect(command("carol", number))
+
+
+async def test_withdrawals_work_in_a_full_ledger_and_take_no_room() -> None:
+    world = World(max_requests=20)
+    await world.keys(1)
+    for command in (c.RaiseVersion(6), grant("alice", 0), c.CreateToken(request(), "t", "bob", HOUR_MS)):
+        await world.proposer.effect(command)
+    await world.flood(lambda number: enable(f"service-{number}"))
+    assert world.used("max_requests") == 20
+    for command in (
+        c.CreatePolicy(request(), "deny", "", DENY),
+        c.UpdatePolicy(request(), "deny", 0, "", DENY),
+        c.CreateRole(request(), "denied", "", ("mallory",), ("deny",)),
+        c.UpdateRole(request(), "denied", 0, "", ("mallory", "eve"), ("deny",)),
+        c.DeleteRole(request(), "denied", 0),
+        c.DeletePolicy(request(), "deny", 0),
+        c.RevokeGrant(request(), "alice-0"),
+        c.RevokeToken(request(), "t"),
+        c.UpdateKey(request(), KEY, c.KeyChanges(min_decrypt=1)),
+        c.DeactivateVersion(request(), KEY, 1),
+        c.DisableVersion(request(), KEY, 1),
+        c.CompromiseVersion(request(), KEY, 1, ""),
+        c.DisableKey(request(), KEY),
+    ):
+        assert (await world.proposer.effect(command)).changed, command
+    assert world.used("max_requests") == 20
+    await world.flood(lambda _: c.UpdateKey(request(), KEY, c.KeyChanges(min_decrypt=1, rotation_period_ms=5)))
+
+
+@pytest.mark.parametrize("version", [5, 6])
+async def test_repeated_withdrawals_cannot_grow_the_ledger(version: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(capacity, "RESERVE", 10)
+    world = World(max_requests=20)
+    await world.keys(1)
+    await world.proposer.effect(c.RaiseVersion(version))
+    for _ in range(100):
+        with suppress(QkmsError):
+            await world.proposer.effect(c.DisableKey(request(principal="mallory"), KEY))
+    assert world.used("max_requests") == {5: 31, 6: 19}[version]
+    assert (await world.proposer.effect(c.CreatePolicy(request(), "deny", "", DENY))).changed
+
+
+def test_holdings_end_with_the_hour_of_their_entries() -> None:
+    holdings = Holdings()
+    for principal, until_ms in (("alice", 1), ("alice", 2), ("alice", HOUR_MS + 1), ("bob", 1)):
+        holdings.add(principal, until_ms)
+    counts = []
+    for now_ms in (2, HOUR_MS, 2 * HOUR_MS):
+        holdings.expire(now_ms)
+        counts.append((holdings.of("alice"), holdings.of("bob")))
+    assert counts == [(3, 1), (1, 0), (0, 0)]
