@@ -84,8 +84,8 @@ bench-consensus: .venv/.synced ## measure consensus on this disk, next to etcd i
 bench-snapshots: .venv/.synced ## measure snapshots of a ledger of 1,000,000 records
 	@$(RUN) qkms-chaos bench-snapshots
 
-bench-api: .venv/.synced ## measure the cost of calls, next to OpenBao or Vault if one is installed
-	@$(RUN) qkms-chaos bench-api
+bench-api: .venv/.synced ## measure the cost of calls, next to Vault or OpenBao; options go in ARGS
+	@PATH="$$PATH:$(CURDIR)/.tools/others/bin" $(RUN) qkms-chaos bench-api $(ARGS)
 
 bench-services: .venv/.synced ## measure what 10,000 services with leased keys cost
 	@$(RUN) qkms-chaos bench-services

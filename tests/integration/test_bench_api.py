@@ -1,14 +1,35 @@
-"""The benchmark of calls with short loads, on a real cluster."""
+"""The benchmark of calls with short loads, on real nodes."""
+
+from dataclasses import replace
 
 import pytest
 
-from qkms_chaos.bench import api
+from qkms.tls import HYBRID_GROUP
+from qkms_chaos.bench.api import Settings, bench_api
+from qkms_chaos.bench.api_servers import CRYPTO, PEER, TRANSIT, single_node
+from qkms_chaos.bench.api_work import WORK
+from qkms_chaos.bench.load import CallsRefused
+from qkms_chaos.bench.vault import installed
+
+pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
 
-@pytest.mark.slow
-@pytest.mark.cluster
-def test_every_kind_of_work_is_measured(tmp_path, monkeypatch):
-    monkeypatch.setattr(api, "REPETITIONS", 1)
-    rows = api.bench_api(tmp_path, 0.1, peer=None)
-    assert api.ROTATE in rows
-    assert all(row.ours.per_s > 0 and row.theirs is None for row in rows.values())
+def test_every_kind_of_work_is_measured(tmp_path):
+    peer = installed()
+    single, cluster = bench_api(tmp_path, Settings(seconds=0.1, repetitions=1, connections=4), peer)
+    assert list(single) == [work.title for work in WORK.values()]
+    for row in single.values():
+        assert set(row) == {TRANSIT, CRYPTO, *([PEER] if peer else [])}
+        assert {cell.cost.group for cell in row.values()} == {HYBRID_GROUP}
+    assert "RotateKey, one at a time" in cluster
+    assert all(cell.cost.per_s > 0 for row in (single | cluster).values() for cell in row.values())
+
+
+def test_failed_calls_are_not_counted(tmp_path):
+    """Not even the items of a gRPC batch, whose own status is OK."""
+    batch = WORK["batch"]
+    message = type(batch.message).FromString(batch.message.SerializeToString().replace(b"keys/aes", b"keys/xyz"))
+    with single_node(tmp_path) as targets:
+        for target in targets.values():
+            with pytest.raises(CallsRefused):
+                target.measure(replace(batch, path="encrypt/p256", message=message), 1, 0.1)

@@ -1,142 +1,229 @@
-"""Measures what calls cost: Encrypt in several ways, and RotateKey.
+"""Measures what calls cost at qkms's transit API and crypto port, next to Vault or OpenBao, and on a cluster.
 
-If OpenBao or Vault is installed, the same work is measured there in turn. Each figure is the median of its
-repetitions. A busy machine falsifies rates more than their ratios, and processor time least.
+A busy machine falsifies rates more than CPU time, and ratios of CPU time least.
 """
 
 import json
+import math
 import os
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
+from statistics import median
 
 import click
 from rich.console import Console
 from rich.table import Table
 
-from qkms_chaos.bench.api_calls import Calls, calls_to_a_cluster
+from qkms_chaos.bench import profiling
+from qkms_chaos.bench.api_calls import calls_to_a_cluster
+from qkms_chaos.bench.api_servers import CRYPTO, PEER, TARGETS, TRANSIT, Target, single_node, transit_target
+from qkms_chaos.bench.api_work import DATA, KEYS, WORK
 from qkms_chaos.bench.figures import Cost, median_cost
-from qkms_chaos.bench.h2_client import CallsRefused
-from qkms_chaos.bench.h2load import Unreadable
+from qkms_chaos.bench.load import CallsRefused
 from qkms_chaos.bench.vault import Vault, VaultFailed, installed
 from qkms_chaos.cluster.failures import FAILURES, end_with
 from qkms_client.cli.parameters import Duration
 
+CLUSTER = "cluster"
+PARTS = (*WORK, CLUSTER)
 OUTSTANDING = 64
-"""Concurrent single calls, and the size of one batch."""
-EIGHT = (8, 8)
-"""Connections, and calls in flight on each."""
-ROTATING = 16
-REPETITIONS = 3
-KEYS = tuple(f"bench-{n}" for n in range(ROTATING))
-PLAINTEXT = bytes(256)
+ROTATED_KEYS = tuple(f"bench-{n}" for n in range(16))
+OURS = "qkms"
+TITLES = {TRANSIT: "transit API", CRYPTO: "crypto port"}
 
-SINGLE = "Encrypt, 64 at a time"
-DIRECT = "to rpc.crypto_listen, 64 connections"
-SHARED = "to rpc.crypto_listen, 8 connections x 8"
-STREAM = "64 at a time over one stream"
-ONE = "to rpc.crypto_listen, one at a time"
-BATCH = "to rpc.crypto_listen, batches of 64"
-RENEW = "renewals of a leased key, 64 at a time"
-ROTATE = "RotateKey, 16 at a time"
-ROTATE_ONE = "RotateKey, one at a time"
-SAME_AS = {DIRECT: SINGLE, STREAM: SINGLE}
-"""Work that is compared with other work at the peer, which has only one way."""
+Loads = Mapping[str, Mapping[str, Callable[[], Cost]]]
+"""By the title of a row, then by target."""
 
 
 @dataclass(frozen=True)
-class Row:
-    """One kind of work: its cost here, and that of the same work at the peer, if there is one."""
+class Settings:
+    """What to measure, and for how long. `profile`: a folder for profiles of the node."""
 
-    ours: Cost
-    theirs: Cost | None
+    parts: Sequence[str] = PARTS
+    targets: Sequence[str] = TARGETS
+    seconds: float = 2.0
+    repetitions: int = 3
+    connections: int = 32
+    profile: Path | None = None
+
+
+@dataclass(frozen=True)
+class Cell:
+    """The median cost at one target, and the median ratio of its CPU time to the peer's in the same repetition."""
+
+    cost: Cost
+    ratio: float | None
+
+
+Rows = dict[str, dict[str, Cell]]
 
 
 @click.command("bench-api")
 @click.option("--json", "as_json", is_flag=True, help="Print the figures as JSON; progress goes to stderr.")
 @click.option("--seconds", type=Duration(0.1, 60), default=2.0, show_default=True, help="Length of each load.")
-def bench_api_command(as_json: bool, seconds: float) -> None:
-    """Measure Encrypt and RotateKey on a cluster of three nodes, next to OpenBao or Vault if one is installed.
+@click.option("--repetitions", type=click.IntRange(1), default=3, show_default=True, help="Loads per figure.")
+@click.option("--only", multiple=True, type=click.Choice(PARTS), help="Run only this part; repeatable.")
+@click.option("--no-cluster", is_flag=True, help="Skip the part that needs three nodes.")
+@click.option(
+    "--target",
+    multiple=True,
+    type=click.Choice(TARGETS),
+    help="Load only this listener; repeatable. vault: the peer.",
+)
+@click.option(
+    "--connections", type=click.IntRange(1, 500), default=32, show_default=True, help="One call on each."
+)
+@click.option(
+    "--profile",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Also profile the node under each load, and keep the stacks in this folder. Needs py-spy and root.",
+)
+def bench_api_command(
+    as_json: bool,
+    seconds: float,
+    repetitions: int,
+    only: tuple[str, ...],
+    no_cluster: bool,
+    target: tuple[str, ...],
+    connections: int,
+    profile: Path | None,
+) -> None:
+    """Measure server CPU time per call at the transit API and the crypto port of one node, next to Vault or
+    OpenBao if one is installed. The part `cluster` measures the SDK's calls and RotateKey on three nodes.
 
     \b
-    example:  qkms-chaos bench-api --seconds 5
+    examples:  qkms-chaos bench-api --no-cluster --seconds 5
+               qkms-chaos bench-api --only encrypt --only hmac --seconds 1
+               qkms-chaos bench-api --only hmac --target transit --repetitions 1 --seconds 5 --profile var/profiles
     """
+    parts = [part for part in only or PARTS if not (no_cluster and part == CLUSTER)]
+    settings = Settings(parts, target or TARGETS, seconds, repetitions, connections, profile)
     progress = Console(stderr=True)
-    peer = installed()
-    if peer is None:
-        progress.print("no comparison: it needs `bao` or `vault`, and `h2load`, on PATH")
+    peer = installed() if PEER in settings.targets else None
+    if peer is None and PEER in settings.targets:
+        progress.print("no comparison: it needs `vault` or `bao` on PATH; `make others` installs Vault")
     try:
         with tempfile.TemporaryDirectory(prefix="qkms-bench-") as folder:
-            rows = bench_api(Path(folder), seconds, peer, progress.print)
-    except (*FAILURES, VaultFailed, Unreadable, CallsRefused) as error:
+            single, cluster = bench_api(Path(folder), settings, peer, progress.print)
+    except (*FAILURES, VaultFailed, CallsRefused, profiling.ProfileFailed) as error:
         end_with(progress, error)
     if as_json:
-        found = {name: asdict(row) for name, row in rows.items()}
-        click.echo(json.dumps({"peer": peer and peer.name, "load": os.getloadavg(), "work": found}, indent=2))
-    else:
-        _show(rows, peer.name if peer else None)
+        work = {
+            title: {"ours": asdict(row[OURS].cost), "theirs": asdict(row[PEER].cost) if PEER in row else None}
+            for title, row in cluster.items()
+        }
+        result = {"peer": peer and peer.name, "load": os.getloadavg(), "single_node": single, "work": work}
+        click.echo(json.dumps(result, indent=2, default=asdict))
+        return
+    for rows in filter(None, (single, cluster)):
+        Console(width=120).print(_table(rows, peer.name if peer else ""))
 
 
 def bench_api(
-    folder: Path, seconds: float, peer: Path | None, progress: Callable[[str], object] = lambda _: None
-) -> dict[str, Row]:
-    """Returns the costs by name of the work. `peer`: see `vault.installed`. Raises QkmsError if any call fails."""
+    folder: Path, settings: Settings, peer: Path | None, progress: Callable[[object], object] = lambda _: None
+) -> tuple[Rows, Rows]:
+    """Returns the rows of one node and of the cluster. `peer`: see `vault.installed`. Raises if any call fails."""
+    if settings.profile is not None:
+        profiling.find_profiler()
+    single: Rows = {}
     with ExitStack() as stack:
-        ours = _work(stack.enter_context(calls_to_a_cluster(folder / "cluster", KEYS)), seconds)
-        theirs = (
-            _work_of_peer(stack.enter_context(Vault(peer, folder / "peer", KEYS)), seconds)
-            if peer is not None
-            else {}
-        )
-        found: dict[str, list[Cost]] = {name: [] for name in ours}
-        compared: dict[str, list[Cost]] = {name: [] for name in theirs}
-        for repetition in range(REPETITIONS):
-            progress(f"repetition {repetition + 1} of {REPETITIONS}")
-            for name in ours:
-                found[name].append(ours[name]())
-                if name in theirs:
-                    compared[name].append(theirs[name]())
+        keys = {name: key.in_vault for name, key in KEYS.items()} | {name: {} for name in ROTATED_KEYS}
+        vault = stack.enter_context(Vault(peer, folder / "peer", keys)) if peer else None
+        if set(settings.parts) & set(WORK):
+            with single_node(folder / "node") as ours:
+                theirs = {PEER: transit_target(vault.endpoint, vault.token)} if vault else {}
+                targets = {name: each for name, each in (theirs | ours).items() if name in settings.targets}
+                single = _measure(_single_node_loads(targets, settings), settings.repetitions, progress)
+                if settings.profile is not None:
+                    _profile(targets, settings, settings.profile, progress)
+        return single, _measure_cluster(folder, settings, vault, progress) if CLUSTER in settings.parts else {}
+
+
+def _single_node_loads(targets: Mapping[str, Target], settings: Settings) -> Loads:
     return {
-        name: Row(median_cost(costs), median_cost(compared[same]) if same in compared else None)
-        for name, costs in found.items()
-        for same in (SAME_AS.get(name, name),)
+        work.title: {
+            name: partial(target.measure, work, settings.connections, settings.seconds)
+            for name, target in targets.items()
+        }
+        for part, work in WORK.items()
+        if part in settings.parts
     }
 
 
-def _work(calls: Calls, seconds: float) -> dict[str, Callable[[], Cost]]:
+def _measure_cluster(
+    folder: Path, settings: Settings, vault: Vault | None, progress: Callable[[object], object]
+) -> Rows:
+    seconds = settings.seconds
+    with calls_to_a_cluster(folder / "cluster", ROTATED_KEYS) as calls:
+        loads: dict[str, dict[str, Callable[[], Cost]]] = {
+            "Encrypt, 64 at a time": {OURS: partial(calls.single, DATA, OUTSTANDING, seconds)},
+            "64 at a time over one stream": {OURS: partial(calls.stream, DATA, OUTSTANDING, seconds)},
+            "renewals of a leased key, 64 at a time": {OURS: partial(calls.renew, OUTSTANDING, seconds)},
+        }
+        for title, keys in (
+            ("RotateKey, 16 at a time", ROTATED_KEYS),
+            ("RotateKey, one at a time", ROTATED_KEYS[:1]),
+        ):
+            loads[title] = {PEER: partial(vault.rotate, keys, seconds)} if vault else {}
+            loads[title][OURS] = partial(calls.rotate, len(keys), seconds)
+        return _measure(loads, settings.repetitions, progress)
+
+
+def _measure(loads: Loads, repetitions: int, progress: Callable[[object], object]) -> Rows:
+    """The targets of a row take turns, so that other load on the machine hits them alike."""
+    costs = {title: {name: list[Cost]() for name in row} for title, row in loads.items()}
+    for repetition in range(repetitions):
+        progress(f"repetition {repetition + 1} of {repetitions}")
+        for title, row in loads.items():
+            for name, load in row.items():
+                costs[title][name].append(load())
     return {
-        SINGLE: lambda: calls.single(PLAINTEXT, OUTSTANDING, seconds),
-        DIRECT: lambda: calls.direct(PLAINTEXT, OUTSTANDING, 1, seconds),
-        SHARED: lambda: calls.direct(PLAINTEXT, *EIGHT, seconds),
-        STREAM: lambda: calls.stream(PLAINTEXT, OUTSTANDING, seconds),
-        ONE: lambda: calls.direct(PLAINTEXT, 1, 1, seconds),
-        BATCH: lambda: calls.batches(PLAINTEXT, OUTSTANDING, seconds),
-        RENEW: lambda: calls.renew(OUTSTANDING, seconds),
-        ROTATE: lambda: calls.rotate(ROTATING, seconds),
-        ROTATE_ONE: lambda: calls.rotate(1, seconds),
+        title: {name: Cell(median_cost(own), _ratio(own, row.get(PEER, ()))) for name, own in row.items()}
+        for title, row in costs.items()
     }
 
 
-def _work_of_peer(vault: Vault, seconds: float) -> dict[str, Callable[[], Cost]]:
-    return {
-        SINGLE: lambda: vault.encrypt(PLAINTEXT, OUTSTANDING, seconds),
-        SHARED: lambda: vault.encrypt(PLAINTEXT, EIGHT[0], seconds, each=EIGHT[1]),
-        ONE: lambda: vault.encrypt(PLAINTEXT, 1, seconds),
-        BATCH: lambda: vault.encrypt(PLAINTEXT, 1, seconds, items=OUTSTANDING),
-        ROTATE: lambda: vault.rotate(ROTATING, seconds),
-        ROTATE_ONE: lambda: vault.rotate(1, seconds),
+def _ratio(ours: Sequence[Cost], theirs: Sequence[Cost]) -> float | None:
+    ratios = [one.cpu_us / other.cpu_us for one, other in zip(ours, theirs, strict=False) if other.cpu_us]
+    return median(ratios) if ratios else None
+
+
+def _profile(
+    targets: Mapping[str, Target], settings: Settings, folder: Path, progress: Callable[[object], object]
+) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
+    for part, work in WORK.items():
+        for name, target in targets.items():
+            if part in settings.parts and name != PEER:
+                file, load = folder / f"{part}-{name}.txt", partial(target.measure, work, settings.connections)
+                profiling.record(target.endpoint.pids[0], file, math.ceil(settings.seconds), load)
+                progress(profiling.summarize(file))
+
+
+def _table(rows: Rows, peer: str) -> Table:
+    names = [name for name in (*TARGETS, OURS) if any(name in row for row in rows.values())]
+    titles = {name: peer if name == PEER else TITLES.get(name, name) for name in names}
+    groups = {
+        f"{titles[name]} {cell.cost.group}"
+        for row in rows.values()
+        for name, cell in row.items()
+        if cell.cost.group
     }
-
-
-def _show(rows: Mapping[str, Row], peer: str | None) -> None:
-    table = Table("work", "calls/s", "node CPU, µs per call")
-    for column in (f"{peer}: CPU, µs per call", f"x {peer}") if peer else ():
-        table.add_column(column)
-    for name, row in rows.items():
-        cells = [name, f"{row.ours.per_s:,.0f}", f"{row.ours.cpu_us:,.0f}"]
-        if row.theirs is not None:
-            cells += [f"{row.theirs.cpu_us:,.0f}", f"{row.ours.cpu_us / row.theirs.cpu_us:.2f}"]
+    table = Table("work", caption=f"key exchange: {', '.join(sorted(groups))}" if groups else None)
+    for name in names:
+        for column in (f"{titles[name]}\nCPU, µs", *([f"x {peer}"] if peer and name != PEER else []), "calls/s"):
+            table.add_column(column, justify="right")
+    for title, row in rows.items():
+        cells = [title]
+        for name in names:
+            cell = row.get(name)
+            cells.append(f"{cell.cost.cpu_us:,.0f}" if cell else "")
+            if peer and name != PEER:
+                cells.append(f"{cell.ratio:.2f}" if cell and cell.ratio else "")
+            cells.append(f"{cell.cost.per_s:,.0f}" if cell else "")
         table.add_row(*cells)
-    Console().print(table)
+    return table

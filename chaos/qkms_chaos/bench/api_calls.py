@@ -1,7 +1,6 @@
 """Makes calls of several kinds to a cluster of three real nodes, and measures their cost.
 
-The caller is this process, which competes with the nodes for the same processors: an `AsyncClient`, or for
-`rpc.crypto_listen` prepared calls, as h2load makes them to the peer.
+The caller is an `AsyncClient` in this process, which competes with the nodes for the same processors.
 """
 
 import asyncio
@@ -12,16 +11,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from qkms.ciphertext import Cipher
-from qkms.v1 import crypto_pb2 as pb
 from qkms_chaos.bench.figures import Cost
-from qkms_chaos.bench.h2_client import Load, headers
 from qkms_chaos.bench.machine import cpu_s
 from qkms_chaos.cluster.driver import Cluster
 from qkms_chaos.cluster.layout import open_layout
 from qkms_chaos.cluster.network import HOST
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.world import world_of
-from qkms_client import AsyncClient, Grade, Profile, QkmsError, batch, load_profile
+from qkms_client import AsyncClient, Grade, Profile, QkmsError, load_profile
 from qkms_client.batch import Item
 from qkms_client.flows.leasing import renew
 from qkms_client.lease_book import Lease
@@ -29,11 +26,10 @@ from qkms_client.lease_book import Lease
 
 @dataclass(frozen=True)
 class Target:
-    """One node: its process id, a profile that names only this node, and `rpc.crypto_listen` if it has one."""
+    """One node: its process id, and a profile that names only this node."""
 
     pid: int
     profile: Profile
-    crypto: str = ""
 
 
 class Calls:
@@ -49,34 +45,6 @@ class Calls:
     def stream(self, plaintext: bytes, outstanding: int, seconds: float) -> Cost:
         """Encrypts over one stream."""
         return self._encrypt(AsyncClient(self._plain.profile), plaintext, outstanding, seconds)
-
-    def direct(self, plaintext: bytes, connections: int, each: int, seconds: float) -> Cost:
-        """Encrypts with calls to `rpc.crypto_listen`, of which `each` are in flight on every connection."""
-        request = pb.EncryptRequest(name=f"keys/{self._keys[0]}", plaintext=plaintext)
-        head, body = headers("CryptoService/Encrypt"), request.SerializeToString()
-        target = self._direct
-
-        async def run() -> Cost:
-            async with Load(target.crypto, target.profile, head, body) as load:
-                await load.begin(connections, each)
-                begun, used = time.monotonic(), cpu_s(target.pid)
-                answered = await load.answers(seconds)
-                elapsed = time.monotonic() - begun
-                return Cost(answered / elapsed, (cpu_s(target.pid) - used) / answered * 1e6)
-
-        return asyncio.run(run())
-
-    def batches(self, plaintext: bytes, items: int, seconds: float) -> Cost:
-        """Encrypts in batches, one after the other, which the client sends to `rpc.crypto_listen`."""
-
-        async def one(client: AsyncClient, _: int) -> int:
-            results = await client.batch([batch.encrypt(self._keys[0], plaintext)] * items)
-            for result in results:
-                if isinstance(result, QkmsError):
-                    raise result
-            return len(results)
-
-        return self._measured(AsyncClient(self._direct.profile), one, 1, seconds, [self._direct.pid])
 
     def renew(self, outstanding: int, seconds: float) -> Cost:
         """Renews a leased key, as each service does that uses one."""
@@ -141,7 +109,7 @@ def calls_to_a_cluster(folder: Path, keys: Sequence[str]) -> Iterator[Calls]:
     # Only the last node has this listener: clients use it wherever there is one.
     plain, *_, direct = layout.nodes
     crypto = f"{HOST}:{free_ports(1)[0]}"
-    listener = {direct: {"rpc": {"crypto_listen": crypto}}}
+    listener = {node: {"rpc": {"crypto_listen": crypto if node == direct else None}} for node in layout.nodes}
     with Cluster(layout, None, listener) as cluster:
         cluster.prepare()
         cluster.start_members([*cluster.kmes, *cluster.nodes])
@@ -151,9 +119,9 @@ def calls_to_a_cluster(folder: Path, keys: Sequence[str]) -> Iterator[Calls]:
                 world.payments.create_key(key, allow_leases=True)
             profile = load_profile(layout.service_profile("payments"))
 
-            def target(node: str, crypto: str = "") -> Target:
+            def target(node: str) -> Target:
                 only = replace(profile, endpoints={node: profile.endpoints[node]})
-                return Target(cluster.member(node).pid, only, crypto)
+                return Target(cluster.member(node).pid, only)
 
             pids = [cluster.member(node).pid for node in cluster.nodes]
-            yield Calls(target(plain), target(direct, crypto), pids, keys)
+            yield Calls(target(plain), target(direct), pids, keys)

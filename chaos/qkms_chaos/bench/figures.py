@@ -24,6 +24,8 @@ class Cost:
 
     per_s: float
     cpu_us: float
+    group: str = ""
+    """The TLS key exchange, if the load generator knows it."""
 
 
 @dataclass(frozen=True)
@@ -90,4 +92,5 @@ def median_load(repetitions: Sequence[Load]) -> Load:
 
 def median_cost(repetitions: Sequence[Cost]) -> Cost:
     """The median of each figure on its own."""
-    return Cost(median(cost.per_s for cost in repetitions), median(cost.cpu_us for cost in repetitions))
+    per_s, cpu_us = median(cost.per_s for cost in repetitions), median(cost.cpu_us for cost in repetitions)
+    return Cost(per_s, cpu_us, repetitions[0].group)

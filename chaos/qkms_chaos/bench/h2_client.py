@@ -3,11 +3,10 @@
 import asyncio
 import ssl
 from collections.abc import Callable
-from typing import Any, Self, cast
+from typing import Any, cast
 
 import hpack
 
-from qkms.addresses import split_address
 from qkms.programs.pem import load_tls
 from qkms_client import Profile
 from qkms_node.frontends.http2 import frames as h2
@@ -15,7 +14,6 @@ from qkms_node.frontends.http2.sending import message
 
 WIDEN_AFTER = 1 << 20
 """Received bytes after which the server may send more."""
-WARM_UP_S = 0.3
 
 
 class Link(asyncio.Protocol):
@@ -23,6 +21,8 @@ class Link(asyncio.Protocol):
 
     def __init__(self, ended: Callable[["Link", bool], None], lost: Callable[[], None]) -> None:
         self._ended, self._lost = ended, lost
+        self.body_bytes = 0
+        """Received since the last `call`."""
         self._buffer = b""
         self._next = 1
         self._received = 0
@@ -36,16 +36,14 @@ class Link(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._lost()
 
-    def close(self) -> None:
-        """Closes the connection; `lost` follows."""
-        self._transport.abort()
-
     def call(self, head: bytes, body: bytes) -> None:
         """Makes a call with headers from `headers`."""
-        self._transport.write(
-            h2.frame(h2.Type.HEADERS, h2.Flag.END_HEADERS, self._next, head)
-            + h2.frame(h2.Type.DATA, h2.Flag.END_STREAM, self._next, message(body))
-        )
+        frames, data = h2.frame(h2.Type.HEADERS, h2.Flag.END_HEADERS, self._next, head), message(body)
+        while len(data) > h2.MAX_FRAME:
+            frames += h2.frame(h2.Type.DATA, 0, self._next, data[: h2.MAX_FRAME])
+            data = data[h2.MAX_FRAME :]
+        self._transport.write(frames + h2.frame(h2.Type.DATA, h2.Flag.END_STREAM, self._next, data))
+        self.body_bytes = 0
         self._next += 2
 
     def data_received(self, data: bytes) -> None:
@@ -63,74 +61,13 @@ class Link(asyncio.Protocol):
             payload, at = data[at + h2.HEADER_BYTES : end], end
             if kind in (h2.Type.PING, h2.Type.SETTINGS) and not flags & h2.Flag.ACK:
                 self._transport.write(h2.frame(kind, h2.Flag.ACK, 0, payload if kind == h2.Type.PING else b""))
+            elif kind == h2.Type.DATA:
+                self.body_bytes += size
             elif kind == h2.Type.HEADERS and flags & h2.Flag.END_STREAM:
                 ended.append(_succeeded(payload))
         self._buffer = data[at:]
         for success in ended:
             self._ended(self, success)
-
-
-class CallsRefused(Exception):
-    """A benchmark's calls were refused; the message says how many."""
-
-    code = "CALLS_REFUSED"
-
-
-class Load:
-    """Context manager for connections to `address` that repeat one call."""
-
-    def __init__(self, address: str, profile: Profile, head: bytes, body: bytes) -> None:
-        self._address, self._tls, self._head, self._body = split_address(address), tls_of(profile), head, body
-        self._links: list[Link] = []
-        self._ending, self._open = False, 0
-        self.answered = self.refused = 0
-        self._news, self._closed = asyncio.Event(), asyncio.Event()
-
-    async def begin(self, connections: int, each: int) -> None:
-        """Opens the connections, begins `each` calls on every one, and lets them warm up."""
-        loop = asyncio.get_running_loop()
-        for _ in range(connections):
-            connected = loop.create_connection(
-                lambda: Link(self._ended, self._lost), *self._address, ssl=self._tls
-            )
-            self._links.append((await connected)[1])
-            self._open += 1
-        for link in self._links * each:
-            link.call(self._head, self._body)
-        await asyncio.sleep(WARM_UP_S)
-
-    async def answers(self, seconds: float) -> int:
-        """How many calls succeed within `seconds`; waits for the first if need be. Raises CallsRefused."""
-        before = self.answered
-        await asyncio.sleep(seconds)
-        if self.answered == before:
-            self._news.clear()
-            await self._news.wait()
-        if self.refused:
-            raise CallsRefused(f"{self.refused} of {self.answered + self.refused} calls were refused")
-        return self.answered - before
-
-    def _ended(self, link: Link, success: bool) -> None:
-        self.answered += success
-        self.refused += not success
-        self._news.set()
-        if not self._ending:
-            link.call(self._head, self._body)
-
-    def _lost(self) -> None:
-        self._open -= 1
-        if not self._open:
-            self._closed.set()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self._ending = True
-        for link in self._links:
-            link.close()
-        if self._open:
-            await self._closed.wait()
 
 
 def headers(method: str) -> bytes:

@@ -8,6 +8,7 @@ import platform
 import ssl
 import sys
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
@@ -16,7 +17,7 @@ from qkms_chaos.bench.figures import Spread, spread_of
 
 KIB = 1024
 PREALLOCATED = 4 << 20
-_USER_TICKS, _SYSTEM_TICKS = 11, 12  # fields of /proc/PID/stat after the name
+_TICKS = slice(11, 15)  # of /proc/PID/stat after the name: user and system time, and those of ended children
 
 
 def describe() -> dict[str, str]:
@@ -40,9 +41,13 @@ def fdatasync_times(folder: Path, size: int, count: int) -> dict[str, Spread]:
 
 
 def cpu_s(pid: int) -> float:
-    """Seconds of processor time used by a process, all its threads together."""
+    """Seconds of CPU time used by a process, with all its threads and child processes."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[_USER_TICKS]) + int(fields[_SYSTEM_TICKS])) / os.sysconf("SC_CLK_TCK")
+    used = sum(map(int, fields[_TICKS])) / os.sysconf("SC_CLK_TCK")
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # the thread or a child has just ended
+            used += sum(cpu_s(int(child)) for child in (thread / "children").read_text().split())
+    return used
 
 
 @dataclass(frozen=True)

@@ -1,62 +1,60 @@
 """One server of the installed OpenBao or Vault with its transit engine, to compare the cost of calls.
 
-It has raft storage, TLS, a token and a file audit device, and is driven by h2load. It does less than a cluster of
-qkms: nothing is replicated, and its audit log is not synced.
+It has raft storage, TLS, a token and a file audit device. It does less than a node of qkms: its root token
+needs no policy, and its audit log is not synced.
 """
 
-import base64
 import json
 import shutil
 import ssl
-import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from itertools import repeat
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
 import httpx
 
-from qkms_chaos.bench import h2load
+from qkms.tls import client_context
 from qkms_chaos.bench.figures import Cost
-from qkms_chaos.bench.machine import cpu_s
+from qkms_chaos.bench.load import Endpoint, measure, post
 from qkms_chaos.cluster.network import HOST
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.process import Process
 from qkms_chaos.cluster.waits import NotYet
 from qkms_node.pki import Authority, Identity, Material
 
-PROGRAMS = ("bao", "vault")
+PROGRAMS = ("vault", "bao")
 TIMEOUT_S = 60.0
-LEAST_ROTATED = 0.5
-TRIAL = 200
-"""Calls made first, from whose rate the length of a load is set."""
+OFFLINE = {"AWS_EC2_METADATA_DISABLED": "true", "SNOWFLAKE_DISABLE_PLATFORM_DETECTION": "true"}
+"""Keeps the libraries in Vault from looking for a cloud's metadata service."""
 
 
 class VaultFailed(Exception):
-    """The server or h2load failed; the message has the details."""
+    """The server failed; the message has the details."""
 
 
 def installed() -> Path | None:
-    """The server's program, if it and h2load are installed."""
+    """The server's program, if it is installed."""
     found = next(filter(None, map(shutil.which, PROGRAMS)), None)
-    return Path(found) if found is not None and shutil.which("h2load") else None
+    return Path(found) if found is not None else None
 
 
 class Vault:
-    """Context manager for a server in `folder` with one key per name; leaving it ends the process."""
+    """Context manager for a server in `folder`; leaving it ends the process. `keys`: parameters by name."""
 
-    def __init__(self, program: Path, folder: Path, keys: Sequence[str]) -> None:
+    def __init__(self, program: Path, folder: Path, keys: Mapping[str, Mapping[str, object]]) -> None:
         data = folder / "data"
         data.mkdir(parents=True)
-        self._folder, self._keys, self._token = folder, keys, ""
+        self._folder, self._keys, self.token = folder, keys, ""
         port, cluster_port = free_ports(2)
-        self._url = f"https://{HOST}:{port}"
+        self._address = f"{HOST}:{port}"
         material = Authority(folder / "pki").issue(Identity("node", "vault"))
         self._ca = material.ca
         config = folder / "server.json"
-        config.write_text(json.dumps(_configuration(folder, material, f"{HOST}:{port}", f"{HOST}:{cluster_port}")))
+        config.write_text(json.dumps(_configuration(folder, material, self._address, f"{HOST}:{cluster_port}")))
         self._server = Process(
-            program.name, [str(program), "server", "-config", str(config)], folder / "server.log"
+            program.name, [str(program), "server", "-config", str(config)], folder / "server.log", OFFLINE
         )
 
     def __enter__(self) -> "Vault":
@@ -73,76 +71,20 @@ class Vault:
     ) -> None:
         self._server.kill()
 
-    def encrypt(
-        self, plaintext: bytes, connections: int, seconds: float, *, each: int = 1, items: int = 1
-    ) -> Cost:
-        """Encrypts for about `seconds`, `items` plaintexts in each call. Raises VaultFailed.
+    @property
+    def endpoint(self) -> Endpoint:
+        """The listener, for the load generator."""
+        return Endpoint(self._address, client_context([self._ca]), [self._server.pid])
 
-        `each`: calls in flight on every connection; with more than one, over HTTP/2.
-        """
-        item = {"plaintext": base64.b64encode(plaintext).decode()}
-        body = item if items == 1 else {"batch_input": [item] * items}
-        cost = self._load([f"transit/encrypt/{self._keys[0]}"], body, connections, seconds, each=each)
-        return Cost(cost.per_s * items, cost.cpu_us / items)
-
-    def rotate(self, outstanding: int, seconds: float) -> Cost:
-        """Rotates as many keys as calls are outstanding for about `seconds`. Raises VaultFailed.
-
-        h2load may rotate one key twice at the same time, and OpenBao refuses one of the two. Only successes count.
-        """
-        return self._load(
-            [f"transit/keys/{key}/rotate" for key in self._keys[:outstanding]],
-            {},
-            outstanding,
-            seconds,
-            least=LEAST_ROTATED,
-        )
-
-    def _load(
-        self,
-        paths: Sequence[str],
-        body: dict[str, Any],
-        connections: int,
-        seconds: float,
-        *,
-        each: int = 1,
-        least: float = 1.0,
-    ) -> Cost:
-        shape = ("-c", str(connections), *(("-m", str(each)) if each > 1 else ("--h1",)))
-        trial = self._run(paths, body, shape, max(TRIAL, connections * each), least)
-        count = max(connections * each, round(trial.succeeded / trial.elapsed_s * seconds))
-        used = cpu_s(self._server.pid)
-        summary = self._run(paths, body, shape, count, least)
-        done = summary.succeeded
-        return Cost(done / summary.elapsed_s, (cpu_s(self._server.pid) - used) / done * 1e6)
-
-    def _run(
-        self, paths: Sequence[str], body: dict[str, Any], shape: Sequence[str], count: int, least: float
-    ) -> h2load.Summary:
-        """Raises VaultFailed if less than the share `least` of the calls succeeded."""
-        posted = self._folder / "body.json"
-        posted.write_text(json.dumps(body))
-        headers = ("-H", f"X-Vault-Token: {self._token}", "-H", "Content-Type: application/json")
-        done = subprocess.run(
-            [
-                *("h2load", "-n", str(count), *shape, "-d", str(posted), *headers),
-                *(f"{self._url}/v1/{path}" for path in paths),
-            ],
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT_S,
-        )
-        summary = h2load.parse_summary(done.stdout)
-        if summary.succeeded < count * least:
-            raise VaultFailed(
-                f"{summary.succeeded} of {count} calls to {paths[0]} succeeded: {done.stdout[-300:]}"
-            )
-        return summary
+    def rotate(self, keys: Sequence[str], seconds: float) -> Cost:
+        """Rotates each key on its own connection. Raises CallsRefused."""
+        requests = [repeat(post(self._address, self.token, f"transit/keys/{key}/rotate", {})) for key in keys]
+        return measure(self.endpoint, requests, seconds)
 
     def _prepare(self) -> None:
         context = ssl.create_default_context(cafile=str(self._ca))
         with httpx.Client(
-            base_url=f"{self._url}/v1/", verify=context, timeout=TIMEOUT_S, trust_env=False
+            base_url=f"https://{self._address}/v1/", verify=context, timeout=TIMEOUT_S, trust_env=False
         ) as client:
 
             def ask(method: str, path: str, **body: object) -> Any:
@@ -160,12 +102,12 @@ class Vault:
             self._server.wait_ready(lambda: answers("sys/seal-status"))
             made = ask("PUT", "sys/init", secret_shares=1, secret_threshold=1)
             ask("PUT", "sys/unseal", key=made["keys_base64"][0])
-            self._token = client.headers["X-Vault-Token"] = made["root_token"]
+            self.token = client.headers["X-Vault-Token"] = made["root_token"]
             self._server.wait_ready(lambda: answers("sys/health"))
             ask("PUT", "sys/audit/file", type="file", options={"file_path": str(self._folder / "audit.log")})
             ask("POST", "sys/mounts/transit", type="transit")
-            for key in self._keys:
-                ask("POST", f"transit/keys/{key}")
+            for key, parameters in self._keys.items():
+                ask("POST", f"transit/keys/{key}", **parameters)
 
 
 def _configuration(folder: Path, material: Material, address: str, cluster_address: str) -> dict[str, Any]:

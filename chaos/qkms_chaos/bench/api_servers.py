@@ -1,0 +1,64 @@
+"""The listeners that `bench-api` compares, and the single node that has two of them."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from pathlib import Path
+
+from qkms.tls import client_context
+from qkms_chaos.bench.api_work import KEYS, Work
+from qkms_chaos.bench.figures import Cost
+from qkms_chaos.bench.load import Endpoint, Request, measure
+from qkms_chaos.cluster.config import EVERY_NODE
+from qkms_chaos.cluster.driver import Cluster
+from qkms_chaos.cluster.layout import open_layout
+from qkms_chaos.cluster.network import HOST
+from qkms_chaos.cluster.ports import free_ports
+from qkms_chaos.cluster.world import world_of
+from qkms_node.pki import Identity
+
+PEER, TRANSIT, CRYPTO = TARGETS = ("vault", "transit", "crypto")
+SERVICE = Identity("service", "payments")
+
+
+@dataclass(frozen=True)
+class Target:
+    """A listener, and the encoding of work for it."""
+
+    endpoint: Endpoint
+    encode: Callable[[Work], Iterator[Request]]
+
+    def measure(self, work: Work, connections: int, seconds: float) -> Cost:
+        """The cost per item. Raises CallsRefused."""
+        cost = measure(self.endpoint, [self.encode(work)] * connections, seconds, work.minimum_bytes)
+        return replace(cost, per_s=cost.per_s * work.items, cpu_us=cost.cpu_us / work.items)
+
+
+def transit_target(endpoint: Endpoint, token: str) -> Target:
+    """A transit API, of qkms or Vault."""
+    return Target(endpoint, lambda work: work.transit_requests(endpoint.address, token))
+
+
+@contextmanager
+def single_node(folder: Path) -> Iterator[dict[str, Target]]:
+    """Starts one node with the benchmark's keys; yields its transit API and its crypto port."""
+    layout = open_layout(folder, nodes=1)
+    [site] = layout.sites
+    crypto = f"{HOST}:{free_ports(1)[0]}"
+    settings = {"rpc": {"crypto_listen": crypto}, "qkd": None, "root": {"policy": "pqc_only"}}
+    with Cluster(layout, None, {EVERY_NODE: settings}) as cluster:
+        cluster.prepare()
+        cluster.start_members(cluster.nodes)
+        with world_of(cluster) as world:
+            world.observer.wait_root(1)
+            for name, key in KEYS.items():
+                world.payments.create_key(name, algorithm=key.algorithm, timeout=60)
+            token = world.operator.create_token(SERVICE.uri, ttl=timedelta(days=1)).token
+        files, pids = cluster.authority.issue(SERVICE), [cluster.member(site.node).pid]
+        mutual = client_context([files.ca], files.certificate, files.private_key, alpn=["h2"])
+        transit = Endpoint(f"{HOST}:{site.vault_port}", client_context([files.ca]), pids)
+        yield {
+            TRANSIT: transit_target(transit, token),
+            CRYPTO: Target(Endpoint(crypto, mutual, pids, grpc=True), Work.grpc_requests),
+        }
