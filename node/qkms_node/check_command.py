@@ -25,13 +25,14 @@ from qkms_node import tls_files
 from qkms_node.access.rule_warnings import check_configured
 from qkms_node.ca import CaUnusable, SigningCa
 from qkms_node.config import Config
-from qkms_node.config_listeners import list_classical, list_listeners
+from qkms_node.config_listeners import ListenerSettings, list_classical, list_listeners, list_own_listeners
 from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.seal import SealError
+from qkms_node.telemetry.files import earliest_expiry
 
 SOON = timedelta(days=7)
 
@@ -57,8 +58,8 @@ def errors(config: Config) -> Iterator[str]:
             yield f"qkd.folder: {kme.folder} is not a folder"
         yield from _pair_errors("qkd", kme.certificate, kme.private_key)
     yield from find_kme_errors(config)
-    for name, section in config.integrations.sections:
-        yield from _pair_errors(f"integrations.{name}", section.certificate, section.private_key)
+    for listener in list_own_listeners(config).values():
+        yield from _listener_errors(config, listener)
     if config.integrations.xks is not None:
         try:
             Credentials(config.integrations.xks.credentials_file)
@@ -97,6 +98,8 @@ def warnings(config: Config) -> Iterator[str]:
         yield f"audit.archive_dir: {archive} is no folder that this user can write; create it, or mount its disk"
     yield from check_configured(config.access.rules, config.access.admin)
     yield from find_kme_warnings(config)
+    for listener in list_own_listeners(config).values():
+        yield from _listener_warnings(config, listener)
     yield from _port_warnings(config)
 
 
@@ -128,6 +131,35 @@ def _certificate_errors(config: Config) -> Iterator[str]:
     else:
         if found != config.node.id:
             yield f"tls.certificate: {tls.certificate} belongs to {found}, but node.id is {config.node.id}"
+
+
+def _listener_errors(config: Config, listener: ListenerSettings) -> Iterator[str]:
+    tls = listener.tls
+    if tls is None or tls.paths == (config.tls.ca, config.tls.certificate, config.tls.private_key):
+        return
+    if problems := list(_pair_errors(listener.section, tls.certificate, tls.private_key)):
+        yield from problems
+    elif tls.external is not None and not tls.ca.exists():
+        yield f"{listener.section}.client_ca: {tls.ca} does not exist, so no client certificate is accepted"
+    else:
+        try:
+            tls.build_context()
+        except TlsFilesError as error:
+            yield f"{listener.section}: {error}"
+
+
+def _listener_warnings(config: Config, listener: ListenerSettings) -> Iterator[str]:
+    tls = listener.tls
+    if tls is None:
+        return
+    if tls.trusts_nobody:
+        yield f"{listener.section}.client_ca: {tls.ca} is empty, so no client certificate is accepted"
+    if tls.certificate != config.tls.certificate:
+        end = earliest_expiry(tls.certificate)
+        if end is not None and end - datetime.now(UTC) < SOON:
+            yield f"{listener.section}.certificate: expires on {end:%Y-%m-%d %H:%M} UTC; replace the file"
+        if exposed := exposure(tls.private_key):
+            yield f"{listener.section}.private_key: {tls.private_key}: {exposed}"
 
 
 def _pair_errors(where: str, certificate: Path | None, private_key: Path | None) -> Iterator[str]:

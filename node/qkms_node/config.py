@@ -15,7 +15,7 @@ from qkms.programs.paths import configured_path
 from qkms.programs.redaction import redact
 from qkms.programs.saved_text import plain
 from qkms_node.config_fields import ConfigError, Section
-from qkms_node.config_integrations import IntegrationsSection, check_integrations
+from qkms_node.config_integrations import IntegrationsSection
 from qkms_node.config_quantum import NorthboundSection, QkdSection, RootSection, check_northbound, check_qkd
 from qkms_node.config_sections import (
     AccessSection,
@@ -35,6 +35,7 @@ from qkms_node.config_sections import (
     TracingSection,
     check_seal,
 )
+from qkms_node.config_tls import ListenerSection, ListenerTls, check_listener_tls
 
 
 class Config(Section, frozen=True):
@@ -63,6 +64,19 @@ class Config(Section, frozen=True):
     def me(self) -> Member:
         """This node's entry in cluster.members."""
         return next(m for m in self.cluster.members if m.id == self.node.id)
+
+    @property
+    def listener_sections(self) -> list[tuple[str, ListenerSection]]:
+        """The configured listeners of [northbound] and [integrations], by the names of their sections."""
+        northbound, integrations = self.northbound, self.integrations
+        named = {
+            "northbound.etsi014": northbound.etsi014 if northbound else None,
+            "northbound.skip": northbound.skip if northbound else None,
+            "integrations.vault": integrations.vault,
+            "integrations.xks": integrations.xks,
+            "integrations.kmip": integrations.kmip,
+        }
+        return [(name, section) for name, section in named.items() if section is not None]
 
 
 def load(path: Path) -> Config:
@@ -101,7 +115,7 @@ def _check(path: Path, config: Config) -> None:
     if config.raft.leader_fallback_ms <= config.raft.heartbeat_ms:
         raise ConfigError(f"{path}: raft.leader_fallback_ms: must be greater than heartbeat_ms")
     check_seal(path, config.seal)
-    check_integrations(path, config.integrations)
+    _check_listeners(path, config)
     if config.raft.link_keys == "require_qkd" and len(ids) > 1:
         if config.qkd is None:
             raise ConfigError(f"{path}: raft.link_keys: require_qkd needs a [qkd] section with this site's KME")
@@ -147,6 +161,18 @@ def _check(path: Path, config: Config) -> None:
             raise ConfigError(f"{path}: tls.{name}: {str(file)[:200]}: {error.strerror}") from None
         if not there:
             raise ConfigError(f"{path}: tls.{name}: file {file} does not exist")
+
+
+def _check_listeners(path: Path, config: Config) -> None:
+    for name, section in config.listener_sections:
+        check_listener_tls(path, name, section)
+    if config.rpc.crypto_require_hybrid and config.rpc.crypto_listen is None:
+        raise ConfigError(f"{path}: rpc.crypto_require_hybrid: needs crypto_listen")
+    if config.metrics is not None:
+        check_listener_tls(path, "metrics", config.metrics)
+        given = [name for name in ListenerTls.__struct_fields__ if getattr(config.metrics, name)]
+        if given and config.metrics.tls_listen is None:
+            raise ConfigError(f"{path}: metrics.{given[0]}: needs tls_listen")
 
 
 def _is_loopback(host: str) -> bool:

@@ -6,7 +6,8 @@ from typing import Annotated, Literal
 import msgspec
 
 from qkms.programs.redaction import redact
-from qkms_node.config_fields import Address, ConfigError, Fraction, Milliseconds, Section
+from qkms_node.config_fields import ConfigError, Fraction, Milliseconds, Section
+from qkms_node.config_tls import ListenerSection
 from qkms_qkd.identity import SaeIdentity, normal_identity
 from qkms_qkd.link_factory import LinkProtocol
 
@@ -145,12 +146,6 @@ class QkdSection(SourceFields, frozen=True):
         return (KmeSection(kme_id=self.kme_id, **{name: getattr(self, name) for name in SOURCE_FIELDS}),)
 
 
-class ListenerSection(Section, frozen=True):
-    """[northbound.etsi014], [northbound.skip] the listener of one protocol; without the section there is none."""
-
-    listen: Address
-
-
 class NorthboundSection(Section, frozen=True):
     """[northbound] keys for encryptors that support ETSI GS QKD 014 or SKIP. Must be equal at every node."""
 
@@ -266,6 +261,12 @@ def check_northbound(path: Path, northbound: NorthboundSection) -> None:
         raise ConfigError(f"{path}: northbound: needs etsi014.listen, skip.listen, or both")
     if not northbound.min_size_bits <= northbound.size_bits <= northbound.max_size_bits:
         raise ConfigError(f"{path}: northbound.size_bits: must be between min_size_bits and max_size_bits")
+    for name, section in (("etsi014", northbound.etsi014), ("skip", northbound.skip)):
+        if section is not None and section.client_identity not in (None, northbound.sae_identity):
+            raise ConfigError(
+                f"{path}: northbound.{name}.client_identity: must equal northbound.sae_identity, so that the "
+                "principal names the SAE; remove it"
+            )
     # All keys of a request are in one log entry.
     if northbound.max_per_request * (northbound.max_size_bits // 8 + SAE_KEY_BYTES) > MAX_DRAW_BYTES:
         raise ConfigError(

@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from qkms_node.config_fields import Address, ConfigError, Milliseconds, Name, Section
+from qkms_node.config_tls import ListenerTls
 
 
 class NodeSection(Section, frozen=True):
@@ -81,6 +82,8 @@ class RpcSection(Section, frozen=True):
     """A listener for CryptoService alone, which takes a fraction of the CPU per call."""
     drain_ms: Milliseconds = 5_000
     """Time that calls in progress have to finish at shutdown."""
+    crypto_require_hybrid: bool = False
+    """Whether clients of `crypto_listen` must negotiate X25519MLKEM768. grpcio cannot enforce this at `listen`."""
 
 
 class TlsSection(Section, frozen=True):
@@ -198,8 +201,8 @@ class LimitsSection(Section, frozen=True):
     """Maximum number of scheduled changes in the ledger."""
 
 
-class MetricsSection(Section, frozen=True):
-    """[metrics] the HTTP listeners for metrics and health."""
+class MetricsSection(ListenerTls, frozen=True):
+    """[metrics] the HTTP listeners for metrics and health. The TLS fields are those of `tls_listen`."""
 
     listen: Address
     """Loopback only, because this listener has no authentication. Port 0 selects a free port."""

@@ -1,13 +1,15 @@
 """Divides the file descriptors of a node between its listeners and its own files.
 
-Without a limit, callers could open connections until the node cannot open the next file of its journal, and stops.
+A quarter stays for journal, audit, Raft and KMEs: without it, callers could open connections until the node cannot
+open the next file of its journal, and stops. `rpc.listen` gets half of the rest, and the other listeners share the
+other half.
 """
 
 import resource
 from contextlib import suppress
 
-OWN_PART = 4
-"""One part of so many is for journal, audit, other members, KMEs, and the protocols of other systems."""
+ENROL_CONNECTIONS = METRICS_CONNECTIONS = 64
+MIN_SHARED, MAX_SHARED = 16, 20_000
 
 
 def raise_limit() -> None:
@@ -18,15 +20,11 @@ def raise_limit() -> None:
 
 
 def most_connections() -> int:
-    """How many connections rpc.listen and rpc.crypto_listen may each have."""
-    return (_limit() - _limit() // OWN_PART) // 2
-
-
-def connections_of_a_protocol() -> int:
-    """How many connections each protocol of another system may have."""
-    return min(2_000, _limit() // OWN_PART // 4)
-
-
-def _limit() -> int:
+    """How many connections `rpc.listen` may have."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return limit if limit != resource.RLIM_INFINITY else 1 << 20
+    return (limit if limit != resource.RLIM_INFINITY else 1 << 20) * 3 // 8
+
+
+def shared_connections() -> int:
+    """How many connections the crypto port, the integrations and the encryptors may have together."""
+    return min(MAX_SHARED, max(MIN_SHARED, most_connections() - ENROL_CONNECTIONS - METRICS_CONNECTIONS))

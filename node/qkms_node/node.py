@@ -36,6 +36,8 @@ class Node:
         self._background = Background(self.base)
         self._health = Health(self.base, self._background)
         self._listeners = Listeners(self.base, self._background, self._health.servicer)
+        self.listeners = self._listeners.own.by_name
+        """The listeners that `frontends.listener` serves, by name."""
         self._endpoint: Endpoint | None = None
         if config.metrics is not None:
             self._endpoint = Endpoint(

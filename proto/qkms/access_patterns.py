@@ -13,6 +13,9 @@ from difflib import get_close_matches
 from functools import lru_cache
 from unicodedata import category
 
+EXTERNAL = "external:"
+"""Begins the principal of every client of a listener's own CA, and no other."""
+
 
 def _expand(**verbs: str) -> frozenset[str]:
     return frozenset(f"{area}.{verb}" for area, words in verbs.items() for verb in words.split())

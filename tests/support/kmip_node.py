@@ -7,8 +7,9 @@ from contextlib import asynccontextmanager
 from local_node import ALICE, BOB, local_node
 from qkms_chaos.cluster.ports import free_ports
 from qkms_client import AsyncClient
-from qkms_node.config_integrations import IntegrationsSection, ListeningSection
+from qkms_node.config_integrations import IntegrationsSection
 from qkms_node.config_sections import Rule
+from qkms_node.config_tls import ListenerSection
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 
@@ -81,7 +82,7 @@ class Kmip:
 @asynccontextmanager
 async def kmip_node(folder):
     [port] = free_ports(1)
-    section = IntegrationsSection(kmip=ListeningSection(listen=f"127.0.0.1:{port}"))
+    section = IntegrationsSection(kmip=ListenerSection(listen=f"127.0.0.1:{port}"))
     async with local_node(folder, RULES, integrations=section) as node, AsyncClient(node.profile()) as sdk:
         await node.node.wait_root()
         yield Kmip(node, port, sdk)

@@ -1,15 +1,37 @@
-"""Determines the principal of a caller from its certificate.
+"""Determines the principal of a caller from its certificate, whose chain TLS has verified.
 
-The TLS layer has verified the chain to the cluster CA. The principal is the only SPIFFE URI among the subject
-alternative names, or else the common name. A SPIFFE id is accepted only as a URI: otherwise, a CA that signs any
-common name could issue the names of others. `policy` handles authorisation.
+Under the cluster's CA, the principal is the only SPIFFE URI among the subject alternative names, or else the
+common name. A SPIFFE id is accepted only as a URI: otherwise, a CA that signs any common name could issue the
+names of others. Under a listener's own `client_ca`, it is `external:NAMESPACE/NAME`, whatever the certificate
+claims, so that such a CA cannot name a node or an operator. `policy` handles authorisation.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Literal
+from urllib.parse import quote
 
+from cryptography import x509
+
+from qkms.access_patterns import EXTERNAL
+from qkms.certificates import UNREADABLE
+from qkms.tls import Chain
 from qkms_node.errors import Unidentified
+from qkms_node.ledger.patterns import any_matches
 
 _SPIFFE = "spiffe://"
+MAX_NAME = 128
+
+NameField = Literal["cn", "san_uri", "san_dns", "serial"]
+
+
+@dataclass(frozen=True)
+class ExternalNames:
+    """Maps the certificates of a `client_ca` to principals: the name in `field` must match one of `allowed`."""
+
+    namespace: str
+    field: NameField
+    allowed: tuple[str, ...]
 
 
 def principal(auth_context: Mapping[str, Iterable[bytes]]) -> str:
@@ -17,22 +39,66 @@ def principal(auth_context: Mapping[str, Iterable[bytes]]) -> str:
 
     Raises Unidentified if the certificate does not name exactly one principal.
     """
-    uris = {value.decode("utf-8", "replace") for value in auth_context.get("peer_uri", ())}
-    match sorted(uri for uri in uris if uri.startswith(_SPIFFE)):
+    uris, names = (
+        [value.decode("utf-8", "replace") for value in auth_context.get(kind, ())]
+        for kind in ("peer_uri", "x509_common_name")
+    )
+    return _cluster_principal(uris, names)
+
+
+def certificate_principal(chain: Chain, external: ExternalNames | None) -> str:
+    """The principal of a client certificate; `external` if a `client_ca` issued it. Raises Unidentified."""
+    if external is None:
+        return _cluster_principal(_read_names(chain, "san_uri"), _read_names(chain, "cn"))
+    name = certificate_name(chain, external.field)
+    if not any_matches(external.allowed, name):
+        raise _refused(f"names {name!r}, which is not among this listener's client_names")
+    return f"{EXTERNAL}{external.namespace}/{quote(name, safe='@:/')}"
+
+
+def certificate_name(chain: Chain, field: NameField) -> str:
+    """Returns the only common name, the first alternative name of a kind, or the serial number in upper-case hex.
+
+    Raises Unidentified.
+    """
+    names = _read_names(chain, field)
+    if not names or (field == "cn" and len(names) > 1) or not 0 < len(names[0]) <= MAX_NAME:
+        raise _refused(f"does not have one name of up to {MAX_NAME} characters in the field {field}")
+    return names[0]
+
+
+def _read_names(chain: Chain, field: NameField) -> list[str]:
+    try:
+        leaf = chain.leaf
+        if field == "serial":
+            return [f"{leaf.serial_number:X}"]
+        if field == "cn":
+            return [str(name.value) for name in leaf.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
+        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return names.get_values_for_type(x509.DNSName if field == "san_dns" else x509.UniformResourceIdentifier)
+    except x509.ExtensionNotFound:
+        return []
+    except UNREADABLE:
+        raise _refused("cannot be read") from None
+
+
+def _cluster_principal(uris: Iterable[str], common_names: Sequence[str]) -> str:
+    match sorted({uri for uri in uris if uri.startswith(_SPIFFE)}):
         case [name]:
             return name
         case []:
-            return _common_name(auth_context)
+            return _check_common_name(common_names[0] if common_names else "")
         case names:
             raise _refused(f"names {len(names)} SPIFFE ids, {', '.join(names)}; it must have one")
 
 
-def _common_name(auth_context: Mapping[str, Iterable[bytes]]) -> str:
-    name = next(iter(auth_context.get("x509_common_name", ())), b"").decode("utf-8", "replace")
+def _check_common_name(name: str) -> str:
     if not name:
         raise _refused("names no principal; it needs a SPIFFE URI as subject alternative name, or a common name")
     if name.lower().startswith(_SPIFFE):
         raise _refused("has a SPIFFE id as its common name; it must be a URI among the subject alternative names")
+    if name.startswith(EXTERNAL):
+        raise _refused(f"has a common name that begins with {EXTERNAL}, which only clients of other CAs have")
     return name
 
 

@@ -12,6 +12,9 @@ A rule matches a call if its principals, actions, keys and conditions match. The
 A rule for some keys covers only actions on those keys. An action that concerns no key needs a rule with keys `*`,
 except for listings, which decide separately for each key shown.
 
+Another CA chooses the names of its clients, so they are never admins, and only patterns that begin with
+`external:` allow them anything.
+
 Only allows can have conditions (context keys, grades, a rate limit). Unknown values do not satisfy them: an action
 without a context has no context keys. The order of rules is irrelevant: if several match, the decision names the
 first by name. `rules` loads the rules, and `rate` counts tokens.
@@ -25,6 +28,7 @@ from enum import Enum
 from functools import cached_property
 from typing import TypeVar
 
+from qkms.access_patterns import EXTERNAL
 from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.ledger.patterns import any_matches
 
@@ -194,6 +198,8 @@ def rule_mismatch(rule: Rule, call: Call) -> str:
     """Returns why a rule does not match a call; empty: it matches."""
     if not any_matches(rule.principals, call.principal):
         return f"is for {', '.join(rule.principals)}"
+    if rule.allow and call.principal.startswith(EXTERNAL) and not _names_external(rule, call.principal):
+        return f"allows clients of other CAs nothing: it has no pattern for them that begins with {EXTERNAL}"
     if not any_matches(rule.actions, call.action):
         return f"is for actions {', '.join(rule.actions)}"
     if call.key_id:
@@ -226,7 +232,8 @@ def grant_mismatch(rules: Rules, grant: Grant, call: Call, now_ms: int) -> str:
 
 
 def _by_rules(rules: Rules, call: Call) -> Decision:
-    if any_matches(rules.admins, call.principal) and any_matches(MANAGES_ACCESS, call.action):
+    is_admin = any_matches(rules.admins, call.principal) and not call.principal.startswith(EXTERNAL)
+    if is_admin and any_matches(MANAGES_ACCESS, call.action):
         return Decision(True, Reason.ADMIN, "configuration/admin")
     for rule in rules.near(call, allow=False):
         if not rule_mismatch(rule, call):
@@ -244,6 +251,10 @@ def _by_rules(rules: Rules, call: Call) -> Decision:
     if call.action in ALLOWED_BY_DEFAULT:
         return Decision(True, Reason.DEFAULT, "default")
     return Decision(False, Reason.NO_RULE)
+
+
+def _names_external(rule: Rule, principal: str) -> bool:
+    return any_matches(tuple(each for each in rule.principals if each.startswith(EXTERNAL)), principal)
 
 
 def _as_grantor(call: Call, grant: Grant) -> Call:

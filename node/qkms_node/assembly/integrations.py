@@ -1,18 +1,16 @@
 """Creates the listeners of [integrations]."""
 
-import ssl
-from collections.abc import Iterator
+import time
+from functools import partial
 from importlib.metadata import version
-from typing import TYPE_CHECKING
 
+from qkms_node.api.caller import Caller
 from qkms_node.assembly.foundation import Foundation
+from qkms_node.assembly.own_listeners import OwnListeners
 from qkms_node.rpc.local_calls import LocalCalls
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.crypto.message_keys import MessageKeys
 from qkms_node.service.tokens import Tokens
-
-if TYPE_CHECKING:
-    from qkms_node.frontends.listeners import Face, Integrations
 
 MAX_REQUEST_BYTES = 4 << 20
 
@@ -29,58 +27,48 @@ class IntegrationMaker:
         self._keys = keys
         self._roster = roster
 
-    def make(self) -> "Integrations | None":
-        """Returns the listeners; None if there are none. Raises QkmsError for unusable files."""
-        faces = list(self._faces())
-        if not faces:
-            return None
-        from qkms_node.frontends.listeners import Integrations
-
-        return Integrations(self._base.config.tls, self._base.config.rpc.drain_ms / 1000, faces)
-
-    def _faces(self) -> Iterator["Face"]:
+    def add_to(self, listeners: OwnListeners) -> None:
+        """Adds the configured listeners. Raises QkmsError and TlsFilesError for unusable files."""
         sections = self._base.config.integrations
         if sections.vault is not None:
-            yield self._vault()
+            self._vault(listeners)
         if sections.xks is not None:
-            yield self._xks()
+            self._xks(listeners)
         if sections.kmip is not None:
-            yield self._kmip()
+            self._kmip(listeners)
 
-    def _kmip(self) -> "Face":
+    def _kmip(self, listeners: OwnListeners) -> None:
         from qkms_node.frontends.kmip.api import KmipApi
         from qkms_node.frontends.kmip.objects import Objects
-        from qkms_node.frontends.kmip.server import KmipServer
+        from qkms_node.frontends.kmip.server import KmipConnection
         from qkms_node.frontends.kmip.unique_names import UniqueNames
-        from qkms_node.frontends.listeners import Face
 
-        base, section = self._base, self._base.config.integrations.kmip
-        assert section is not None
+        base = self._base
         objects = Objects(self._calls, UniqueNames(self._calls, base.store, base.freshness))
-        return Face("kmip", section, KmipServer(KmipApi(objects, version("qkms")).answer), ssl.CERT_REQUIRED)
+        api = KmipApi(objects, version("qkms"))
 
-    def _vault(self) -> "Face":
-        from qkms_node.frontends.http import HttpServer
-        from qkms_node.frontends.listeners import Face
-        from qkms_node.frontends.vault.answers import errors
+        async def answer(caller: Caller, message: bytes) -> bytes:
+            return await api.answer(caller.principal if time.time() < caller.expires_s else "", message)
+
+        listeners.add("kmip", partial(KmipConnection, answer))
+
+    def _vault(self, listeners: OwnListeners) -> None:
+        from qkms_node.frontends.http import HttpConnection
         from qkms_node.frontends.vault.api import Standing, VaultApi
 
-        base, section = self._base, self._base.config.integrations.vault
-        assert section is not None
+        base = self._base
 
         def standing() -> Standing:
             with base.store.view() as state:
                 ready = base.holds_root(state)
             return Standing(base.config.cluster.id, version("qkms"), base.roots.sealed, ready)
 
-        server = HttpServer(VaultApi(self._calls, self._tokens, standing).serve, errors, MAX_REQUEST_BYTES)
-        # A client certificate is one of two ways to authenticate.
-        return Face("vault", section, server, ssl.CERT_OPTIONAL)
+        api = VaultApi(self._calls, self._tokens, standing)
+        listeners.add("vault", partial(HttpConnection, api, MAX_REQUEST_BYTES))
 
-    def _xks(self) -> "Face":
-        from qkms_node.frontends.http import HttpServer
-        from qkms_node.frontends.listeners import Face
-        from qkms_node.frontends.xks.api import Member, XksApi, malformed
+    def _xks(self, listeners: OwnListeners) -> None:
+        from qkms_node.frontends.http import HttpConnection
+        from qkms_node.frontends.xks.api import MAX_BODY, Member, XksApi
         from qkms_node.frontends.xks.credentials import Credentials
 
         section = self._base.config.integrations.xks
@@ -98,5 +86,4 @@ class IntegrationMaker:
             version("qkms"),
             section.check_callers,
         )
-        # AWS presents a certificate of its own CA if it is asked for one, and signs its requests in any case.
-        return Face("xks", section, HttpServer(api.serve, malformed, MAX_REQUEST_BYTES), ssl.CERT_NONE)
+        listeners.add("xks", partial(HttpConnection, api, MAX_BODY))

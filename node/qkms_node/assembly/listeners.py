@@ -34,13 +34,13 @@ from qkms_node.api.handlers.sessions import SessionServicer
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.assembly.integrations import IntegrationMaker
+from qkms_node.assembly.own_listeners import OwnListeners
 from qkms_node.assembly.remote_metrics import remote_metrics
 from qkms_node.assembly.services import SERVICES
-from qkms_node.descriptors import most_connections
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.grpc.server import make_enrol_server, make_server
 from qkms_node.frontends.http2.calls import Context, CryptoCalls
-from qkms_node.frontends.http2.listener import CryptoListener, identify
+from qkms_node.frontends.http2.connection import Connection
 from qkms_node.rpc.call_audit import CallAudit
 from qkms_node.rpc.carrying_servicer import CarryingServicer
 from qkms_node.rpc.expired import ExpiredCertificates
@@ -72,7 +72,6 @@ from qkms_node.service.tokens import Tokens
 from qkms_node.telemetry.audit import ArchiveState
 from qkms_node.telemetry.files import FileState
 from qkms_node.telemetry.finished_calls import FinishedCalls
-from qkms_qkd.tls import hybrid_group_available
 
 if TYPE_CHECKING:
     from qkms_node.frontends.sae.listeners import Northbound
@@ -100,8 +99,7 @@ class Listeners:
         # Spans belong to the ordinary path.
         answers = None if base.config.tracing else QuickAnswers(background.plans, self._headers, base.replica)
         quick = QuickCalls(answers, base.calls, finished, places, expired) if answers else None
-        # Clients move to the port that responses name, so it must be as strong as the main listener.
-        crypto_port = (base.config.rpc.crypto_listen or "").rpartition(":")[2] if hybrid_group_available() else ""
+        crypto_port = (base.config.rpc.crypto_listen or "").rpartition(":")[2]
         calls = CallInterceptor(*around, quick=quick, crypto_port=crypto_port)
         self._carrying = self._make_carrying(calls, quick)
         self._server = make_server(base.config, calls, expired, places)
@@ -113,11 +111,13 @@ class Listeners:
         self._northbound = make_northbound(base)
         local = LocalCalls(base.guard, calls, places, quick, servicers)
         message_keys = MessageKeys(base.guard, background.versions)
-        self._integrations = IntegrationMaker(base, local, self._tokens, message_keys, self._roster).make()
+        self.own = OwnListeners(base.config, base.metrics)
+        IntegrationMaker(base, local, self._tokens, message_keys, self._roster).add_to(self.own)
         base.metrics.collect_from(FileState(base.config))
         base.metrics.collect_from(ArchiveState(self._archiving.figures))
         self._metrics = remote_metrics(base)
-        self._crypto = make_crypto_listener(base, answers, self._carrying, calls, finished)
+        crypto = make_crypto_calls(base, answers, self._carrying, calls, finished)
+        self.own.add("crypto", lambda: Connection(crypto))
         enrol = EnrolServicer(background.enrolment, self._headers, base.config.tls.trust_domain)
         enrol_pb2_grpc.add_EnrolServiceServicer_to_server(enrol, self._server)
         if base.config.enrol is not None:
@@ -130,12 +130,9 @@ class Listeners:
         """Returns when every listener accepts calls."""
         if self._northbound is not None:
             await self._northbound.start()
-        if self._integrations is not None:
-            await self._integrations.start()
+        await self.own.start()
         for server in self._servers:
             await server.start()
-        if self._crypto is not None:
-            await self._crypto.start()
         if self._metrics is not None:
             log.info("node.metrics_over_tls", port=self._metrics.start())
         self._archive_loop = asyncio.create_task(lasting("archive", self._archiving.run), name="archive")
@@ -146,10 +143,7 @@ class Listeners:
         self._carrying.close()
         if self._northbound is not None:
             await self._northbound.stop()
-        if self._integrations is not None:
-            await self._integrations.stop()
-        if self._crypto is not None:
-            await self._crypto.stop(drain_s)
+        await self.own.stop(drain_s)
         for server in reversed(self._servers):
             await server.stop(drain_s)
         if self._metrics is not None:
@@ -229,17 +223,14 @@ class Listeners:
         return {"PolicyService": policies}
 
 
-def make_crypto_listener(
+def make_crypto_calls(
     base: Foundation,
     quick: QuickAnswers | None,
     servicer: CarryingServicer,
     calls: CallInterceptor,
     finished: FinishedCalls,
-) -> CryptoListener | None:
-    """Creates the listener for CryptoService alone, if configured."""
-    address = base.config.rpc.crypto_listen
-    if address is None:
-        return None
+) -> CryptoCalls:
+    """Creates what serves the listener for CryptoService alone."""
     places, expired = Places(base.config.limits.max_concurrent_calls), ExpiredCertificates()
     methods: dict[str, tuple[str, Any]] = {path: (one.method, one.request) for path, one in BY_PATH.items()}
     methods[f"/{SERVICE}/Batch"] = "Batch", BatchRequest
@@ -254,8 +245,7 @@ def make_crypto_listener(
         response = await calls.serve(path, request, context, inner)  # type: ignore[arg-type]  # has what is used
         return bytes(response.SerializeToString())
 
-    served = CryptoCalls(identify, quick, ordinary, base.calls, finished, methods, most_connections())
-    return CryptoListener(address, base.config.tls, served)
+    return CryptoCalls(quick, ordinary, base.calls, finished, methods)
 
 
 def make_northbound(base: Foundation) -> "Northbound | None":

@@ -1,43 +1,63 @@
-"""An HTTP/1.1 server for the protocols of other systems, on h11.
+"""An HTTP/1.1 server that authenticates a request before it reads the body.
 
-aiohttp, which serves encryptors, refuses methods that it does not know, such as LIST of Vault.
+llhttp parses heads and chunks. It knows a fixed list of methods, without Vault's LIST, so it is given one head at
+a time with the method replaced (docs/decisions/http-parser.md).
 """
 
-import asyncio
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
+from http.client import responses
+from typing import Protocol
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-import h11
 import structlog
+from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from qkms_node.errors import fault
-from qkms_node.frontends.connections import Connection, Server
-from qkms_qkd.identity import PeerCertificate
+from qkms.tls import Chain
+from qkms_node.api.caller import Caller
+from qkms_node.errors import QkmsError, fault
+from qkms_node.frontends.conversation import ARRIVAL_S, UNAUTHENTICATED_BYTES, Conversation
 
 log = structlog.get_logger(__name__)
 
-MAX_HEADERS = 64 << 10
-IDLE_S, ARRIVAL_S, WRITE_S, LINGER_S = 120.0, 10.0, 30.0, 2.0
-"""Time between two requests, for a request or response to arrive, and for the rest of a refused request."""
+MAX_HEAD_BYTES = 64 << 10
+MAX_HEADERS = MAX_QUERY_FIELDS = 100
+MAX_CHUNKS = 16_384
+
+_END_OF_HEAD = re.compile(rb"\n\r?\n")
+_METHOD = re.compile(rb"(?:\r\n)?([A-Za-z_-]{1,32}) ")
+_CHUNKED_HEAD = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+_BLANK_LINE = b"\r\n\r\n"
 
 
-@dataclass(frozen=True, repr=False)
+async def _no_body() -> bytes:
+    return b""
+
+
+@dataclass(slots=True, repr=False)
 class Request:
-    """A complete request. `path` is decoded; `headers` are by their names in lower case."""
+    """A request. `path` is decoded; `headers` are by their names in lower case."""
 
     method: str
     path: str
     query: Mapping[str, str]
     headers: Mapping[str, str]
     body: bytes
-    certificate: PeerCertificate
+    """Empty until the request is authenticated."""
+    caller: Caller
+    """The owner of the connection's client certificate; without a principal if there is none."""
     target: str = ""
     """The path and query as they were sent, for signatures."""
+    chain: Chain | None = None
+    """The client's certificates."""
+    receive_body: Callable[[], Awaitable[bytes]] = _no_body
+    """For `authenticate`, if the credential is a signature of the body. Raises QkmsError."""
 
 
-@dataclass(frozen=True, repr=False)
+@dataclass(slots=True, repr=False)
 class Response:
     """A response; `headers` besides length, type and caching."""
 
@@ -47,135 +67,221 @@ class Response:
     content_type: str = "application/json"
 
 
-Serve = Callable[[Request], Awaitable[Response]]
-Refuse = Callable[[int, str], Response]
-"""Makes the protocol's own answer to a request that HTTP alone shows to be wrong, by status and reason."""
+class HttpError(QkmsError):
+    """A request that HTTP alone shows to be wrong, or whose handling failed."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__("INTERNAL" if status == 500 else "INVALID_FIELD", message)
+        self.status = status
 
 
-class _TooLarge(Exception):
-    pass
+class Frontend(Protocol):
+    """A protocol on top of HTTP."""
+
+    async def authenticate(self, request: Request) -> Caller:
+        """Returns the caller of a request whose body has not been read. May raise QkmsError."""
+
+    async def serve(self, caller: Caller, request: Request) -> Response:
+        """Answers a request. If `caller` has no principal, the body is withheld. May raise QkmsError."""
+
+    async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
+        """Answers an error of the server or of the other methods. `request` is empty without a valid head."""
 
 
-class _Unreadable(Exception):
-    pass
-
-
-class HttpServer(Server):
+class HttpConnection(Conversation):
     """Serves requests of any method. `max_body`: maximum size of a request's body in bytes."""
 
-    def __init__(self, serve: Serve, refuse: Refuse, max_body: int) -> None:
+    def __init__(self, frontend: Frontend, max_body: int) -> None:
         super().__init__()
-        self._serve = serve
-        self._refuse = refuse
-        self.max_body = max_body
+        self._frontend = frontend
+        self._max_body = max_body
+        self._length: int | None = 0  # of the current body; None: it is chunked
+        self._body: bytes | None = None
+        self._keep_alive = self._expects_continue = False
 
-    async def converse(self, connection: Connection) -> None:
-        """Answers requests until either side ends the connection."""
-        await _Conversation(connection).run(self)
-
-    async def answer(self, request: Request) -> Response:
-        """The response of the protocol. The text of an unexpected error is not logged: it may hold a secret."""
+    async def exchange(self) -> bool:
+        """Answers one request."""
+        frontend, caller, request = self._frontend, self.caller, None
         try:
-            return await self._serve(request)
+            request = self._parse(await self._read_head())
+            caller = await frontend.authenticate(request)
+            if caller.principal:
+                self._claim_connection(caller.principal)
+                request.body = await self._receive_body()
+            elif self._length is not None and self._length <= UNAUTHENTICATED_BYTES:
+                await self._receive_body()  # and discard it, so that the connection can go on
+            response = await frontend.serve(caller, request)
+        except EOFError:
+            raise
         except Exception as error:
-            log.error("integration.failed", method=request.method, path=request.path[:200], **fault(error))
-            return self._refuse(500, "internal error; the node's log has the details")
+            request = request or Request("", "", {}, {}, b"", caller, "", self.transport.get_extra_info("chain"))
+            response = await frontend.refuse(caller, request, _as_refusal(error, request))
+        goes_on = self._keep_alive and self._body is not None and not self.draining
+        self._body, self._keep_alive = None, False
+        self.transport.write(_encode(response, with_body=request.method != "HEAD", last=not goes_on))
+        return goes_on
 
-    def refusal(self, status: int, reason: str) -> Response:
-        """See Refuse."""
-        return self._refuse(status, reason)
+    def _claim_connection(self, principal: str) -> None:
+        if not self.transport.authenticate(principal):
+            self._keep_alive = False
+            raise QkmsError(
+                "RESOURCE_EXHAUSTED",
+                f"{principal} has reached its limit of connections at this node; close some, or use another node",
+                retry_after_s=1.0,
+            )
 
+    async def _read_head(self) -> bytes:
+        buffer, searched = self.buffer, 0
+        while (end := _END_OF_HEAD.search(buffer, searched, MAX_HEAD_BYTES)) is None:
+            if len(buffer) >= MAX_HEAD_BYTES:
+                raise HttpError(431, f"the request's head is larger than {MAX_HEAD_BYTES} bytes")
+            searched = max(0, len(buffer) - 2)
+            await self.receive()
+        head = bytes(buffer[: end.end()])
+        del buffer[: len(head)]
+        return head.replace(b"\n", b"\r\n") if head.endswith(b"\n\n") else head  # as typed into a terminal
 
-class _Conversation:
-    """The requests of one connection."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-        self._reader, self._writer = connection.reader, connection.writer
-        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEADERS)
-        self._certificate = connection.certificate
-        self._only_head = False
-
-    async def run(self, server: HttpServer) -> None:
-        """Answers requests until either side ends the connection."""
-        while not server.stopping:
-            try:
-                self._connection.busy = False
-                async with asyncio.timeout(IDLE_S):
-                    head = await self._next()
-                self._connection.busy = True
-                if not isinstance(head, h11.Request):
-                    return
-                self._only_head = head.method == b"HEAD"
-                async with asyncio.timeout(ARRIVAL_S):
-                    request = await self._whole(head, server.max_body)
-                response = await server.answer(request)
-            except h11.RemoteProtocolError as error:
-                response = server.refusal(error.error_status_hint, str(error))
-            except _TooLarge:
-                response = server.refusal(413, f"the body is larger than {server.max_body} bytes")
-            except _Unreadable as error:
-                response = server.refusal(400, str(error))
-            unread = self._http.their_state is not h11.DONE
-            if not await self._send(response, last=server.stopping or unread):
-                await self._linger()
-                return
-            self._http.start_next_cycle()
-
-    async def _next(self) -> object:
-        while True:
-            event = self._http.next_event()
-            if event is not h11.NEED_DATA:
-                return event
-            if self._http.they_are_waiting_for_100_continue:
-                go_on = h11.InformationalResponse(status_code=100, headers=[])
-                self._writer.write(self._http.send(go_on) or b"")
-            self._http.receive_data(await self._reader.read(65_536))
-
-    async def _whole(self, head: h11.Request, most: int) -> Request:
-        parts, size = [], 0
-        while isinstance(event := await self._next(), h11.Data):
-            size += len(event.data)
-            if size > most:
-                raise _TooLarge
-            parts.append(bytes(event.data))
-        target = head.target.decode("latin-1")
+    def _parse(self, head: bytes) -> Request:
+        method = _METHOD.match(head)
+        if method is None:
+            raise HttpError(400, "the request does not begin with a method")
+        if head.count(b"\n") > MAX_HEADERS + 2:
+            raise HttpError(431, f"the request has more than {MAX_HEADERS} headers")
+        parsed = _Head()
+        parser = HttpRequestParser(parsed)
         try:
-            url = urlsplit(target)
-            query = dict(parse_qsl(url.query, keep_blank_values=True, max_num_fields=100))
-        except ValueError as error:
-            raise _Unreadable(f"the address cannot be read: {error}") from error
+            parser.feed_data(b"POST " + head[method.end() :])
+        except HttpParserUpgrade:
+            pass  # a server may ignore an offer to change protocols
+        except HttpParserError as error:
+            raise HttpError(400, f"the request is not valid HTTP: {error}") from None
+        version, headers = parser.get_http_version(), parsed.headers
+        if version not in ("1.1", "1.0"):
+            raise HttpError(505, "this listener speaks HTTP/1.1")
+        if version == "1.1" and "host" not in headers:
+            raise HttpError(400, "the request has no Host header")
+        self._length = _body_length(headers, version)
+        self._expects_continue = version == "1.1" and headers.get("expect", "").lower() == "100-continue"
+        path, query = _split_target(parsed.target)
+        self._keep_alive = version == "1.1" and "close" not in headers.get("connection", "").lower()
+        if self._length == 0:
+            self._body = b""
+        chain = self.transport.get_extra_info("chain")
         return Request(
-            head.method.decode("latin-1"),
-            unquote(url.path),
-            query,
-            {name.decode("latin-1"): value.decode("latin-1") for name, value in head.headers},
-            b"".join(parts),
-            self._certificate,
-            target,
+            method[1].decode(), path, query, headers, b"", self.caller, parsed.target, chain, self._receive_body
         )
 
-    async def _send(self, response: Response, *, last: bool) -> bool:
-        """Returns whether the connection can serve another request."""
-        if self._http.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
-            return False
-        headers = [("Content-Length", str(len(response.body))), ("Cache-Control", "no-store")]
-        if response.body:
-            headers.append(("Content-Type", response.content_type))
-        headers += [*response.headers.items(), *([("Connection", "close")] if last else [])]
-        sent = [self._http.send(h11.Response(status_code=response.status, headers=headers))]
-        if response.body and not self._only_head:
-            sent.append(self._http.send(h11.Data(data=response.body)))
-        sent.append(self._http.send(h11.EndOfMessage()))
-        self._writer.write(b"".join(filter(None, sent)))
-        async with asyncio.timeout(WRITE_S):
-            await self._writer.drain()
-        return {self._http.our_state, self._http.their_state} == {h11.DONE}
+    async def _receive_body(self) -> bytes:
+        if self._body is None:
+            self._check_size(self._length or 0)
+            if self._expects_continue and not self.buffer:
+                self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+            self._body = await (self._read_chunks() if self._length is None else self.read(self._length))
+        return self._body
 
-    async def _linger(self) -> None:
-        """Reads the rest of a refused body. Closing before that can take the response away from the client."""
-        if self._http.their_state is not h11.DONE:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LINGER_S):
-                    while await self._reader.read(65_536):
-                        pass
+    async def _read_chunks(self) -> bytes:
+        """A chunked body ends with a blank line. The parser is fed up to each, so it sees no next request."""
+        buffer, chunks, fed = self.buffer, _Chunks(), 0
+        parser = HttpRequestParser(chunks)
+        parser.feed_data(_CHUNKED_HEAD)
+        while not chunks.complete:
+            found = buffer.find(_BLANK_LINE)
+            size = found + len(_BLANK_LINE) if found >= 0 else len(buffer) - len(_BLANK_LINE) + 1
+            if size <= 0:
+                await self.receive()
+                continue
+            try:
+                parser.feed_data(buffer[:size])
+            except HttpParserError as error:
+                raise HttpError(400, f"the chunks of the body are not valid: {error}") from None
+            del buffer[:size]
+            fed += size
+            # Sizes, extensions and trailers count as soon as they exceed what a head may have.
+            self._check_size(max(len(chunks.body), fed - MAX_HEAD_BYTES - 8 * chunks.count))
+            if chunks.count > MAX_CHUNKS:
+                raise HttpError(413, f"the body has more than {MAX_CHUNKS} chunks; send larger ones")
+            chunks.count += found >= 0
+        return bytes(chunks.body)
+
+    def _check_size(self, size: int) -> None:
+        if size > self._max_body:
+            raise HttpError(413, f"the body is larger than {self._max_body} bytes")
+
+
+class _Head:
+    """Receives the callbacks of llhttp for a head."""
+
+    def __init__(self) -> None:
+        self.target = ""
+        self.headers: dict[str, str] = {}
+
+    def on_url(self, url: bytes) -> None:
+        self.target = url.decode("latin-1")
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.headers[name.lower().decode("latin-1")] = value.rstrip(b" \t").decode("latin-1")
+
+
+class _Chunks:
+    """Receives the callbacks of llhttp for a chunked body. Trailers are ignored."""
+
+    def __init__(self) -> None:
+        self.body = bytearray()
+        self.count = 0
+        self.complete = False
+
+    def on_chunk_header(self) -> None:
+        self.count += 1
+
+    def on_body(self, data: bytes) -> None:
+        self.body += data
+
+    def on_message_complete(self) -> None:
+        self.complete = True
+
+
+def _body_length(headers: Mapping[str, str], version: str) -> int | None:
+    """None for a chunked body. llhttp has refused malformed, repeated and contradictory lengths."""
+    coding = headers.get("transfer-encoding")
+    if coding is None:
+        return int(headers.get("content-length", "").lstrip("0") or 0)
+    if coding.lower() != "chunked" or version != "1.1" or "content-length" in headers:
+        raise HttpError(501, "the only transfer coding is chunked, in HTTP/1.1")
+    return None
+
+
+def _split_target(target: str) -> tuple[str, Mapping[str, str]]:
+    if target.startswith("/") and "?" not in target and "#" not in target:
+        return unquote(target), {}
+    with suppress(ValueError):
+        url = urlsplit(target)
+        return unquote(url.path), dict(parse_qsl(url.query, True, max_num_fields=MAX_QUERY_FIELDS))
+    raise HttpError(400, f"the address cannot be read, or has more than {MAX_QUERY_FIELDS} query parameters")
+
+
+def _as_refusal(error: Exception, request: Request) -> QkmsError:
+    if isinstance(error, QkmsError):
+        return error
+    if isinstance(error, TimeoutError):
+        return HttpError(408, f"the request did not arrive within {ARRIVAL_S:g} s")
+    # The text of an unexpected error is not logged: it may hold a secret.
+    log.error("integration.failed", method=request.method, path=request.path[:200], **fault(error))
+    return HttpError(500, "internal error; the node's log has the details")
+
+
+def _encode(response: Response, *, with_body: bool, last: bool) -> bytes:
+    body = response.body if response.status not in (204, 304) else b""
+    head = _common_head(response.status, response.content_type if body else "", last)
+    if response.headers:
+        head += "".join(f"{name}: {value}\r\n" for name, value in response.headers.items()).encode("latin-1")
+    return b"%bContent-Length: %d\r\n\r\n%b" % (head, len(body), body if with_body else b"")
+
+
+@lru_cache(maxsize=256)
+def _common_head(status: int, content_type: str, last: bool) -> bytes:
+    lines = [f"HTTP/1.1 {status} {responses.get(status, 'Unknown')}", "Cache-Control: no-store"]
+    if content_type:
+        lines.append(f"Content-Type: {content_type}")
+    if last:
+        lines.append("Connection: close")
+    return "".join(f"{line}\r\n" for line in lines).encode("latin-1")

@@ -1,7 +1,7 @@
 """Metrics of files and the disk they are on: when certificates expire, and the size of the disk."""
 
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 from qkms.certificates import UNREADABLE
 from qkms.programs.pem import read_pem
 from qkms_node.config import Config
+from qkms_node.config_listeners import list_own_listeners
 from qkms_node.telemetry.state import gauge
 
 
@@ -22,22 +23,27 @@ class FileState(Collector):
     def __init__(self, config: Config) -> None:
         self._data_dir = config.node.data_dir
         kmes = config.qkd.sources if config.qkd is not None else ()
-        self._certificates: Mapping[tuple[str, str], Path] = {
+        self._certificates: dict[tuple[str, str], Path] = {
             ("node", ""): config.tls.certificate,
             ("ca", ""): config.tls.ca,
             **{("kme", kme.kme_id): kme.certificate for kme in kmes if kme.certificate is not None},
             **{("kme_ca", kme.kme_id): kme.ca for kme in kmes if kme.ca is not None},
         }
+        for name, listener in list_own_listeners(config).items():
+            if listener.tls is not None and listener.tls.certificate != config.tls.certificate:
+                self._certificates[name, ""] = listener.tls.certificate
+            if listener.tls is not None and listener.tls.external is not None:
+                self._certificates[f"{name}_client_ca", ""] = listener.tls.ca
 
     def collect(self) -> Iterator[Metric]:
         """Yields the metrics of one scrape. Leaves out files that cannot be read."""
         expiry = GaugeMetricFamily(
             "qkms_certificate_expiry_timestamp_seconds",
-            "Unix time at which a certificate expires: of the node, its CA, and those for a KME.",
+            "Unix time at which a certificate expires: of the node, its CA, its listeners, and those for a KME.",
             labels=("certificate", "kme"),
         )
         for labels, path in self._certificates.items():
-            end = _earliest_end(path)
+            end = earliest_expiry(path)
             if end is not None:
                 expiry.add_metric(labels, end.timestamp())
         yield expiry
@@ -46,7 +52,7 @@ class FileState(Collector):
             yield gauge("qkms_disk_size_bytes", "Size of the disk with this node's data.", size)
 
 
-def _earliest_end(path: Path) -> datetime | None:
+def earliest_expiry(path: Path) -> datetime | None:
     """The earliest end of validity among the certificates of a PEM file: a chain is only valid as a whole."""
     try:
         found = x509.load_pem_x509_certificates(read_pem(path))

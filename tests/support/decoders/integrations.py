@@ -28,7 +28,8 @@ SECRETS = folder("aws credentials") / "aws.toml"
 def _signer(raw: bytes) -> object:
     header, _, target = raw.decode("latin-1").partition("\n")
     headers = {"authorization": header, "x-amz-date": "20260101T000000Z", "host": "h"}
-    return signature.signer(signature.Signed("POST", target, headers, raw), lambda _: "secret", 1_767_225_600)
+    claim = signature.read_claim(headers, 1_767_225_600)
+    return signature.verify(signature.Signed("POST", target, headers, raw), claim, "secret")
 
 
 def _vault(raw: bytes) -> object:

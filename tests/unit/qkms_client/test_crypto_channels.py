@@ -14,26 +14,11 @@ from qkms_chaos.cluster.waits import patient
 from qkms_client import batch
 from qkms_client.crypto_channels import AFTER
 from qkms_node.frontends.http2.calls import CryptoCalls
-from qkms_node.frontends.http2.listener import CryptoListener
-
-LISTENERS: list[CryptoListener] = []
-
-
-@pytest.fixture(autouse=True)
-def post_quantum(monkeypatch):
-    """Nodes offer the port whatever OpenSSL this machine has."""
-    monkeypatch.setattr("qkms_node.assembly.listeners.hybrid_group_available", lambda: True)
+from qkms_node.frontends.listener import Listener
 
 
 @pytest.fixture
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[LocalNode]:
-    start = CryptoListener.start
-
-    async def started(self: CryptoListener) -> None:
-        LISTENERS.append(self)
-        await start(self)
-
-    monkeypatch.setattr(CryptoListener, "start", started)
     for runner in ("aio", "sync"):
         monkeypatch.setattr(f"qkms_client.{runner}.runner.LOOK_S", patient(5))
     async with a_node(tmp_path) as made:
@@ -74,13 +59,8 @@ async def test_calls_move_there_after_some_answers(node: LocalNode, kind: str, t
     await kms.close()
 
 
-@pytest.mark.parametrize(
-    ("name", "value"),
-    [("assembly.listeners.hybrid_group_available", lambda: False), ("rpc.interceptor.CRYPTO_GROUP", ("x", "y"))],
-    ids=["classical listener", "node of 0.1.0"],
-)
-async def test_calls_never_move_to_a_weaker_connection(tmp_path, kind, there, monkeypatch, name, value):
-    monkeypatch.setattr(f"qkms_node.{name}", value)
+async def test_calls_never_move_to_a_weaker_connection(tmp_path, kind, there, monkeypatch):
+    monkeypatch.setattr("qkms_node.rpc.interceptor.CRYPTO_GROUP", ("x", "y"))  # as a node of 0.1.0
     async with a_node(tmp_path) as node:
         kms = Sdk(node.profile(), kind)
         for _ in range(2 * AFTER):
@@ -93,7 +73,7 @@ async def test_calls_return_when_it_is_gone(node: LocalNode, kind: str, there: l
     kms = Sdk(node.profile(), kind)
     for _ in range(AFTER + 1):
         await kms("encrypt", "cards", b"data")
-    await LISTENERS[-1].stop(0)
+    await node.node.listeners["crypto"].stop(0)
     for _ in range(3):
         assert (await kms("encrypt", "cards", b"data")).version == 1
     assert there == ["Encrypt"]
@@ -105,9 +85,9 @@ async def test_a_port_that_cannot_be_reached_is_left_alone(
 ) -> None:
     """As behind a firewall, or where only the main port is mapped."""
 
-    async def never(self: CryptoListener) -> None: ...
+    async def never(self: Listener) -> None: ...
 
-    monkeypatch.setattr(CryptoListener, "start", never)
+    monkeypatch.setattr(Listener, "start", never)
     async with a_node(tmp_path) as node:
         kms = Sdk(node.profile(), kind)
         for _ in range(AFTER + 2):

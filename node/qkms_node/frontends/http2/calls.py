@@ -5,6 +5,7 @@ connection. No answer leaves before its record is on disk.
 """
 
 import asyncio
+import ssl
 import time
 from collections.abc import Awaitable, Callable, Container, Mapping
 from dataclasses import dataclass
@@ -60,44 +61,35 @@ class _Held:
 
 
 class CryptoCalls:
-    """See `connection.Calls`. `identify` returns the peer of a connection; `paths` are those of all methods."""
+    """See `connection.Calls`. `paths` are those of all methods."""
 
     def __init__(
         self,
-        identify: Callable[[Connection], Peer],
         quick: QuickAnswers | None,
         ordinary: Ordinary,
         log: CallLog,
         finished: FinishedCalls,
         paths: Container[str],
-        most_connections: int,
     ) -> None:
-        self._identify = identify
         self._quick = quick
         self._ordinary = ordinary
         self._log = log
         self._finished = finished
         self._paths = paths
-        self._most_connections = most_connections
         self._turn: list[_Held] = []
         self.peers: dict[Connection, Peer] = {}
-        self.alone = asyncio.Event()
-        """Set while there are no connections."""
-        self.alone.set()
 
-    def opened(self, connection: Connection) -> bool:
-        """Identifies the peer; returns False if there are too many connections."""
-        if len(self.peers) >= self._most_connections:
-            return False
-        self.peers[connection] = self._identify(connection)
-        self.alone.clear()
-        return True
+    def opened(self, connection: Connection) -> None:
+        """Identifies the peer."""
+        caller, chain = map(connection.transport.get_extra_info, ("caller", "chain"))
+        kind = "peer_uri" if caller.principal.startswith("spiffe://") else "x509_common_name"
+        pem = ssl.DER_cert_to_PEM_cert(chain.certificates[0])
+        context = {kind: [caller.principal.encode()], "x509_pem_cert": [pem.encode()]}
+        self.peers[connection] = Peer(caller.principal, caller.expires_s, context)
 
     def closed(self, connection: Connection) -> None:
         """Forgets the peer."""
         self.peers.pop(connection, None)
-        if not self.peers:
-            self.alone.set()
 
     def unserved(self, path: str) -> str:
         """Refuses other services, and streams."""

@@ -13,6 +13,7 @@ from typing import Protocol, cast
 
 import grpc
 
+from qkms_node.frontends.connection import Served
 from qkms_node.frontends.http2.frames import (
     HEADER_BYTES,
     MAX_FRAME,
@@ -76,8 +77,8 @@ class Calls(Protocol):
         """Handles a complete request; `body` is its gRPC message without the prefix."""
         ...
 
-    def opened(self, connection: "Connection") -> bool:
-        """Identifies the peer; returns False if there are too many connections."""
+    def opened(self, connection: "Connection") -> None:
+        """Called for a new connection."""
         ...
 
     def closed(self, connection: "Connection") -> None:
@@ -85,7 +86,7 @@ class Calls(Protocol):
         ...
 
 
-class Connection(asyncio.Protocol):
+class Connection(Served):
     """Speaks HTTP/2 over one transport."""
 
     def __init__(self, calls: Calls) -> None:
@@ -109,14 +110,9 @@ class Connection(asyncio.Protocol):
     # Called by asyncio.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greets the peer, or closes a surplus connection."""
+        """Greets the peer."""
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are of no common type
-        if not self._calls.opened(self):
-            # Before the greeting, because gRPC clients then back off and report the failure. If the connection is
-            # refused afterwards, some of their calls hang until the deadline.
-            self.gone = True
-            self.transport.abort()
-            return
+        self._calls.opened(self)
         mine = {
             Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
             Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW,

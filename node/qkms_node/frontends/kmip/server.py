@@ -1,45 +1,36 @@
-"""Reads KMIP messages from connections over mutual TLS, and writes the answers."""
+"""Reads KMIP messages from a connection, and writes the responses."""
 
-import asyncio
+import time
 from collections.abc import Awaitable, Callable
 
 import structlog
 
-from qkms_node.errors import QkmsError
-from qkms_node.frontends.connections import Connection, Server
-from qkms_node.frontends.sae.supply import caller_principal
+from qkms_node.api.caller import Caller
+from qkms_node.frontends.conversation import UNAUTHENTICATED_BYTES, Conversation
 
 log = structlog.get_logger(__name__)
 
 HEAD_BYTES, MAX_BYTES = 8, 1 << 20
-IDLE_S, ARRIVAL_S = 600.0, 10.0
 
-Answer = Callable[[str, bytes], Awaitable[bytes]]
+Answer = Callable[[Caller, bytes], Awaitable[bytes]]
 
 
-class KmipServer(Server):
+class KmipConnection(Conversation):
     """One connection carries any number of messages, one after the other."""
 
     def __init__(self, answer: Answer) -> None:
         super().__init__()
         self._answer = answer
 
-    async def converse(self, connection: Connection) -> None:
-        """Answers messages until the client ends the connection, or sends something other than KMIP."""
-        reader, writer = connection.reader, connection.writer
-        try:
-            while not self.stopping:
-                async with asyncio.timeout(IDLE_S):
-                    head = await reader.readexactly(HEAD_BYTES)
-                size = int.from_bytes(head[4:], "big")
-                if size > MAX_BYTES:
-                    return
-                async with asyncio.timeout(ARRIVAL_S):
-                    message = head + await reader.readexactly(size)
-                connection.busy = True
-                # For every message: a certificate may expire while its connection is open.
-                writer.write(await self._answer(caller_principal(connection.certificate), message))
-                await writer.drain()
-                connection.busy = False
-        except QkmsError as error:
-            log.info("integration.stranger", protocol="kmip", reason=error.message)
+    async def exchange(self) -> bool:
+        """Answers one message. A caller without a valid certificate gets one response, if its message is small."""
+        caller = self.caller
+        head = await self.read(HEAD_BYTES)
+        size = int.from_bytes(head[4:], "big")
+        authenticated = bool(caller.principal) and time.time() < caller.expires_s
+        if not authenticated:
+            log.info("integration.stranger", protocol="kmip", reason=caller.problem or "the certificate expired")
+        if size > (MAX_BYTES if authenticated else UNAUTHENTICATED_BYTES):
+            return False
+        self.transport.write(await self._answer(caller, head + await self.read(size)))
+        return authenticated

@@ -11,7 +11,8 @@ from aiohttp import web
 from qkms.addresses import split_address
 from qkms_node.access.call_log import CallLog
 from qkms_node.config import Config
-from qkms_node.config_quantum import ListenerSection, NorthboundSection
+from qkms_node.config_quantum import NorthboundSection
+from qkms_node.config_tls import ListenerSection
 from qkms_node.frontends.sae.middleware import CallMiddleware
 from qkms_node.frontends.sae.supply import ClusterSupply
 from qkms_node.renewed_context import RenewedContext

@@ -3,13 +3,14 @@
 import re
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
 
+from qkms_node.api.caller import Caller
 from qkms_node.errors import InvalidField, QkmsError, Unidentified
-from qkms_node.frontends.http import Request, Response
+from qkms_node.frontends.http import HttpError, Request, Response
 from qkms_node.frontends.vault import answers, hashes
 from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.auth import Auth
@@ -25,6 +26,7 @@ from qkms_node.service.tokens import Tokens
 NAME = r"(?P<name>[^/]+)"
 LATER = r"(?:/(?P<more>[^/]+))?"
 WRITES, READS, LISTS = ("POST", "PUT"), ("GET",), ("LIST",)
+_OPEN = ("sys/health", "sys/seal-status", "sys/leader")
 
 
 @dataclass(frozen=True)
@@ -105,7 +107,22 @@ class VaultApi:
             )
         ]
 
-    async def serve(self, request: Request) -> Response:
+    async def authenticate(self, request: Request) -> Caller:
+        """See http.Frontend."""
+        if request.path.removeprefix("/v1/").rstrip("/") in _OPEN:
+            return Caller("vault")
+        try:
+            return replace(request.caller, principal=await self._auth.principal(request), problem="")
+        except Unidentified as error:
+            return replace(request.caller, principal="", problem=error.message)
+
+    async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
+        """See http.Frontend."""
+        return (
+            answers.errors(error.status, error.message) if isinstance(error, HttpError) else answers.refused(error)
+        )
+
+    async def serve(self, caller: Caller, request: Request) -> Response:
         """Handles one request."""
         path = request.path.removeprefix("/v1/").rstrip("/")
         method = "LIST" if request.method == "GET" and request.query.get("list") == "true" else request.method
@@ -122,7 +139,7 @@ class VaultApi:
             body = _body(request.body)
             answer = await self._own(request, method, path, body)
             if answer is None:
-                answer = await self._transit(request, method, path, body)
+                answer = await self._transit(caller, method, path, body)
             if answer is None:
                 return answers.errors(404, f"there is no {method} {path}: this is the transit engine alone")
             return answers.respond(answer)
@@ -156,8 +173,10 @@ class VaultApi:
                 return await self._auth.revoke(request)
         return None
 
-    async def _transit(self, request: Request, method: str, path: str, body: dict[str, Any]) -> Answer | None:
-        principal = await self._auth.principal(request)
+    async def _transit(self, caller: Caller, method: str, path: str, body: dict[str, Any]) -> Answer | None:
+        principal = caller.principal
+        if not principal:
+            raise Unidentified(caller.problem)
         for route in self._routes:
             found = route.path.fullmatch(path) if method in route.methods else None
             if found is not None:

@@ -9,9 +9,9 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from qkms.v1 import policy_pb2 as pb
+from qkms_node.api.caller import Caller
 from qkms_node.errors import QkmsError, Unidentified
 from qkms_node.frontends.http import Request
-from qkms_node.frontends.sae.supply import caller_principal
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
@@ -35,8 +35,8 @@ class Auth:
         record = await self._tokens.find(token) if token else None
         if record is not None:
             return record.principal
-        if request.certificate:
-            return caller_principal(request.certificate)
+        if request.caller.issuer:
+            return _certified(request.caller)
         raise Unidentified(
             "the token is unknown, has expired, or was revoked; log in again"
             if token
@@ -45,9 +45,9 @@ class Auth:
 
     async def log_in(self, request: Request) -> Answer:
         """Exchanges a client certificate for a token with the same rights."""
-        if not request.certificate:
+        if not request.caller.issuer:
             raise Unidentified("a login needs a client certificate of this cluster's CA")
-        principal, token = caller_principal(request.certificate), drawn()
+        principal, token = _certified(request.caller), drawn()
         creation = pb.CreateTokenRequest(
             token_hash=hashed(token), principal=principal, ttl=fields.message(LOGIN_TTL)
         )
@@ -98,6 +98,14 @@ class Auth:
         if record is None:
             raise QkmsError("PERMISSION_DENIED", "this request has no valid token")
         return record
+
+
+def _certified(caller: Caller) -> str:
+    if caller.expires_s <= time.time():
+        raise Unidentified("your certificate has expired; renew it, and connect again")
+    if not caller.principal:
+        raise Unidentified(caller.problem)
+    return caller.principal
 
 
 def sent_token(request: Request) -> str:

@@ -6,7 +6,7 @@ import time
 from base64 import b64decode, b64encode
 from binascii import Error as NotBase64
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -14,18 +14,21 @@ import grpc
 import msgspec
 
 from qkms.v1 import key_pb2
+from qkms_node.api.caller import Caller
 from qkms_node.api.errors import status_code
 from qkms_node.errors import QkmsError
-from qkms_node.frontends.http import Request, Response
+from qkms_node.frontends.http import HttpError, Request, Response
 from qkms_node.frontends.xks import cipher
 from qkms_node.frontends.xks.credentials import Credentials
-from qkms_node.frontends.xks.signature import SignatureRefused, Signed, signer
+from qkms_node.frontends.xks.signature import NO_MATCH, SignatureRefused, Signed, read_claim, verify
 from qkms_node.rpc.local_calls import About, LocalCalls
 from qkms_node.service.crypto.message_keys import MessageKeys
 
 VENDOR = "qkms"
 CONTEXT = {"purpose": "aws-xks"}
 MAX_PLAINTEXT, MAX_AAD, MAX_FLEET = 65_536, 32_768, 10
+MAX_BODY = 160 << 10
+"""The largest plaintext and authenticated data in base64 (128 KiB), and metadata."""
 _PATH = re.compile(
     r"(?P<prefix>.*)/kms/xks/v1/(?:keys/(?P<key>[^/]{1,128})/(?P<method>[a-zA-Z]+)|(?P<health>health))"
 )
@@ -96,38 +99,45 @@ class XksApi:
         self._version = version
         self._check_callers = check_callers
 
-    async def serve(self, request: Request) -> Response:
-        """Handles one request."""
+    async def authenticate(self, request: Request) -> Caller:
+        """Verifies the signature. The body is read only for a known access key id and a current date."""
+        peer = request.caller
+        if peer.issuer and not peer.principal:
+            return peer  # the listener has a `client_ca`, and does not allow this certificate's name
         try:
-            found = _PATH.fullmatch(request.path)
-            if found is None or found["prefix"] != self._prefix:
-                raise XksError(404, "InvalidUriPathException", "there is nothing at this path")
-            if request.method != "POST":
-                raise XksError(405, "InvalidUriPathException", "requests must be POSTs")
-            principal = await self._signer(request)
-            body = _body(request.body)
-            if found["health"]:
-                return said(self._health())
-            content = await self._used(principal, found["key"], found["method"], body)
-            return said(content)
-        except XksError as error:
-            return refused(error.status, error.name, error.message)
-        except QkmsError as error:
-            return refused(*_shown(error), f"{error.message} ({error.code})")
-
-    async def _signer(self, request: Request) -> str:
-        def secret_of(access_key_id: str) -> str | None:
-            credential = self._credentials.find(access_key_id)
-            return credential.secret_access_key if credential is not None else None
-
-        signed = Signed(request.method, request.target, request.headers, request.body)
-        try:
-            credential = self._credentials.find(signer(signed, secret_of, time.time()))
+            claim = read_claim(request.headers, time.time())
+            credential = self._credentials.find(claim.access_key_id)
+            if credential is None:
+                raise SignatureRefused(NO_MATCH)
+            signed = Signed(request.method, request.target, request.headers, await request.receive_body())
+            verify(signed, claim, credential.secret_access_key)
         except SignatureRefused as refusal:
+            return replace(peer, principal="", problem=str(refusal))
+        name = f"accessKeys/{credential.access_key_id}"
+        return replace(peer, principal=credential.principal, problem="", credential=name)
+
+    async def serve(self, caller: Caller, request: Request) -> Response:
+        """Handles one request. Raises QkmsError."""
+        found = _PATH.fullmatch(request.path)
+        if found is None or found["prefix"] != self._prefix:
+            raise XksError(404, "InvalidUriPathException", "there is nothing at this path")
+        if request.method != "POST":
+            raise XksError(405, "InvalidUriPathException", "requests must be POSTs")
+        if not caller.principal:
             await self._calls.stranger("CryptoService/Authenticate")
-            raise XksError(401, "AuthenticationFailedException", str(refusal)) from None
-        assert credential is not None
-        return credential.principal
+            raise XksError(401, "AuthenticationFailedException", caller.problem)
+        body = _body(request.body)
+        if found["health"]:
+            return said(self._health())
+        return said(await self._used(caller.principal, found["key"], found["method"], body))
+
+    async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
+        """See http.Frontend."""
+        if isinstance(error, XksError):
+            return refused(error.status, error.name, error.message)
+        if isinstance(error, HttpError):
+            return malformed(error.status, error.message)
+        return refused(*_shown(error), f"{error.message} ({error.code})")
 
     async def _used(self, principal: str, key_id: str, method: str, body: dict[str, Any]) -> dict[str, Any]:
         about = body.get("requestMetadata")

@@ -3,7 +3,7 @@
 import hashlib
 import hmac
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
@@ -11,6 +11,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlsplit
 SERVICE = "kms-xks-proxy"
 ALGORITHM = "AWS4-HMAC-SHA256"
 MAX_SKEW_S = 300
+NO_MATCH = "the access key id is unknown, or the signature does not match"
 _AUTHORIZATION = re.compile(
     rf"{ALGORITHM}\s+Credential=([A-Z2-7]{{16,64}})/(\d{{8}})/([a-z0-9-]{{1,40}})/{SERVICE}/aws4_request,\s*"
     r"SignedHeaders=([a-z0-9;-]{1,400}),\s*Signature=([0-9a-f]{64})"
@@ -31,28 +32,40 @@ class Signed:
     body: bytes
 
 
-def signer(request: Signed, secret_of: Callable[[str], str | None], now_s: float) -> str:
-    """The access key id that signed the request. Raises SignatureRefused."""
-    found = _AUTHORIZATION.fullmatch(request.headers.get("authorization", "").strip())
+@dataclass(frozen=True)
+class Claim:
+    """What the head of a request says about its signature."""
+
+    access_key_id: str
+    scope: tuple[str, ...]
+    signed_headers: list[str]
+    signature: str
+
+
+def read_claim(headers: Mapping[str, str], now_s: float) -> Claim:
+    """Checks what needs no body. Raises SignatureRefused."""
+    found = _AUTHORIZATION.fullmatch(headers.get("authorization", "").strip())
     if found is None:
         raise SignatureRefused(f"the Authorization header is missing, or not {ALGORITHM} for {SERVICE}")
     access_key_id, day, region, names, signature = found.groups()
     signed = names.split(";")
     if not {"host", "x-amz-date"} <= set(signed):
         raise SignatureRefused("the signature does not cover the headers host and x-amz-date")
-    sent = request.headers.get("x-amz-date", "")
+    sent = headers.get("x-amz-date", "")
     if abs(_seconds(sent) - now_s) > MAX_SKEW_S or not sent.startswith(day):
         raise SignatureRefused(f"the request is dated {sent[:20]!r}, more than five minutes from this node's time")
-    secret = secret_of(access_key_id)
-    scope = f"{day}/{region}/{SERVICE}/aws4_request"
-    text = "\n".join((ALGORITHM, sent, scope, hashlib.sha256(_canonical(request, signed).encode()).hexdigest()))
-    key = f"AWS4{secret or ''}".encode()
-    for part in (day, region, SERVICE, "aws4_request", text):
+    return Claim(access_key_id, (day, region, SERVICE, "aws4_request"), signed, signature)
+
+
+def verify(request: Signed, claim: Claim, secret: str) -> None:
+    """Raises SignatureRefused unless `secret` has signed the request."""
+    digest = hashlib.sha256(_canonical(request, claim.signed_headers).encode()).hexdigest()
+    text = "\n".join((ALGORITHM, request.headers["x-amz-date"], "/".join(claim.scope), digest))
+    key = f"AWS4{secret}".encode()
+    for part in (*claim.scope, text):
         key = hmac.digest(key, part.encode(), "sha256")
-    # Compared even for an unknown id, so that the time does not tell which ids there are.
-    if not hmac.compare_digest(key.hex(), signature) or secret is None:
-        raise SignatureRefused("the access key id is unknown, or the signature does not match")
-    return access_key_id
+    if not hmac.compare_digest(key.hex(), claim.signature):
+        raise SignatureRefused(NO_MATCH)
 
 
 def _canonical(request: Signed, signed: list[str]) -> str:

@@ -1,17 +1,14 @@
 """The KMIP server survives any bytes, and answers every message in its own form."""
 
-import asyncio
 import random
-import ssl
 
 import pytest
 
-from qkms_chaos.cluster.ports import free_ports
+from listening import listening
 from qkms_node.frontends.kmip.api import KmipApi
 from qkms_node.frontends.kmip.names import Operation, Tag
-from qkms_node.frontends.kmip.server import KmipServer
+from qkms_node.frontends.kmip.server import KmipConnection
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
-from qkms_node.pki import Authority, Identity
 
 
 def message(operation, version=(1, 4), payload=()):
@@ -53,16 +50,14 @@ async def test_any_message_is_answered(api):
 
 
 async def test_a_connection_carries_many_messages_until_one_is_too_long(api, tmp_path):
-    authority = Authority(tmp_path)
-    own, theirs = authority.issue(Identity("node", "node-1")), authority.issue(Identity("service", "disks"))
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=own.ca)
-    context.load_cert_chain(own.certificate, own.private_key)
-    context.verify_mode = ssl.CERT_REQUIRED
-    trusted = ssl.create_default_context(cafile=own.ca)
-    trusted.load_cert_chain(theirs.certificate, theirs.private_key)
-    server, [port] = KmipServer(api.answer), free_ports(1)
-    await server.start("127.0.0.1", port, context)
-    reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trusted)
+    async def answer(caller, message):
+        return await api.answer(caller.principal, message)
+
+    async with listening(tmp_path, lambda: KmipConnection(answer)) as served:
+        await converse(*await served.connect(served.client("disks")))
+
+
+async def converse(reader, writer):
     for _ in range(3):
         writer.write(message(Operation.QUERY))
         head = await reader.readexactly(8)
@@ -70,4 +65,3 @@ async def test_a_connection_carries_many_messages_until_one_is_too_long(api, tmp
     writer.write(b"\x42\x00\x78\x01\xff\xff\xff\xff")
     assert await reader.read() == b""
     writer.close()
-    await server.stop(1.0)

@@ -7,6 +7,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as AwsCredentials
 
+from qkms_node.api.caller import Caller
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.http import Request
 from qkms_node.frontends.xks.api import XksApi
@@ -48,7 +49,16 @@ async def ask(folder, node, method, *check_callers):
     signed = AWSRequest("POST", f"https://node{path}", {"Host": "node"}, body)
     SigV4Auth(AwsCredentials(*KEY), "kms-xks-proxy", "eu-west-1").add_auth(signed)
     headers = {name.lower(): value for name, value in signed.headers.items()}
-    answer = await api.serve(Request("POST", path, {}, headers, body.encode(), {}, path))
+
+    async def receive():
+        return body.encode()
+
+    request = Request("POST", path, {}, headers, body.encode(), Caller("xks"), path, None, receive)
+    caller = await api.authenticate(request)
+    try:
+        answer = await api.serve(caller, request)
+    except QkmsError as error:
+        answer = await api.refuse(caller, request, error)
     return answer.status, json.loads(answer.body)["errorName"]
 
 

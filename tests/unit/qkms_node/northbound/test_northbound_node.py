@@ -24,8 +24,9 @@ from qkms.v1 import audit_pb2, audit_pb2_grpc
 from qkms_chaos.cluster.northbound import Answer, Encryptor
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.waits import patient
-from qkms_node.config_quantum import ListenerSection, NorthboundSection
+from qkms_node.config_quantum import NorthboundSection
 from qkms_node.config_sections import MetricsSection, Rule
+from qkms_node.config_tls import ListenerSection
 from qkms_node.ledger.commands import AdvanceTime, encode_command
 from qkms_node.pki import Authority, Identity
 from qkms_node.service.sae_keys import pair_name

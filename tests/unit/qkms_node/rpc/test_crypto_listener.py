@@ -16,7 +16,6 @@ from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient, Client, QkmsError, batch
-from qkms_node.assembly import listeners
 from qkms_node.config_sections import Rule
 
 RULES = (
@@ -155,7 +154,7 @@ async def test_the_sdk_works_with_it_alone(node: LocalNode) -> None:
 async def test_further_connections_are_refused_until_one_is_closed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listeners, "most_connections", lambda: 1)
+    monkeypatch.setattr("qkms_node.assembly.own_listeners.shared_connections", lambda: 1)
 
     async def served(channel: grpc.aio.Channel) -> bool:
         stub = crypto_pb2_grpc.CryptoServiceStub(channel)

@@ -26,8 +26,7 @@ class Echo:
         self.holds = False
         self.held: list[tuple[Connection, Stream, bytes]] = []
 
-    def opened(self, connection: Connection) -> bool:
-        return True
+    def opened(self, connection: Connection) -> None: ...
 
     def closed(self, connection: Connection) -> None: ...
 

@@ -1,0 +1,276 @@
+"""The listener of every protocol but grpcio's: accepts, limits connections, does TLS, reloads, and drains.
+
+A protocol gets plaintext through a `Connection`, which names the caller. Timeouts, changed files and expired
+certificates are found by a periodic sweep, so that requests pay nothing for them.
+"""
+
+import asyncio
+import errno
+import hashlib
+import socket
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import structlog
+
+from qkms.tls import Chain, Context
+from qkms.tls_reload import Reloader
+from qkms_node.access.identity import certificate_principal
+from qkms_node.api.caller import Caller
+from qkms_node.config_listeners import ListenerSettings
+from qkms_node.errors import Unidentified
+from qkms_node.frontends.connection import Connection, Served
+from qkms_node.frontends.connection_limit import ConnectionLimit
+from qkms_node.telemetry.connections import ConnectionMetrics
+
+log = structlog.get_logger(__name__)
+
+BACKLOG = 1_024
+ACCEPTS_PER_TURN = 16
+HANDSHAKES_PER_TURN_S = 0.002
+"""Once handshakes have taken this long in a turn of the event loop, the others wait for the next turn."""
+SWEEP_S = 0.5
+EXPIRED_S = 2.0
+"""How long a connection stays open after its certificate has expired, so that a busy client is told why."""
+DRAIN_S = 30.0
+"""How long the requests in progress on an idle or expired connection may take to finish."""
+MAX_LOGGED, LOG_WINDOW_S = 10, 10.0
+_OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+
+
+@dataclass(slots=True)
+class _Tracked:
+    """What the sweep knows about a connection. `verified_by`: the last context that trusted `chain`."""
+
+    active_at: float
+    chain: Chain | None = None
+    verified_by: Context | None = None
+
+
+class Listener:
+    """Serves `protocol` from `start` to `stop`. Raises TlsFilesError if the files of `settings` are unusable."""
+
+    def __init__(
+        self,
+        settings: ListenerSettings,
+        protocol: Callable[[], Served],
+        limit: ConnectionLimit[Connection],
+        metrics: ConnectionMetrics,
+    ) -> None:
+        self.settings = settings
+        self._name = settings.name
+        self._protocol = protocol
+        self._limit = limit
+        self._metrics = metrics
+        tls = settings.tls
+        self._contexts = Reloader(tls.paths, tls.build_context, self._log_unusable) if tls else None
+        self._sockets: list[socket.socket] = []
+        self._open: dict[Connection, _Tracked] = {}
+        self._sweeper: asyncio.Task[None] | None = None
+        self._accepting = False
+        self._handshakes_s = 0.0
+        self._log_window_end, self._logged, self._suppressed = 0.0, 0, 0
+        metrics.observe_open(self._name, self._open.__len__)
+
+    async def start(self) -> int:
+        """Returns the port once connections are accepted. Raises OSError."""
+        address = self.settings.address
+        host, _, port = address.rpartition(":")
+        loop = asyncio.get_running_loop()
+        try:
+            found = await loop.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
+            for family, *_, where in dict.fromkeys(found):
+                try:
+                    self._sockets.append(socket.create_server(where, family=family, backlog=BACKLOG))
+                except OSError as error:
+                    # A name may also stand for an address family that this host has switched off.
+                    if len(found) == 1 or error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
+                        raise
+            if not self._sockets:
+                raise OSError(errno.EADDRNOTAVAIL, "no address of this name belongs to this host")
+        except (OSError, OverflowError) as error:
+            self._close_sockets()
+            why = str(getattr(error, "strerror", None) or error).partition(" (while")[0]
+            raise OSError(f"{self.settings.field}: {address} cannot be bound: {why}") from error
+        self._resume_accepting()
+        self._sweeper = asyncio.create_task(self._sweep_forever(), name=f"listener {self._name}")
+        return int(self._sockets[0].getsockname()[1])
+
+    async def stop(self, drain_s: float) -> None:
+        """Closes idle connections, and gives requests in progress `drain_s` to finish."""
+        self._close_sockets()
+        for connection in list(self._open):
+            connection.drain()
+        end = time.monotonic() + drain_s
+        while any(connection.serving for connection in self._open) and time.monotonic() < end:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        for connection in list(self._open):
+            connection.abort()
+        if self._sweeper is not None:
+            self._sweeper.cancel()
+            await asyncio.wait([self._sweeper])
+
+    # Accepting.
+
+    def _resume_accepting(self) -> None:
+        self._accepting = True
+        for listening in self._sockets:
+            listening.setblocking(False)
+            asyncio.get_running_loop().add_reader(listening.fileno(), self._accept, listening)
+
+    def _pause_accepting(self) -> None:
+        self._accepting = False
+        for listening in self._sockets:
+            asyncio.get_running_loop().remove_reader(listening.fileno())
+
+    def _close_sockets(self) -> None:
+        self._pause_accepting()
+        while self._sockets:
+            self._sockets.pop().close()
+
+    def _accept(self, listening: socket.socket) -> None:
+        for _ in range(ACCEPTS_PER_TURN):
+            try:
+                sock, peername = listening.accept()
+            except OSError as error:
+                if error.errno in _OUT_OF_RESOURCES:
+                    self._warn("listener.accept_failed", reason=error.strerror)
+                    self._pause_accepting()  # until the next sweep: the socket stays readable
+                return
+            connection = Connection(self, sock, peername)
+            self._open[connection] = _Tracked(time.monotonic())
+            surplus = self._limit.add(self._name, connection)
+            if surplus is not None:
+                surplus.drop("full")
+            if surplus is connection:
+                continue
+            if self._contexts is None:
+                connection.serve(self._protocol(), Caller(self._name, problem="this listener has no TLS"), None)
+            else:
+                connection.await_handshake()
+
+    # See connection.Owner.
+
+    def shake_hands(self, connection: Connection) -> None:
+        """Continues a handshake, or leaves its socket readable for the next turn."""
+        if self._handshakes_s > HANDSHAKES_PER_TURN_S:
+            return
+        if not self._handshakes_s:
+            asyncio.get_running_loop().call_soon(self._begin_turn)
+        assert self._contexts is not None
+        begun = time.perf_counter()
+        connection.continue_handshake(self._contexts.get_current())
+        self._handshakes_s += time.perf_counter() - begun
+
+    def _begin_turn(self) -> None:
+        self._handshakes_s = 0.0
+
+    def established(self, connection: Connection) -> None:
+        """Identifies the peer, and hands the connection to the protocol."""
+        session, tracked = connection.session, self._open[connection]
+        assert session is not None
+        self._metrics.handshake_succeeded(self._name, session.group)
+        tracked.chain, tracked.verified_by = session.peer, session.context
+        caller = self._identify(session.peer, session.group)
+        if caller.principal and not connection.authenticate(caller.principal):
+            # Before the protocol greets: gRPC clients then back off, while a later refusal leaves calls hanging.
+            connection.drop("share")
+        else:
+            connection.serve(self._protocol(), caller, session.peer)
+
+    def _identify(self, chain: Chain | None, group: str) -> Caller:
+        if chain is None:
+            return Caller(self._name, problem="there is no client certificate", tls_group=group)
+        assert self.settings.tls is not None
+        try:
+            principal, problem = certificate_principal(chain, self.settings.tls.external), ""
+        except Unidentified as error:
+            principal, problem = "", error.message
+        issuer = hashlib.sha256(chain.anchor).hexdigest()
+        return Caller(self._name, principal, problem, expires_s=chain.expires, issuer=issuer, tls_group=group)
+
+    def handshake_failed(self, connection: Connection, reason: str) -> None:
+        """Counts and logs a failed handshake."""
+        self._metrics.handshake_failed(self._name)
+        self._warn("listener.handshake_failed", peer=_format_peer(connection), reason=reason)
+
+    def authenticate(self, connection: Connection, principal: str) -> bool:
+        """Counts the connection for `principal`; returns False if that has its share already."""
+        if self._limit.authenticate(self._name, connection, principal):
+            return True
+        self._warn("listener.share_reached", principal=principal, connections=self._limit.share)
+        return False
+
+    def dropped(self, reason: str) -> None:
+        """Counts a connection that this node has ended."""
+        self._metrics.dropped(self._name, reason)
+
+    def closed(self, connection: Connection) -> None:
+        """Forgets a connection."""
+        del self._open[connection]
+        self._limit.remove(self._name, connection)
+
+    # The sweep.
+
+    async def _sweep_forever(self) -> None:
+        while True:
+            await asyncio.sleep(SWEEP_S)
+            if not self._accepting:
+                self._resume_accepting()
+            self._enforce_times()
+            if self._contexts is not None:
+                await self._enforce_trust(self._contexts.get_current())
+
+    def _enforce_times(self) -> None:
+        now, expired = time.monotonic(), time.time() - EXPIRED_S
+        for connection, tracked in list(self._open.items()):
+            if connection.active:
+                connection.active, tracked.active_at = False, now
+            idle = now - tracked.active_at - self.settings.idle_s
+            overdue = max(idle, expired - tracked.chain.expires) if tracked.chain else idle
+            if now > connection.deadline:
+                connection.time_out()
+            elif overdue > DRAIN_S:
+                connection.abort()
+            elif overdue > 0:
+                connection.drain("idle" if overdue == idle else "expired")
+
+    async def _enforce_trust(self, context: Context) -> None:
+        """Closes the connections whose certificates `context` does not trust."""
+        verified: dict[Chain, Chain | None] = {}
+        for connection, tracked in [each for each in self._open.items() if each[1].verified_by is not context]:
+            chain = tracked.chain
+            if chain is None:
+                continue
+            if chain not in verified:
+                verified[chain] = context.verify(chain.certificates)
+                await asyncio.sleep(0)
+            tracked.verified_by, now_trusted = context, verified[chain]
+            if now_trusted is None:
+                self._warn("listener.no_longer_trusted", peer=_format_peer(connection))
+                connection.drop("untrusted")
+            elif now_trusted.anchor != chain.anchor:  # the CA was renewed, and the caller names the old one
+                connection.drain("untrusted")
+
+    # The log.
+
+    def _warn(self, event: str, **fields: object) -> None:
+        """Logs what a peer can cause, at a limited rate. `suppressed`: lines left out since the last one."""
+        now = time.monotonic()
+        if now > self._log_window_end:
+            self._log_window_end, self._logged = now + LOG_WINDOW_S, 0
+        if self._logged >= MAX_LOGGED:
+            self._suppressed += 1
+            return
+        log.warning(event, listener=self._name, **fields, suppressed=self._suppressed)
+        self._logged, self._suppressed = self._logged + 1, 0
+
+    def _log_unusable(self, problem: str) -> None:
+        event = "metrics.certificate_unusable" if self._name == "metrics" else "tls.certificate_unusable"
+        log.warning(event, listener=self._name, problem=problem)
+
+
+def _format_peer(connection: Connection) -> str:
+    host, port, *_ = connection.get_extra_info("peername")
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
