@@ -1,4 +1,4 @@
-"""The released commit c338fb7 in its own environment, for tests that run its nodes and clients."""
+"""A released commit in its own environment, for tests that run its nodes and clients."""
 
 import io
 import shutil
@@ -8,17 +8,17 @@ from pathlib import Path
 
 from qkms_chaos.cluster.process import Process
 
-COMMIT = "c338fb7"
 ROOT = Path(__file__).parents[2]
 
 
-def install(folder: Path) -> Path:
+def install(folder: Path, commit: str = "c338fb7") -> Path:
     """Installs the released packages into `folder`, with the dependencies of that commit; returns their Python."""
-    source = subprocess.run(["git", "-C", ROOT, "archive", COMMIT], capture_output=True, check=True).stdout
+    source = subprocess.run(["git", "-C", ROOT, "archive", commit], capture_output=True, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(source)) as archive:
         archive.extractall(folder, filter="data")
     uv = shutil.which("uv") or ROOT / ".tools/bin/uv"
-    subprocess.run([uv, "sync", "--quiet", "--locked", "--no-dev", "--all-packages"], cwd=folder, check=True)
+    parts = "--all-packages" if commit == "c338fb7" else "--extra=node"
+    subprocess.run([uv, "sync", "--quiet", "--locked", "--no-dev", parts], cwd=folder, check=True)
     return folder / ".venv/bin/python"
 
 
