@@ -191,6 +191,7 @@ def _add_join(commands: Any) -> None:
     for name, what in (
         ("raft-listen", "default: the member record's address"),
         ("rpc-listen", "default: the member record's address"),
+        ("crypto-listen", "serve busy services at this address (rpc.crypto_listen); default: not at all"),
         ("enrol-listen", "serve enrolment at this address; default: not at all"),
     ):
         command.add_argument(f"--{name}", default="", metavar="HOST:PORT", help=what)
@@ -237,6 +238,7 @@ def _join(arguments: argparse.Namespace) -> None:
         folder=arguments.dir,
         raft_listen=arguments.raft_listen,
         rpc_listen=arguments.rpc_listen,
+        crypto_listen=arguments.crypto_listen,
         enrol_listen=arguments.enrol_listen,
         kme_id=arguments.kme_id,
         kme_url=arguments.kme_url,

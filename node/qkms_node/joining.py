@@ -69,6 +69,7 @@ class Place:
     enrol_listen: str = ""
     kme_id: str = ""
     kme_url: str = ""
+    crypto_listen: str = ""
 
 
 NAMES = {"ca": "ca.pem", "certificate": "node.pem", "private_key": "node.key"}
@@ -112,6 +113,7 @@ def review_config(path: Path, place: Place) -> Iterator[str]:
     for option, given, configured in (
         ("--raft-listen", place.raft_listen, [config.raft.listen]),
         ("--rpc-listen", place.rpc_listen, [config.rpc.listen]),
+        ("--crypto-listen", place.crypto_listen, [config.rpc.crypto_listen or ""]),
         ("--enrol-listen", place.enrol_listen, [config.enrol.listen] if config.enrol else []),
         ("--kme-id", place.kme_id, [kme.kme_id for kme in kmes]),
         ("--kme-url", place.kme_url, [kme.kme_url for kme in kmes]),
@@ -238,6 +240,8 @@ def _table(server: str, place: Place, node_id: str, trust_domain: str, shared: s
         "tls": {**NAMES, "trust_domain": trust_domain},
         "seal": {"mode": "keyfile", "key_file": "seal.key"},
     }
+    if place.crypto_listen:
+        own["rpc"]["crypto_listen"] = place.crypto_listen
     if place.enrol_listen:
         own["enrol"] = {"listen": place.enrol_listen}
     return {name: table.get(name, {}) | own.get(name, {}) for name in (*own, *(set(table) - set(own)))}

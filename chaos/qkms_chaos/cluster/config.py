@@ -86,6 +86,8 @@ def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Ta
         },
         "enrol": {"listen": f"{network.host(node)}:{site.enrol_port}"},
     }
+    if crypto := crypto_address(layout, network, node):
+        table["rpc"] = {"listen": f"{network.host(node)}:{site.rpc_port}", "crypto_listen": crypto}
     if site.northbound_port:
         table["northbound"] = {
             "saes": [Identity("sae", "*").common_name],
@@ -98,6 +100,13 @@ def node_table(layout: Layout, network: Network, node: str, tls: Material) -> Ta
     if node in signing_nodes(layout):
         table["ca"] = {"key_file": str(home / "ca.key"), "passphrase_file": str(home / "ca.passphrase")}
     return table
+
+
+def crypto_address(layout: Layout, network: Network, node: str) -> str:
+    """The node's `rpc.crypto_listen`. Empty if clients reach it through a proxy: they would bypass its faults."""
+    site, host = layout.site(node), network.host(node)
+    direct = network.rpc(node) == f"{host}:{site.rpc_port}"
+    return f"{host}:{site.crypto_port}" if direct and site.crypto_port else ""
 
 
 def signing_nodes(layout: Layout) -> tuple[str, ...]:

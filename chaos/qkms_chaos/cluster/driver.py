@@ -16,7 +16,14 @@ import grpc
 import httpx
 from grpc_health.v1 import health, health_pb2
 
-from qkms_chaos.cluster.config import EVERY_NODE, OPERATOR_IDENTITY, Overrides, overlay_file, write_all
+from qkms_chaos.cluster.config import (
+    EVERY_NODE,
+    OPERATOR_IDENTITY,
+    Overrides,
+    crypto_address,
+    overlay_file,
+    write_all,
+)
 from qkms_chaos.cluster.kme_admin import KmeAdmin
 from qkms_chaos.cluster.layout import Layout
 from qkms_chaos.cluster.network import Loopback, Network
@@ -121,6 +128,8 @@ class Cluster:
         command += ["--server", enrol, "--ca-fingerprint", invitation.ca_fingerprint]
         command += ["--dir", str(self.layout.home(node)), "--raft-listen", f"{host}:{site.raft_port}"]
         command += ["--rpc-listen", f"{host}:{site.rpc_port}", "--enrol-listen", f"{host}:{site.enrol_port}"]
+        if crypto := crypto_address(self.layout, self.network, node):
+            command += ["--crypto-listen", crypto]
         command += ["--kme-id", site.kme, "--kme-url", f"https://{self.network.etsi014(node, site.kme)}"]
         done = subprocess.run(
             self.network.inside(node, command),

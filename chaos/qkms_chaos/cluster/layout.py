@@ -28,7 +28,7 @@ CLUSTER_ID = "dev"
 SERVICES = ("payments", "ledger")
 OPERATOR = "admin"
 MAX_NODES = 9
-PORTS_PER_SITE = 10
+PORTS_PER_SITE = 11
 RECORD = "cluster.toml"
 
 
@@ -55,6 +55,7 @@ class Site:
     vault_port: int = 0
     xks_port: int = 0
     kmip_port: int = 0
+    crypto_port: int = 0
 
 
 @dataclass(frozen=True)
@@ -159,9 +160,9 @@ def open_layout(
 
 
 def with_free_ports(layout: Layout) -> Layout:
-    """Replaces ports that another program has taken since the cluster last ran. Raises LayoutError.
+    """Replaces ports that another program has taken since the cluster last ran, and adds a missing crypto port.
 
-    Those of Raft and RPC stand in the ledger, so they cannot be replaced.
+    Those of Raft and RPC stand in the ledger, so they cannot be replaced. Raises LayoutError.
     """
     sites = []
     for site in layout.sites:
@@ -170,6 +171,8 @@ def with_free_ports(layout: Layout) -> Layout:
             if name in taken:
                 told = f"another program uses port {taken[name]} of {site.node}"
                 raise LayoutError(f"{told}: stop it, or remove {layout.folder} to start over")
+        if not site.crypto_port:
+            taken["crypto_port"] = 0
         chosen: dict[str, Any] = dict(zip(taken, free_ports(len(taken)), strict=True)) if taken else {}
         sites.append(replace(site, **chosen))
     if tuple(sites) == layout.sites:

@@ -1,5 +1,6 @@
 """The folder of a cluster records its ports, from which the configurations are generated."""
 
+import re
 import socket
 import subprocess
 import sys
@@ -10,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from qkms_chaos.cluster import ports
-from qkms_chaos.cluster.config import overlaid, write_all
+from qkms_chaos.cluster.config import crypto_address, overlaid, write_all
 from qkms_chaos.cluster.layout import Layout, LayoutError, open_layout, with_free_ports
 from qkms_chaos.cluster.network import Loopback
 from qkms_chaos.cluster.ports import free_ports
@@ -199,3 +200,23 @@ def test_ports_that_were_taken_meanwhile_are_replaced_where_that_is_possible(tmp
         pytest.raises(LayoutError, match=f"port {second.raft_port} of node-2: stop it, or remove"),
     ):
         with_free_ports(free)
+
+
+def test_folder_of_an_older_release_gets_crypto_ports(tmp_path):
+    open_layout(tmp_path)
+    record = tmp_path / "cluster.toml"
+    record.write_text(re.sub(r"crypto_port = \d+", "", record.read_text()))
+    old = open_layout(tmp_path)
+    assert not crypto_address(old, Loopback(old), "node-1")
+    new = with_free_ports(old)
+    assert crypto_address(new, Loopback(new), "node-1") == f"127.0.0.1:{new.sites[0].crypto_port}"
+    assert open_layout(tmp_path) == new
+
+
+def test_no_crypto_port_bypasses_a_proxy(tmp_path):
+    class Proxied(Loopback):
+        def rpc(self, target):
+            return "127.0.0.1:1"
+
+    layout = open_layout(tmp_path)
+    assert not crypto_address(layout, Proxied(layout), "node-1")
