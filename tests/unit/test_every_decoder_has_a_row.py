@@ -56,6 +56,7 @@ ELSEWHERE = {
         *("qkms_node.service.audit.audit_key", "qkms_node.service.root_store.roots", "qkms_qkd.prefetch.rows"),
     },
     "URLs of KMEs: test_founding, test_kme_checks": {"qkms_node.init_command", "qkms_node.kme_checks"},
+    "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},
     "the member file: test_member_file": {"qkms_node.service.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.restore_rules"},
     "this KME's own database": {

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms.certificates import UNREADABLE
 from qkms.programs.arguments import STREAM, describe_input
@@ -17,12 +18,13 @@ from qkms.programs.authority import Authority, AuthorityUnusable, Subject
 from qkms.programs.files import replace_durably, write_durably
 from qkms.programs.nodes import NotANode, node_certificate
 from qkms.programs.pem import PemSource, normalize_pem, read_pem
+from qkms.programs.signing_requests import RequestRefused, SigningRequest, read_request
 from qkms_client import renewal
 from qkms_client.cli import options
 from qkms_client.cli.cert_ca import ca
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, table
+from qkms_client.cli.output import print_json, print_lines, table, warn
 from qkms_client.cli.outputs import new_folder
 from qkms_client.cli.parameters import DiskPath, Duration
 from qkms_client.errors import ProfileInvalid, QkmsError
@@ -82,6 +84,11 @@ cert.add_command(ca)
     callback=options.warn_about_lists,
     help="Host name or IP address of a server, such as a KME.",
 )
+@click.option(
+    "--csr",
+    type=options.FileName(),
+    help="Certify the key of this signing request (PEM or DER) instead of a new one. Its names are not used.",
+)
 @click.option("--dir", "target", type=DiskPath(file_okay=False), help="A new folder. Default: NAME.")
 @options.common
 def issue(
@@ -92,11 +99,17 @@ def issue(
     passphrase_file: str | None,
     days: float,
     hosts: tuple[str, ...],
+    csr: str | None,
     target: Path | None,
 ) -> None:
     """Write a certificate, its key and a client profile into a new folder.
 
     The profile names the same nodes as yours. Rights come from policies: see `qkms role create`.
+
+    \b
+    Examples:
+      qkms cert issue service payments --ca example/ca
+      qkms cert issue kme kme-7 --ca example/ca --csr kme-7.csr --host kme-7.example.org
     """
     if not _NAME.fullmatch(name):
         raise click.UsageError(f"{name!r} must be 1 to 50 letters, digits, '.', '_' or '-'")
@@ -106,18 +119,40 @@ def issue(
         raise ProfileInvalid("your own certificate has no SPIFFE URI that tells the trust domain")
     principal = f"spiffe://{match[1]}/{kind}/{name}"
     common_name = f"sae:{name}" if kind == "sae" else f"{kind} {name}"
+    subject, lifetime = Subject(principal, common_name, hosts), timedelta(days=days)
+    if csr == passphrase_file == STREAM:
+        raise click.UsageError("only one of --csr and --passphrase-file can be read from stdin")
+    request = None if csr is None else _read_request(csr, subject)
     authority = _authority(folder, passphrase_file)
-    certificate, key = authority.issue(Subject(principal, common_name, hosts), timedelta(days=days))
+    if request is None:
+        certificate, key = authority.issue(subject, lifetime)
+    else:
+        certificate, key = authority.sign(request.key, subject, lifetime).public_bytes(Encoding.PEM), None
     target = target or Path(name)
     with new_folder(target) as place:
-        write_durably(place / f"{name}.key", key)
+        if key is not None:
+            write_durably(place / f"{name}.key", key)
         write_durably(place / f"{name}.pem", certificate, 0o644)
         write_durably(place / "ca.pem", read_pem(known.ca), 0o644)
         write_durably(place / "profile.toml", _profile(name, dict(known.endpoints)).encode())
+    if request is not None and request.ignored:
+        warn(f"ignored in the request: {'; '.join(request.ignored)}. KIND, NAME and --host set the names")
     if settings.json:
         print_json({"principal": principal, "folder": str(target), "profile": str(target / "profile.toml")})
-    else:
+    elif request is None:
         print_lines(f"{target / 'profile.toml'} is the profile of {principal}")
+    else:
+        print_lines(
+            f"{target / f'{name}.pem'} is the certificate of {principal}",
+            f"To use {target / 'profile.toml'}, put the private key beside it as {name}.key",
+        )
+
+
+def _read_request(path: str, subject: Subject) -> SigningRequest:
+    try:
+        return read_request(read_data(path, encoded=False), subject)
+    except RequestRefused as error:
+        raise click.UsageError(f"--csr: {describe_input(path)}: {error}") from None
 
 
 @cert.command()

@@ -25,7 +25,7 @@ from cryptography.x509.oid import NameOID
 
 from qkms.certificates import UNREADABLE
 from qkms.programs.files import write_durably
-from qkms.programs.leaf import BOTH_ENDS, host_names, named, sign_leaf, usage, usages_of
+from qkms.programs.leaf import BOTH_ENDS, LeafKey, host_names, named, sign_leaf, usage, usages_of
 from qkms.programs.passphrases import (
     list_candidates,
 )
@@ -118,7 +118,7 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         return _pem(self.sign(key.public_key(), subject, lifetime)), private_pem(key)
 
-    def sign(self, key: ec.EllipticCurvePublicKey, subject: Subject, lifetime: timedelta) -> x509.Certificate:
+    def sign(self, key: LeafKey, subject: Subject, lifetime: timedelta) -> x509.Certificate:
         """Returns a new certificate for a key that its owner keeps."""
         return self._sign(key, named(subject.common_name), subject.names(), lifetime, BOTH_ENDS)
 
@@ -141,13 +141,13 @@ class Authority:
             usages = usages_of(old)
         except UNREADABLE:
             raise AuthorityUnusable("this CA did not issue the certificate, or it cannot be read") from None
-        if not isinstance(key, ec.EllipticCurvePublicKey):
-            raise AuthorityUnusable("the certificate's key is not an EC key")
+        if not isinstance(key, LeafKey):
+            raise AuthorityUnusable("the certificate's key is neither EC nor RSA")
         return _pem(self._sign(key, old.subject, names, lifetime, usages))
 
     def _sign(
         self,
-        key: ec.EllipticCurvePublicKey,
+        key: LeafKey,
         owner: x509.Name,
         names: Sequence[x509.GeneralName],
         lifetime: timedelta,

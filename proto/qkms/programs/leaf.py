@@ -1,6 +1,6 @@
 """Creates the leaf certificates that a cluster's CA signs. The caller decides who gets one, and with which names.
 
-EC P-256 and SHA-256, for both client and server authentication (RFC 5280).
+Signed with ECDSA and SHA-256, for both client and server authentication (RFC 5280).
 """
 
 from collections.abc import Collection, Sequence
@@ -9,16 +9,17 @@ from ipaddress import ip_address
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+LeafKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 BOTH_ENDS = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH])
 
 
 def sign_leaf(
     issuer: x509.Certificate,
     issuer_key: ec.EllipticCurvePrivateKey,
-    public_key: ec.EllipticCurvePublicKey,
+    public_key: LeafKey,
     owner: str | x509.Name,
     names: Sequence[x509.GeneralName],
     not_before: datetime,
@@ -35,7 +36,9 @@ def sign_leaf(
         .not_valid_before(not_before)
         .not_valid_after(not_after)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(usage(digital_signature=True), critical=True)
+        .add_extension(
+            usage(digital_signature=True, key_encipherment=isinstance(public_key, rsa.RSAPublicKey)), critical=True
+        )
         .add_extension(usages, critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
@@ -67,7 +70,11 @@ def named(common_name: str) -> x509.Name:
 
 
 def usage(
-    *, digital_signature: bool = False, key_cert_sign: bool = False, crl_sign: bool = False
+    *,
+    digital_signature: bool = False,
+    key_encipherment: bool = False,
+    key_cert_sign: bool = False,
+    crl_sign: bool = False,
 ) -> x509.KeyUsage:
     """Returns a key usage extension with only these bits set."""
     return x509.KeyUsage(
@@ -75,7 +82,7 @@ def usage(
         key_cert_sign=key_cert_sign,
         crl_sign=crl_sign,
         content_commitment=False,
-        key_encipherment=False,
+        key_encipherment=key_encipherment,
         data_encipherment=False,
         key_agreement=False,
         encipher_only=False,

@@ -14,9 +14,11 @@ from decoders.table import Decoder, text
 from qkms import passphrase
 from qkms.errors import BackupRejected, CiphertextMalformed, CiphertextRejected, InvalidInput, KemRejected
 from qkms.kem import HybridCiphertext
+from qkms.programs.authority import Subject
 from qkms.programs.passphrases import (
     list_unseal_attempts,
 )
+from qkms.programs.signing_requests import RequestRefused, read_request
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, key_pb2
 from qkms.wrapping import Method
 from qkms_client.errors import PrivateKeyInvalid
@@ -163,6 +165,13 @@ DECODERS = (
         lambda raw: csr.check_csr(raw, "t", "n", ()),
         csr.make_csr("t", "n")[1],
         (csr.CsrRefused,),
+    ),
+    Decoder(
+        "certificate request of another tool",
+        ("qkms.programs.signing_requests",),
+        lambda raw: read_request(raw, Subject("spiffe://t/service/s", "s")),
+        csr.make_csr("t", "n")[1],
+        (RequestRefused,),
     ),
     Decoder(
         "SPIFFE name of a caller",
