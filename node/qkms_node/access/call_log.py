@@ -11,9 +11,10 @@ Repeated refusals of one caller are counted instead of recorded one by one (`ref
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+import msgspec
 import structlog
 
 from qkms.audit import AuditBroken, append
@@ -28,7 +29,7 @@ MAX_WAITING = 20_000
 QUICK_S = 0.0005
 """Up to this time for its last sync, a disk is quick."""
 
-_Waiting = tuple[Mapping[str, Any] | bytes, "asyncio.Future[None] | None"]
+Record = Mapping[str, Any]
 
 
 class CallLog:
@@ -41,7 +42,8 @@ class CallLog:
         self._refuse = refuse
         self._now_ms = now_ms
         self._loop = loop
-        self._waiting: list[_Waiting] = []
+        self._waiting: list[Record] = []
+        self._waiters: list[asyncio.Future[None]] = []
         self._refusals = Refusals()
         self._wake = threading.Condition()
         self._closing = False
@@ -75,46 +77,30 @@ class CallLog:
         if self._refuse and self.failure:
             raise unavailable(self.failure)
 
-    async def record(self, fields: Mapping[str, Any]) -> None:
-        """Returns when the record is durable; immediately if a lost record refuses no call.
+    def write(self, records: Sequence[Record], *, wait: bool = True) -> "asyncio.Future[None] | None":
+        """Queues records. Returns a future that is done once they are durable, or None if nobody has to wait.
 
-        Raises QkmsError AUDIT_UNAVAILABLE.
+        The future fails with QkmsError AUDIT_UNAVAILABLE. Without `wait`, any thread may call this.
         """
-        if not self._refuse:
-            self.leave(fields)
-            return
-        written: asyncio.Future[None] = self._loop.create_future()
+        wait = wait and self._refuse
         with self._wake:
-            if self._closing:
-                raise unavailable("the node is stopping")
             self._tell_refusals()
-            if self._refusals.counts(fields):
-                return
-            self._waiting.append((fields, written))
-            self._wake.notify()
-        await written
-
-    def record_all(self, records: list[bytes]) -> "asyncio.Future[None] | None":
-        """Writes records that are encoded already (`qkms.audit.append`); their calls have succeeded.
-
-        Returns a future that ends like `record` once all are durable, or None if nobody has to wait.
-        """
-        if self._refuse and len(records) == 1 and self._at_once(records[0]):
+            records = [record for record in records if not self._refusals.counts(record)]
+        if not records or (wait and len(records) == 1 and self._at_once(records[0])):
             return None
-        written = self._loop.create_future() if self._refuse else None
+        written = self._loop.create_future() if wait else None
         with self._wake:
-            if self._closing and written is not None:
+            if written is not None and self._closing:
                 written.set_exception(unavailable("the node is stopping"))
-                return written
-            if written is None and len(self._waiting) >= MAX_WAITING:
+            elif written is None and len(self._waiting) >= MAX_WAITING:
                 self.lost += len(records)
-                return None
-            self._waiting += ((record, None) for record in records[:-1])
-            self._waiting.append((records[-1], written))
-            self._wake.notify()
+            else:
+                self._waiting += records
+                self._waiters += [written] if written is not None else []
+                self._wake.notify()
         return written
 
-    def _at_once(self, record: bytes) -> bool:
+    def _at_once(self, record: Record) -> bool:
         """Writes a record on the event loop if nothing else is to be written and the disk is quick.
 
         Handing a single record over to the other thread takes longer than the sync of such a disk.
@@ -128,25 +114,15 @@ class CallLog:
         except OSError as error:
             self._fail(f"{error.strerror or error}")  # the thread tries again, and tells whether it worked
             return False
+        except (TypeError, ValueError):
+            return False  # the thread reports it
         finally:
             self._disk.release()
         return True
 
-    def leave(self, fields: Mapping[str, Any]) -> None:
-        """Queues a record without waiting for it to be written."""
-        with self._wake:
-            self._tell_refusals()
-            if self._refusals.counts(fields):
-                return
-            if len(self._waiting) >= MAX_WAITING:
-                self.lost += 1
-                return
-            self._waiting.append((fields, None))
-            self._wake.notify()
-
     def _tell_refusals(self, at_once: bool = False) -> None:
         """Queues the counts of refused calls, once their period has ended."""
-        self._waiting += ((told, None) for told in self._refusals.due(self._now_ms(), at_once))
+        self._waiting += self._refusals.due(self._now_ms(), at_once)
 
     def _run(self) -> None:
         while True:
@@ -159,19 +135,20 @@ class CallLog:
                 # While nothing waits any more, `_at_once` must not write a later record before these.
                 self._disk.acquire()
                 batch, self._waiting = self._waiting, []
+                waiters, self._waiters = self._waiters, []
                 closing = self._closing
             try:
                 if batch or (self.failure and not closing):
-                    self._write(batch)
+                    self._write(batch, waiters)
             finally:
                 self._disk.release()
             if closing and not batch:
                 return
 
-    def _write(self, batch: list[_Waiting]) -> None:
+    def _write(self, batch: list[Record], waiters: "list[asyncio.Future[None]]") -> None:
         recovering = bool(self.failure)
         if not recovering or self._try_open():
-            records = [fields for fields, _ in batch]
+            records = list(batch)
             if recovering:
                 lost = self.lost - self._told_lost
                 records.insert(0, {"time_ms": self._now_ms(), "method": "audit/resumed", "lost": lost})
@@ -187,12 +164,14 @@ class CallLog:
                     log.warning("audit.resumed", lost=self.lost - self._told_lost)
                     self._told_lost = self.lost
                 self.failure = ""
-        self._settle(batch)
+        self.lost += len(batch) if self.failure else 0
+        if waiters and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(_resolve, waiters, self.failure)
 
-    def _append(self, records: list[Mapping[str, Any] | bytes]) -> None:
+    def _append(self, records: list[Record]) -> None:
         lines, head = [], self._files.head
         for fields in records:
-            line, head = append(head, fields)
+            line, head = append(head, _encode(fields))
             lines.append(line)
         begun = time.perf_counter()
         self._files.write(lines, head)
@@ -218,11 +197,14 @@ class CallLog:
             log.error("audit.failed", reason=why)
         self.failure = why
 
-    def _settle(self, batch: list[_Waiting]) -> None:
-        self.lost += len(batch) if self.failure else 0
-        waiting = [written for _, written in batch if written is not None]
-        if waiting and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(_resolve, waiting, self.failure)
+
+def _encode(record: Record) -> Record | bytes:
+    """Encodes a record ten times faster than `append` does, unless it has text that must be escaped to ASCII."""
+    try:
+        encoded = msgspec.json.encode(record)
+    except UnicodeEncodeError:
+        return record
+    return encoded[1:] if encoded.isascii() else record
 
 
 def unavailable(why: str) -> QkmsError:

@@ -20,5 +20,5 @@ def call_record(
     }
     if trail.context_keys:
         fields["context_keys"] = sorted(trail.context_keys)
-    fields |= {name: count for name, count in trail.uses.items() if count}
+    fields |= {name: count for name, count in trail.uses if count}
     return fields

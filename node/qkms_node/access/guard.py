@@ -1,11 +1,12 @@
 """Applies the access rules at this node before every use case; denies by default.
 
-Rules are compiled from the configuration and the ledger, again whenever the ledger's access revision changes, and
-cached per principal. A decision is as fresh as this node's ledger: changes made at another node take effect here
-when they have been replicated. Use cases that bound the staleness of a key therefore decide again after waiting
-for a fresh ledger (`still`).
+Rules are compiled from the configuration and the ledger, again whenever the ledger's access revision changes.
+Until then, decisions are cached. A decision is as fresh as this node's ledger: changes made at another node take
+effect here when they have been replicated. Use cases that bound the staleness of a key therefore decide again
+after waiting for a fresh ledger.
 """
 
+import logging
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Sequence
@@ -17,18 +18,29 @@ from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.access.policy import Call, Decision, Explanation, Reason, Rule, Rules, decide, explain, holds
 from qkms_node.access.rate import Buckets
 from qkms_node.access.rules import ConfiguredRule, compiled, configured
-from qkms_node.access.trail import Noted, trail
+from qkms_node.access.trail import Noted, Trail, trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.state import State
 
 log = structlog.get_logger(__name__)
 
 MAX_PRINCIPALS = 4_096
+MAX_DECISIONS = 32_768
 _ALONE = State()
+_NO_KEYS: frozenset[str] = frozenset()
+
+_Question = tuple[str, str, str, frozenset[str], int, str]
+"""Principal, action, key_id, the context keys that some rule requires, grade, and the action that implies it."""
 
 
 def _principals(rule: Rule) -> tuple[str, ...]:
     return rule.principals
+
+
+def _primary_grade(state: State, key_id: str) -> int:
+    key = state.keys.get(key_id) if key_id else None
+    version = state.versions.get((key_id, key.primary)) if key else None
+    return int(version.grade) if version else 0
 
 
 class Guard:
@@ -53,26 +65,38 @@ class Guard:
         self._all = Rules()
         self._by_principal: PatternIndex[Rule] = PatternIndex((), _principals)
         self._concerning: OrderedDict[str, Rules] = OrderedDict()
+        self._conditions = _NO_KEYS
+        self._decisions: dict[_Question, tuple[Decision, Noted]] = {}
+        self._logs_decisions = bool(log.is_enabled_for(logging.DEBUG))
 
     def require(
-        self, principal: str, action: str, key_id: str = "", context: Collection[str] = (), grade: int = 0
+        self,
+        principal: str,
+        action: str,
+        key_id: str = "",
+        context: Collection[str] = (),
+        grade: int = 0,
+        implied_by: str = "",
     ) -> None:
         """Raises QkmsError unless the rules allow the action: PERMISSION_DENIED, or RATE_LIMITED if it may be
         retried.
 
         `context`: the encryption context; only its keys matter. `grade`: grade of the key version in question;
-        0: that of the primary version, if there is one.
+        0: that of the primary version, if there is one. `implied_by`: an action that suffices as well, unless a
+        rule allows or denies `action` itself.
         """
-        decision = self._decide(principal, action, key_id, context, grade)
-        if decision.allowed and decision.limits:
+        decision = self._decide(principal, action, key_id, context, grade, implied_by)
+        if not decision.limits:
+            return
+        call, charge = trail.get() or Trail(), (principal, action, key_id)
+        if charge not in call.charged:
             self._take(decision.payer, action, decision.limits)
+            call.charged += (charge,)
 
-    def plain_rule(self, principal: str, action: str, key_id: str, context: Collection[str], grade: int) -> str:
-        """The rule that allows the action until the ledger changes; empty if it is denied, granted or limited."""
-        rules, primary_grade, now_ms = self._current(principal, key_id)
-        call = Call(principal, action, key_id, frozenset(context), grade or primary_grade)
-        decision = decide(rules, call, now_ms)
-        return decision.rule if decision.reason is Reason.ALLOWED and not decision.limits else ""
+    def waive(self, action: str, reason: str) -> None:
+        """Records that the current call needs no permission for `action`; `reason` stands in place of a rule."""
+        if (call := trail.get()) is not None:
+            call.note(Noted(action, "", True, reason))
 
     def unlimited(self, principal: str, action: str, key_id: str, context: Collection[str], grade: int) -> None:
         """Like `require`, but also refuses an action with a rate limit, which a leased key would evade."""
@@ -107,21 +131,28 @@ class Guard:
             call = Call(call.principal, call.action, call.key_id, call.context_keys, grade)
         return explain(rules, call, now_ms)
 
-    def _decide(self, principal: str, action: str, key_id: str, context: Collection[str], grade: int) -> Decision:
-        rules, primary_grade, now_ms = self._current(principal, key_id)
-        call = Call(principal, action, key_id, frozenset(context), grade or primary_grade)
-        decision = decide(rules, call, now_ms)
-        known = trail.get()
-        if known is not None:
-            known.note(Noted(action, key_id, decision.allowed, decision.rule), call.context_keys)
-        log.debug(
-            "access.decision",
-            principal=principal,
-            action=action,
-            key=key_id,
-            allowed=decision.allowed,
-            rule=decision.rule,
-        )
+    def _decide(
+        self, principal: str, action: str, key_id: str, context: Collection[str], grade: int, implied_by: str = ""
+    ) -> Decision:
+        with self._view() as state:
+            if state.access_revision != self._revision:
+                self._compile(state)
+            grade = grade or _primary_grade(state, key_id)
+            now_ms = state.time_ms
+        relevant = self._conditions.intersection(context) if self._conditions else _NO_KEYS
+        question = (principal, action, key_id, relevant, grade, implied_by)
+        decision, noted = self._decisions.get(question) or self._evaluate(question, now_ms)
+        if (call := trail.get()) is not None:
+            call.note(noted, context)
+        if self._logs_decisions:
+            log.debug(
+                "access.decision",
+                principal=principal,
+                action=action,
+                key=key_id,
+                allowed=decision.allowed,
+                rule=decision.rule,
+            )
         if not decision.allowed:
             target = f" on keys/{key_id}" if key_id else ""
             raise QkmsError(
@@ -131,6 +162,19 @@ class Guard:
                 action=action,
             )
         return decision
+
+    def _evaluate(self, question: _Question, now_ms: int) -> tuple[Decision, Noted]:
+        principal, action, key_id, context, grade, implied_by = question
+        rules = self._of(principal)
+        decision = decide(rules, Call(principal, action, key_id, context, grade), now_ms)
+        if implied_by and decision.reason is Reason.NO_RULE:
+            decision = decide(rules, Call(principal, implied_by, key_id, context, grade), now_ms)
+        found = decision, Noted(action, key_id, decision.allowed, decision.rule)
+        if decision.reason is not Reason.GRANTED:  # a grant expires without a new access revision
+            if len(self._decisions) >= MAX_DECISIONS:
+                self._decisions.clear()
+            self._decisions[question] = found
+        return found
 
     def _take(self, payer: str, action: str, limits: tuple[Rule, ...]) -> None:
         waits = []
@@ -150,14 +194,19 @@ class Guard:
         """The rules for a principal, the grade of a key's primary version, and the ledger's time."""
         with self._view() as state:
             if state.access_revision != self._revision:
-                self._all = compiled(self._fixed, self._admins, state)
-                self._by_principal = PatternIndex(self._all.rules, _principals)
-                self._concerning.clear()
-                self._revision = state.access_revision
-            key = state.keys.get(key_id) if key_id else None
-            version = state.versions.get((key.key_id, key.primary)) if key else None
-            now_ms = state.time_ms
-        return self._of(principal), int(version.grade) if version else 0, now_ms
+                self._compile(state)
+            grade, now_ms = _primary_grade(state, key_id), state.time_ms
+        return self._of(principal), grade, now_ms
+
+    def _compile(self, state: State) -> None:
+        self._all = rules = compiled(self._fixed, self._admins, state)
+        self._by_principal = PatternIndex(rules.rules, _principals)
+        self._conditions = _NO_KEYS.union(
+            *(rule.context_keys for rule in rules.rules), *(grant.context_keys for grant in rules.grants)
+        )
+        self._concerning.clear()
+        self._decisions.clear()
+        self._revision = state.access_revision
 
     def _of(self, principal: str) -> Rules:
         known = self._concerning.get(principal)

@@ -1,18 +1,19 @@
-"""Collects the access decisions of a call for its audit record.
+"""Collects what the audit record of a call needs: access decisions, context keys, resource.
 
-The trail is a context variable. The interceptor creates one, the guard adds to it, and all tasks of the call
-inherit it. Outside a call there is no trail, and nothing is recorded.
+The trail is a context variable. The pipeline sets it, the guard and the use cases add to it, and all tasks of the
+call inherit it. Outside a call there is no trail, and nothing is recorded.
 """
 
+from asyncio import Future
+from collections.abc import Collection, Hashable
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from typing import Any, NamedTuple
 
 MAX_DECISIONS = 64
 MAX_DENIED = 256
 
 
-@dataclass(frozen=True)
-class Noted:
+class Noted(NamedTuple):
     """A decision on one action; `rule` determined it."""
 
     action: str
@@ -21,24 +22,35 @@ class Noted:
     rule: str
 
 
-@dataclass
 class Trail:
-    """Decisions and context keys of one call. Keeps at most 64 decisions, or 256 if they are denials.
+    """The state of one call that the layers below the pipeline share."""
 
-    `uses`: how often the caller has used a leased key since its last report, by its own account.
-    """
+    # Defaults of the class: few calls set these, and every call creates a trail.
+    context_keys: Collection[str] = ()
+    resource = ""
+    """The resource of the call, if its request does not name it."""
+    request_id = ""
+    """The id of the call, if its request does not have it."""
+    subject = ""
+    """The principal of a credential that the call creates."""
+    uses: tuple[tuple[str, int], ...] = ()
+    """How often the caller has used a leased key since its last report, by its own account."""
+    charged: tuple[Hashable, ...] = ()
+    """The decisions that have been counted against a rate limit: a call that runs again pays once."""
+    results: "dict[Hashable, Future[Any]] | None" = None
+    """What the call has waited for (`service.waiting`)."""
 
-    decisions: list[Noted] = field(default_factory=list)
-    context_keys: set[str] = field(default_factory=set)
-    uses: dict[str, int] = field(default_factory=dict)
+    def __init__(self) -> None:
+        self.decisions: list[Noted] = []
+        """At most 64, or 256 with denials."""
 
-    def note(self, decision: Noted, context_keys: frozenset[str]) -> None:
-        """Adds a decision unless it repeats the previous one."""
-        self.context_keys |= context_keys
-        if decision in self.decisions[-1:]:
-            return
-        if len(self.decisions) < (MAX_DECISIONS if decision.allowed else MAX_DENIED):
-            self.decisions.append(decision)
+    def note(self, decision: Noted, context_keys: Collection[str] = ()) -> None:
+        """Adds a decision unless it repeats an earlier one."""
+        if context_keys:
+            self.context_keys = {*self.context_keys, *context_keys}
+        decisions = self.decisions
+        if decision not in decisions and len(decisions) < (MAX_DECISIONS if decision.allowed else MAX_DENIED):
+            decisions.append(decision)
 
 
 trail: ContextVar[Trail | None] = ContextVar("trail", default=None)

@@ -1,7 +1,11 @@
 """The caller of a request, as its frontend has authenticated it."""
 
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from math import inf
+
+ANONYMOUS = "anonymous"
+"""The principal of callers at the enrolment listener, which requires no certificate."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -21,3 +25,12 @@ class Caller:
     """SHA-256, in hexadecimal, of the trusted CA certificate that the client certificate chains to."""
     tls_group: str = ""
     """The key exchange group of the connection, such as X25519MLKEM768; empty if it is unknown."""
+    certificate: bytes = b""
+    """The client certificate in PEM, at the listener that renews it."""
+
+    def describe_expiry(self) -> str:
+        """Tells a caller whose credential has expired what to do."""
+        end = f"{datetime.fromtimestamp(self.expires_s, UTC):%Y-%m-%d %H:%M} UTC"
+        if self.credential:
+            return f"{self.credential} expired on {end}; log in again"
+        return f"your certificate expired on {end}, after you had connected; renew it, and connect again"

@@ -15,7 +15,6 @@ from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.cluster.enrolment import Enrolment
 from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.upkeep import Upkeep
-from qkms_node.service.crypto.plans import Plans
 from qkms_node.service.keys.evidence import Witness
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import Rotator
@@ -55,7 +54,6 @@ class Background:
         self.recovery = Recovery(config, base.guard, store, roots, proposer, redistribution)
         self.versions = Versions(store, roots, freshness)
         base.metrics.collect_from(CacheState(self.versions.cache_use))
-        self.plans = Plans(base.guard, self.versions, store, roots)
         self._factory = VersionFactory(store, roots, base.work)
         self.materials = Materials(store, roots, self._factory, proposer, freshness)
         self._rotator = Rotator(replica, store, self.materials, proposer, now_ms)
@@ -73,7 +71,6 @@ class Background:
             Rewrapper(store, roots, proposer, now_ms),
             proposer,
             self.versions,
-            self.plans,
             now_ms,
             base.members,
             self.membership,
@@ -105,7 +102,6 @@ class Background:
     def _wipe_keys(self) -> None:
         if self._unlocking is not None:
             self._unlocking.lock()
-        self.plans.wipe()
         self.versions.wipe()
         self._factory.wipe()
         self._base.work.wipe()

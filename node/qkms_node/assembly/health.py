@@ -5,9 +5,9 @@ from collections.abc import Mapping
 
 from grpc_health.v1 import health, health_pb2
 
+from qkms_node.api.catalog import CLUSTER_SERVICES, KEY_SERVICES
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation
-from qkms_node.assembly.services import OF_KEYS, OF_THE_CLUSTER
 from qkms_node.health_aspects import AUDIT, CERTIFICATE, CLOCK, DISK, READ, WRITE
 
 PERIOD_S = 0.5
@@ -52,14 +52,14 @@ class Health:
                 "clock": not status.clock_problem,
             }
         )
-        for service in (READ, *OF_KEYS):
+        for service in (READ, *(each.full_name for each in KEY_SERVICES)):
             await self._set(service, read)
         await self._set(WRITE, write)
         await self._set(AUDIT, not audit.failure)
         await self._set(CERTIFICATE, certificate)
         await self._set(DISK, not status.disk_problem)
         await self._set(CLOCK, not status.clock_problem)
-        for service in ("", *OF_THE_CLUSTER):
+        for service in ("", *(each.full_name for each in CLUSTER_SERVICES)):
             await self._set(service, True)
 
     async def _set(self, service: str, serving: bool) -> None:

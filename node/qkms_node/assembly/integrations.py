@@ -1,13 +1,11 @@
 """Creates the listeners of [integrations]."""
 
-import time
 from functools import partial
 from importlib.metadata import version
 
-from qkms_node.api.caller import Caller
+from qkms_node.api.catalog import Api
 from qkms_node.assembly.foundation import Foundation
 from qkms_node.assembly.own_listeners import OwnListeners
-from qkms_node.rpc.local_calls import LocalCalls
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.crypto.message_keys import MessageKeys
 from qkms_node.service.tokens import Tokens
@@ -18,11 +16,9 @@ MAX_REQUEST_BYTES = 4 << 20
 class IntegrationMaker:
     """Creates what is configured. The HTTP server and the protocols are loaded only where they are used."""
 
-    def __init__(
-        self, base: Foundation, calls: LocalCalls, tokens: Tokens, keys: MessageKeys, roster: Roster
-    ) -> None:
+    def __init__(self, base: Foundation, api: Api, tokens: Tokens, keys: MessageKeys, roster: Roster) -> None:
         self._base = base
-        self._calls = calls
+        self._api = api
         self._tokens = tokens
         self._keys = keys
         self._roster = roster
@@ -41,16 +37,10 @@ class IntegrationMaker:
         from qkms_node.frontends.kmip.api import KmipApi
         from qkms_node.frontends.kmip.objects import Objects
         from qkms_node.frontends.kmip.server import KmipConnection
-        from qkms_node.frontends.kmip.unique_names import UniqueNames
 
-        base = self._base
-        objects = Objects(self._calls, UniqueNames(self._calls, base.store, base.freshness))
-        api = KmipApi(objects, version("qkms"))
+        api = KmipApi(Objects(self._api), version("qkms"))
 
-        async def answer(caller: Caller, message: bytes) -> bytes:
-            return await api.answer(caller.principal if time.time() < caller.expires_s else "", message)
-
-        listeners.add("kmip", partial(KmipConnection, answer))
+        listeners.add("kmip", partial(KmipConnection, api.answer))
 
     def _vault(self, listeners: OwnListeners) -> None:
         from qkms_node.frontends.http import HttpConnection
@@ -63,7 +53,7 @@ class IntegrationMaker:
                 ready = base.holds_root(state)
             return Standing(base.config.cluster.id, version("qkms"), base.roots.sealed, ready)
 
-        api = VaultApi(self._calls, self._tokens, standing)
+        api = VaultApi(self._api, self._tokens, standing)
         listeners.add("vault", partial(HttpConnection, api, MAX_REQUEST_BYTES))
 
     def _xks(self, listeners: OwnListeners) -> None:
@@ -78,7 +68,8 @@ class IntegrationMaker:
             return [Member(one.node_id, one.connected and one.holds_root) for one in self._roster.seen()]
 
         api = XksApi(
-            self._calls,
+            self._api,
+            self._base.guard,
             self._keys,
             Credentials(section.credentials_file),
             members,

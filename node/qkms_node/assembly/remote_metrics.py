@@ -51,6 +51,8 @@ class Readers:
                 self._guard.require(principal, ACTION)
         except QkmsError as refusal:
             error = self._refusals.bound(refusal)
-            self._calls.leave(call_record(now_ms(), principal, METHOD, "", "", decisions, error.code))
+            self._calls.write(
+                [call_record(now_ms(), principal, METHOD, "", "", decisions, error.code)], wait=False
+            )
             return error
         return None

@@ -10,24 +10,12 @@ import hashlib
 from collections.abc import Mapping
 
 from qkms import labels
-from qkms.ciphertext import OVERHEAD, Cipher, ciphertext_version
-from qkms.errors import CiphertextMalformed, CiphertextRejected, InvalidInput
-from qkms.hkdf import expand, expand_into
-from qkms_node.keys.secret import EncryptionKey, VersionSecret
+from qkms.ciphertext import Cipher
+from qkms.errors import InvalidInput
+from qkms.hkdf import HASH_BYTES, expand
+from qkms_node.keys.secret import VersionSecret
 
-__all__ = [
-    "DERIVED_BYTES",
-    "OVERHEAD",
-    "CiphertextMalformed",
-    "CiphertextRejected",
-    "ciphertext_version",
-    "context_hash",
-    "derived_key",
-    "encryption_key",
-    "open_sealed",
-    "seal",
-]
-
+HMAC_CONTEXT = {"purpose": "hmac"}
 DERIVED_BYTES = range(16, 1025)
 """Allowed lengths of a derived key, in bytes."""
 
@@ -42,12 +30,35 @@ def context_hash(context: Mapping[str, str]) -> bytes:
     return hashlib.sha256(labels.lp(labels.CONTEXT, *(part for pair in pairs for part in pair))).digest()
 
 
-def encryption_key(
-    material: VersionSecret, algorithm: str, key_id: str, version: int, context: Mapping[str, str]
-) -> EncryptionKey:
-    """K_ctx, which seals the data of one context. Raises InvalidInput like `context_hash`."""
-    info = labels.lp(labels.ENCRYPTION_KEY, algorithm, key_id, version, context_hash(context))
-    return EncryptionKey.filled(lambda buffer: expand_into(material.reveal(), info, buffer))
+class ContextKeys:
+    """The keys that one version derives. Keeps the last cipher and the HMAC key until `forget`."""
+
+    def __init__(self, material: VersionSecret, algorithm: str, key_id: str, version: int) -> None:
+        self._material = material
+        self._names = algorithm, key_id, version
+        # LP(label, algorithm, key, version, H(context)) up to the hash, whose length is fixed.
+        self._info = labels.lp(labels.ENCRYPTION_KEY, *self._names) + HASH_BYTES.to_bytes(2, "big")
+        self._last: tuple[Mapping[str, str], Cipher] | None = None
+        self._hmac_key = b""
+
+    def encryption_key(self, context: Mapping[str, str]) -> bytes:
+        """K_ctx, which encrypts the data of one context. Raises InvalidInput like `context_hash`."""
+        return expand(self._material.reveal(), self._info + context_hash(context), 32)
+
+    def cipher(self, context: Mapping[str, str]) -> Cipher:
+        """The cipher under K_ctx."""
+        if self._last is None or self._last[0] != context:
+            self._last = dict(context), Cipher(self.encryption_key(context))
+        return self._last[1]
+
+    def hmac_key(self) -> bytes:
+        """The key with which a key for encryption computes HMACs: the derived key of HMAC_CONTEXT."""
+        self._hmac_key = self._hmac_key or derived_key(self._material, *self._names, HMAC_CONTEXT)
+        return self._hmac_key
+
+    def forget(self) -> None:
+        """Drops the keys."""
+        self._last, self._hmac_key = None, b""
 
 
 def derived_key(
@@ -67,13 +78,3 @@ def derived_key(
         raise InvalidInput(f"length is {length} bytes; it must be {DERIVED_BYTES[0]} to {DERIVED_BYTES[-1]}")
     info = labels.lp(labels.DERIVED_KEY, algorithm, key_id, version, context_hash(context), length)
     return expand(material.reveal(), info, length)
-
-
-def seal(key: EncryptionKey, version: int, plaintext: bytes, aad: bytes, r: bytes) -> bytes:
-    """`Cipher.seal` for a single message."""
-    return Cipher(key.reveal()).seal(version, plaintext, aad, r)
-
-
-def open_sealed(key: EncryptionKey, ciphertext: bytes, aad: bytes) -> bytes:
-    """`Cipher.open` for a single message."""
-    return Cipher(key.reveal()).open(ciphertext, aad)

@@ -148,12 +148,6 @@ class VersionSecret(Secret):
         self._loaded = None
 
 
-class EncryptionKey(Secret):
-    """K_ctx, derived from a key version for one encryption context; seals data."""
-
-    __slots__ = ()
-
-
 class QkdSecret(Secret):
     """A key delivered by a QKD link."""
 

@@ -76,7 +76,9 @@ class Access:
             grant = (
                 state.grants.get(command.grant_id) if repeated else found("grants", state.grants, command.grant_id)
             )
-        if grant is not None and principal not in (grant.grantor, grant.grantee):
+        if grant is None or principal in (grant.grantor, grant.grantee):
+            self._guard.waive("grants.revoke", "own grant")
+        else:
             self._guard.require(principal, "grants.revoke")
         return await self._proposer.effect(command)
 
@@ -120,6 +122,10 @@ class Access:
         """Returns up to `limit` grants by id, after `after`: the caller's own, or all if policy allows it."""
         await self._freshness.ensure(wanted)
         every = self._guard.allows(principal, "grants.list")
+        if every:
+            self._guard.still(principal, "grants.list")
+        else:
+            self._guard.waive("grants.list", "own grants")
         with self._store.view() as state:
             mine = {
                 grant_id: grant

@@ -37,6 +37,13 @@ LINEARIZABLE = Wanted(Level.LINEARIZABLE)
 STALE_OK = Wanted(Level.STALE_OK)
 
 
+def bounded(wanted: Wanted, bound_ms: int) -> Wanted:
+    """Returns `wanted`, with at most this staleness if it allows any."""
+    if wanted.level in (Level.BOUNDED, Level.STALE_OK):
+        return Wanted(Level.BOUNDED, 0, min(wanted.max_staleness_ms or bound_ms, bound_ms))
+    return wanted
+
+
 class Freshness:
     """Makes a read wait until this node's ledger is fresh enough.
 
@@ -71,8 +78,7 @@ class Freshness:
         For every call that releases a secret or a credential. Returns the consistency that was satisfied.
         """
         bound_ms = round(self.bound_s * 1000) if bound_ms is None else bound_ms
-        if wanted.level in (Level.BOUNDED, Level.STALE_OK):
-            wanted = Wanted(Level.BOUNDED, 0, min(wanted.max_staleness_ms or bound_ms, bound_ms))
+        wanted = bounded(wanted, bound_ms)
         await self.ensure(wanted)
         if wanted.level is Level.AT_LEAST:
             # A revision implies no time: a partitioned node keeps satisfying it forever.

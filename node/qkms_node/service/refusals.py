@@ -37,13 +37,21 @@ class RefusalCheck:
         self._freshness = freshness
         self._store = store
 
-    async def run(self, call: Callable[[], Awaitable[_Result]]) -> _Result:
-        """Returns the result of `call`, which runs again if an outdated ledger refused it. Raises QkmsError."""
-        started, revision = time.monotonic(), self._store.revision
+    @property
+    def revision(self) -> int:
+        """The revision of the ledger now."""
+        return self._store.revision
+
+    async def run(self, call: Callable[[], Awaitable[_Result]], revision: int | None = None) -> _Result:
+        """Returns the result of `call`, which runs again if an outdated ledger refused it. Raises QkmsError.
+
+        `revision`: that of the ledger when the call began, if that was earlier.
+        """
+        started, revision = time.monotonic(), self._store.revision if revision is None else revision
         try:
             return await call()
         except QkmsError as refusal:
-            if not _is_revisable(refusal):
+            if not is_revisable(refusal):
                 raise
             # The call may have run a barrier of its own.
             current = self._freshness.within(time.monotonic() - started) or await self._freshness.catch_up()
@@ -59,7 +67,7 @@ class RefusalCheck:
     def bound(self, refusal: QkmsError) -> QkmsError:
         """Returns the refusal, or TOO_STALE if it follows from a ledger beyond the staleness bound.
         Thread-safe."""
-        if not _is_revisable(refusal) or self._freshness.within(self._freshness.bound_s):
+        if not is_revisable(refusal) or self._freshness.within(self._freshness.bound_s):
             return refusal
         return QkmsError(
             "TOO_STALE",
@@ -69,7 +77,8 @@ class RefusalCheck:
         )
 
 
-def _is_revisable(error: QkmsError) -> bool:
+def is_revisable(error: QkmsError) -> bool:
+    """Whether a later revision of the ledger can lift a refusal."""
     if isinstance(error, CommandRefused | Unidentified):
         return False
     # Which context is valid depends on the key's `required_context`.

@@ -9,7 +9,7 @@ OpenTelemetry is the optional dependency `qkms[tracing]`. It is imported only if
 
 import re
 import secrets
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol
 
@@ -40,16 +40,9 @@ class Spans(Protocol):
         ...
 
 
-def sent_trace_id(metadata: Iterable[tuple[str, str | bytes]]) -> str:
-    """The trace id in a call's metadata; empty if there is none."""
-    for name, value in metadata:
-        if name == "traceparent" and isinstance(value, str):
-            return _trace_id(value)
-    return ""
-
-
-def _trace_id(traceparent: str) -> str:
-    match = _TRACEPARENT.fullmatch(traceparent)
+def read_trace_id(traceparent: str) -> str:
+    """The trace id in a `traceparent` header; empty if there is none."""
+    match = traceparent and _TRACEPARENT.fullmatch(traceparent)
     return match[1] if match and set(match[1]) != {"0"} else ""
 
 
@@ -59,7 +52,7 @@ class NoSpans:
     @contextmanager
     def call(self, name: str, traceparent: str | None) -> Iterator[str]:
         """Yields only the trace id."""
-        yield _trace_id(traceparent or "") or secrets.token_hex(TRACE_ID_BYTES)
+        yield read_trace_id(traceparent or "") or secrets.token_hex(TRACE_ID_BYTES)
 
     @contextmanager
     def part(self, name: str) -> Iterator[None]:

@@ -15,6 +15,7 @@ import pytest
 from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
+from qkms_node.assembly.services import SERVICES
 
 from qkms.carrying import BY_PATH
 from qkms.kem import HybridPrivateKey
@@ -25,7 +26,6 @@ from qkms_chaos.cluster.waits import patient
 from qkms_chaos.cluster.world import World
 from qkms_client.errors import GrantNotFound, PermissionDenied, QkmsError
 from qkms_client.status import error_of_status
-from qkms_node.assembly.services import SERVICES
 from qkms_node.pki import Identity
 from refusal import NotRefused, refusal_of
 

@@ -3,6 +3,8 @@
 import re
 import uuid
 from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 
@@ -60,6 +62,7 @@ def key_id(field: str, value: str) -> str:
     return value
 
 
+@lru_cache(maxsize=4_096)
 def key_name(field: str, value: str) -> str:
     """The key_id of `keys/{key_id}`."""
     prefix, _, identifier = value.partition("/")
@@ -105,14 +108,17 @@ def sae_id(field: str, value: str) -> str:
 
 def context(value: Mapping[str, str]) -> dict[str, str]:
     """An encryption context within its limits."""
+    if not value:
+        return {}
     if len(value) > MAX_CONTEXT_PAIRS:
         raise InvalidField("context", f"has {len(value)} pairs; the maximum is {MAX_CONTEXT_PAIRS}")
-    for name, text in value.items():
+    pairs = {name: value[name] for name in value}  # faster than `items` of a protobuf map
+    for name, text in pairs.items():
         if not name:
             raise InvalidField("context", "has a pair with an empty name")
         if max(len(name.encode()), len(text.encode())) > MAX_CONTEXT_BYTES:
             raise InvalidField("context", f"pair {name[:32]!r} has a name or value over {MAX_CONTEXT_BYTES} bytes")
-    return dict(value)
+    return pairs
 
 
 def labels(value: Mapping[str, str]) -> dict[str, str]:
@@ -138,6 +144,11 @@ def message(field: str, value: bytes) -> bytes:
 def ciphertext(field: str, value: bytes) -> bytes:
     """A ciphertext, signature or MAC within its limit."""
     return _bounded(field, value, MAX_CIPHERTEXT_BYTES)
+
+
+def estimate_page(request: Any) -> int:
+    """The bytes that a page of a listing usually has at most."""
+    return min(int(request.page_size) or DEFAULT_PAGE, MAX_PAGE) * 512 if request.page_size >= 0 else 0
 
 
 def sized(field: str, value: bytes, size: int) -> bytes:

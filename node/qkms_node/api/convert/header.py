@@ -1,14 +1,12 @@
 """Builds response headers and the identities of mutations."""
 
 from math import ceil
-
-from google.protobuf.message import Message
+from typing import Any
 
 from qkms.v1 import common_pb2
 from qkms_node.api.convert import fields
-from qkms_node.consensus.model.replica import Replica, ReplicaStatus
+from qkms_node.consensus.model.replica import Replica
 from qkms_node.ledger.commands import Request
-from qkms_node.rpc.interceptor import caller
 from qkms_node.service.freshness import LINEARIZABLE, Wanted
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import request as make_request
@@ -21,34 +19,36 @@ class Headers:
         self._node_id = node_id
         self._replica = replica
         self._store = store
+        self._content: object = None
+        self._header = common_pb2.ResponseHeader()
 
-    def make(
-        self, effective: Wanted = LINEARIZABLE, status: ReplicaStatus | None = None
-    ) -> common_pb2.ResponseHeader:
+    def make(self, effective: Wanted = LINEARIZABLE) -> common_pb2.ResponseHeader:
         """The header of a response that satisfies `effective`; committed mutations are LINEARIZABLE.
 
-        `status`: the replica's, if the caller has just asked for it.
+        Do not change it: many responses copy the same one.
         """
-        status = status or self._replica.status()
-        header = common_pb2.ResponseHeader(
-            revision=self._store.revision,
-            term=status.term,
-            leader_known=status.leader_id is not None,
-            consistency=int(effective.level),  # type: ignore[arg-type]
-            node_id=self._node_id,
-            leader_id=status.leader_id or "",
-        )
-        if status.staleness_s is not None:
-            header.staleness.FromMilliseconds(ceil(status.staleness_s * 1000))  # never understate it
-        return header
+        status = self._replica.status()
+        staleness_ms = None if status.staleness_s is None else ceil(status.staleness_s * 1000)  # never too little
+        content = self._store.revision, status.term, status.leader_id, effective.level, staleness_ms
+        if content != self._content:
+            self._content = content
+            self._header = common_pb2.ResponseHeader(
+                revision=content[0],
+                term=status.term,
+                leader_known=status.leader_id is not None,
+                consistency=int(effective.level),  # type: ignore[arg-type]
+                node_id=self._node_id,
+                leader_id=status.leader_id or "",
+            )
+            if staleness_ms is not None:
+                self._header.staleness.FromMilliseconds(staleness_ms)
+        return self._header
 
 
-def mutation_request(message: Message, request_id: str, principal: str = "") -> Request:
-    """The identity of a mutation: its id, the caller (or `principal` if given), a fingerprint of its content."""
+def mutation_request(principal: str, message: Any) -> Request:
+    """The identity of a mutation: its id, its caller, and a fingerprint of its content."""
     canonical = type(message)()
     canonical.CopyFrom(message)
     canonical.ClearField("request_id")
     content = canonical.SerializeToString(deterministic=True)
-    return make_request(
-        fields.request_id(request_id), principal or caller.get(), message.DESCRIPTOR.full_name, content
-    )
+    return make_request(fields.request_id(message.request_id), principal, message.DESCRIPTOR.full_name, content)

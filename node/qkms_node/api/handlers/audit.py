@@ -1,52 +1,50 @@
 """Implements AuditService: translates between protocol messages and the audit use cases."""
 
-from typing import Any
-
-import grpc.aio
-
 from qkms.audit import SignedHead
 from qkms.v1 import audit_pb2 as pb
-from qkms.v1 import audit_pb2_grpc
 from qkms_node.access.spool import STEM as MUTATIONS
+from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, paging
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.mapping import MessageOf, timestamp
+from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.access_records import AnchorRecord, AuditKeyRecord
-from qkms_node.rpc.interceptor import caller
 from qkms_node.service.audit.anchoring import Audit, signed
 from qkms_node.service.audit.reader import CALLS, Fields, Filter, Record
 from qkms_node.service.freshness import LINEARIZABLE, STALE_OK
-
-Context = grpc.aio.ServicerContext[Any, Any]
 
 CHAINS = {pb.MUTATIONS: MUTATIONS, pb.CALLS: CALLS}
 NUMBERS = {name: number for number, name in CHAINS.items()}
 MAX_PATTERN = 256
 
 
-class AuditServicer(audit_pb2_grpc.AuditServiceServicer):
-    """Serves qkms.v1.AuditService."""
+class AuditHandlers(Handlers):
+    """The operations of qkms.v1.AuditService."""
+
+    SERVICE = "AuditService"
 
     def __init__(self, audit: Audit, headers: Headers) -> None:
         self._audit = audit
         self._headers = headers
 
-    async def QueryAudit(self, request: pb.QueryAuditRequest, context: Context) -> pb.QueryAuditResponse:
+    @read("audit.query", cost=fields.estimate_page)
+    async def QueryAudit(self, caller: Caller, request: pb.QueryAuditRequest) -> pb.QueryAuditResponse:
         chain = CHAINS.get(request.chain)
         if chain is None:
             raise InvalidField("chain", "is missing or unknown; use MUTATIONS or CALLS")
         size = fields.page_size(request.page_size)
         after = paging.number(request.page_token)
-        page = await self._audit.query(caller.get(), chain, filter_of(request.filter), after, size)
+        page = await self._audit.query(caller.principal, chain, filter_of(request.filter), after, size)
         return pb.QueryAuditResponse(
             header=self._headers.make(STALE_OK),
             records=map(record, page.records),
             next_page_token=str(page.after) if page.after else "",
         )
 
-    async def VerifyAudit(self, request: pb.VerifyAuditRequest, context: Context) -> pb.VerifyAuditResponse:
-        verdicts = await self._audit.verify(caller.get())
+    @read("audit.verify")
+    async def VerifyAudit(self, caller: Caller, request: pb.VerifyAuditRequest) -> pb.VerifyAuditResponse:
+        verdicts = await self._audit.verify(caller.principal)
         return pb.VerifyAuditResponse(
             header=self._headers.make(STALE_OK),
             verdicts=[
@@ -62,8 +60,9 @@ class AuditServicer(audit_pb2_grpc.AuditServiceServicer):
             ],
         )
 
-    async def GetAuditHead(self, request: pb.GetAuditHeadRequest, context: Context) -> pb.GetAuditHeadResponse:
-        mutations, calls = self._audit.heads(caller.get())
+    @read("audit.query")
+    async def GetAuditHead(self, caller: Caller, request: pb.GetAuditHeadRequest) -> pb.GetAuditHeadResponse:
+        mutations, calls = self._audit.heads(caller.principal)
         return pb.GetAuditHeadResponse(
             header=self._headers.make(STALE_OK),
             mutations=pb.ChainHead(chain=pb.MUTATIONS, length=mutations.length, head=mutations.digest),
@@ -71,11 +70,12 @@ class AuditServicer(audit_pb2_grpc.AuditServiceServicer):
             failure=self._audit.failure,
         )
 
-    async def ListAnchors(self, request: pb.ListAnchorsRequest, context: Context) -> pb.ListAnchorsResponse:
+    @read("audit.query", cost=fields.estimate_page)
+    async def ListAnchors(self, caller: Caller, request: pb.ListAnchorsRequest) -> pb.ListAnchorsResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = anchor_place(request.page_token)
-        found, keys = await self._audit.anchors(caller.get(), request.node_id, after, size, wanted)
+        found, keys = await self._audit.anchors(caller.principal, request.node_id, after, size, wanted)
         return pb.ListAnchorsResponse(
             header=self._headers.make(wanted),
             anchors=map(_committed, found),
@@ -83,8 +83,9 @@ class AuditServicer(audit_pb2_grpc.AuditServiceServicer):
             next_page_token=f"{found[-1].key_id}/{found[-1].length}" if len(found) == size else "",
         )
 
-    async def AnchorAudit(self, request: pb.AnchorAuditRequest, context: Context) -> pb.AnchorAuditResponse:
-        outcome = await self._audit.anchor(mutation_request(request, request.request_id), request.node_id)
+    @write("audit.anchor")
+    async def AnchorAudit(self, caller: Caller, request: pb.AnchorAuditRequest) -> pb.AnchorAuditResponse:
+        outcome = await self._audit.anchor(mutation_request(caller.principal, request), request.node_id)
         assert outcome.anchor is not None
         return pb.AnchorAuditResponse(
             header=self._headers.make(), anchor=_committed(outcome.anchor), replayed=outcome.replayed

@@ -1,18 +1,15 @@
 """Implements ClusterService and QkdService: translates between protocol messages and use cases."""
 
-from typing import Any
-
-import grpc.aio
-
 from qkms.v1 import cluster_pb2 as pb
-from qkms.v1 import cluster_pb2_grpc, qkd_pb2, qkd_pb2_grpc
+from qkms.v1 import qkd_pb2
+from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, link_messages, member_messages, messages
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.mapping import timestamp
 from qkms_node.api.handlers.roots import BackupMethods, RecoveryMethods, SealMethods, seal_status
+from qkms_node.api.operations import Audited, Handlers, read, write
 from qkms_node.config_listeners import list_classical
 from qkms_node.ledger.commands import AddMember
-from qkms_node.rpc.interceptor import caller
 from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.restore import Restore
 from qkms_node.service.cluster.roster import Roster
@@ -27,11 +24,11 @@ MAX_TOKEN_TTL_MS = 7 * 24 * 3_600_000
 # Operators want the current members, so a node that is cut off reports an error instead of old data.
 MEMBERS_FRESH = Wanted(Level.BOUNDED, max_staleness_ms=5_000)
 
-Context = grpc.aio.ServicerContext[Any, Any]
 
+class ClusterHandlers(SealMethods, RecoveryMethods, BackupMethods):
+    """The operations of qkms.v1.ClusterService."""
 
-class ClusterServicer(SealMethods, RecoveryMethods, BackupMethods, cluster_pb2_grpc.ClusterServiceServicer):
-    """Serves qkms.v1.ClusterService."""
+    SERVICE = "ClusterService"
 
     def __init__(
         self,
@@ -51,8 +48,9 @@ class ClusterServicer(SealMethods, RecoveryMethods, BackupMethods, cluster_pb2_g
         self._restore = restore
         self._headers = headers
 
-    async def GetStatus(self, request: pb.GetStatusRequest, context: Context) -> pb.GetStatusResponse:
-        view = self._cluster.status(caller.get())
+    @read("cluster.status", urgent=True, audited=Audited.IF_POSSIBLE)
+    async def GetStatus(self, caller: Caller, request: pb.GetStatusRequest) -> pb.GetStatusResponse:
+        view = self._cluster.status(caller.principal)
         config = self._cluster.config
         status = pb.NodeStatus(
             node_id=config.node.id,
@@ -85,25 +83,28 @@ class ClusterServicer(SealMethods, RecoveryMethods, BackupMethods, cluster_pb2_g
             status.root.CopyFrom(messages.root(view.root))
         return pb.GetStatusResponse(header=self._headers.make(STALE_OK), status=status)
 
-    async def RotateRoot(self, request: pb.RotateRootRequest, context: Context) -> pb.RotateRootResponse:
-        identity = mutation_request(request, request.request_id)
+    @write("root.rotate")
+    async def RotateRoot(self, caller: Caller, request: pb.RotateRootRequest) -> pb.RotateRootResponse:
+        identity = mutation_request(caller.principal, request)
         outcome = await self._cluster.rotate_root(identity, request.expected_epoch)
         return pb.RotateRootResponse(header=self._headers.make(), replayed=outcome.replayed)
 
-    async def ListMembers(self, request: pb.ListMembersRequest, context: Context) -> pb.ListMembersResponse:
+    @read("cluster.members")
+    async def ListMembers(self, caller: Caller, request: pb.ListMembersRequest) -> pb.ListMembersResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or MEMBERS_FRESH
-        views = await self._roster.list(caller.get(), wanted)
+        views = await self._roster.list(caller.principal, wanted)
         return pb.ListMembersResponse(
             header=self._headers.make(wanted), members=[member_messages.member(view) for view in views]
         )
 
-    async def AddMember(self, request: pb.AddMemberRequest, context: Context) -> pb.AddMemberResponse:
+    @write("cluster.add")
+    async def AddMember(self, caller: Caller, request: pb.AddMemberRequest) -> pb.AddMemberResponse:
         ttl_ms = DEFAULT_TOKEN_TTL_MS
         if request.HasField("token_ttl"):
             ttl_ms = fields.milliseconds("token_ttl", request.token_ttl, 1_000, MAX_TOKEN_TTL_MS)
         node_id = fields.node_id("node_id", request.node_id)
         command = AddMember(
-            request=mutation_request(request, request.request_id),
+            request=mutation_request(caller.principal, request),
             node_id=node_id,
             raft_address=fields.address("raft_address", request.raft_address),
             rpc_address=fields.address("rpc_address", request.rpc_address),
@@ -118,8 +119,9 @@ class ClusterServicer(SealMethods, RecoveryMethods, BackupMethods, cluster_pb2_g
             replayed=outcome.replayed,
         )
 
-    async def PromoteMember(self, request: pb.PromoteMemberRequest, context: Context) -> pb.PromoteMemberResponse:
-        identity = mutation_request(request, request.request_id)
+    @write("cluster.promote")
+    async def PromoteMember(self, caller: Caller, request: pb.PromoteMemberRequest) -> pb.PromoteMemberResponse:
+        identity = mutation_request(caller.principal, request)
         outcome = await self._roster.promote(identity, fields.node_id("node_id", request.node_id))
         return pb.PromoteMemberResponse(
             header=self._headers.make(),
@@ -127,31 +129,36 @@ class ClusterServicer(SealMethods, RecoveryMethods, BackupMethods, cluster_pb2_g
             replayed=outcome.replayed,
         )
 
-    async def RemoveMember(self, request: pb.RemoveMemberRequest, context: Context) -> pb.RemoveMemberResponse:
-        identity = mutation_request(request, request.request_id)
+    @write("cluster.remove", urgent=True)
+    async def RemoveMember(self, caller: Caller, request: pb.RemoveMemberRequest) -> pb.RemoveMemberResponse:
+        identity = mutation_request(caller.principal, request)
         outcome = await self._roster.remove(identity, fields.node_id("node_id", request.node_id))
         return pb.RemoveMemberResponse(header=self._headers.make(), replayed=outcome.replayed)
 
+    @write("cluster.transfer")
     async def TransferLeadership(
-        self, request: pb.TransferLeadershipRequest, context: Context
+        self, caller: Caller, request: pb.TransferLeadershipRequest
     ) -> pb.TransferLeadershipResponse:
-        identity = mutation_request(request, request.request_id)
+        identity = mutation_request(caller.principal, request)
         target = fields.node_id("target", request.target) if request.target else ""
         outcome = await self._roster.transfer(identity, target)
         return pb.TransferLeadershipResponse(header=self._headers.make(), replayed=outcome.replayed)
 
 
-class QkdServicer(qkd_pb2_grpc.QkdServiceServicer):
-    """Serves qkms.v1.QkdService."""
+class QkdHandlers(Handlers):
+    """The operations of qkms.v1.QkdService."""
+
+    SERVICE = "QkdService"
 
     def __init__(self, cluster: Cluster, headers: Headers) -> None:
         self._cluster = cluster
         self._headers = headers
 
-    async def ListLinks(self, request: qkd_pb2.ListLinksRequest, context: Context) -> qkd_pb2.ListLinksResponse:
-        found = self._cluster.links(caller.get())
+    @read("links.list")
+    async def ListLinks(self, caller: Caller, request: qkd_pb2.ListLinksRequest) -> qkd_pb2.ListLinksResponse:
+        found = self._cluster.links(caller.principal)
         local, saes = self._cluster.sae_ids()
-        raised = self._cluster.link_alarms(caller.get(), history=False)
+        raised = self._cluster.link_alarms(caller.principal, history=False)
         links = [
             link_messages.link(
                 peer,
@@ -166,19 +173,21 @@ class QkdServicer(qkd_pb2_grpc.QkdServiceServicer):
         ]
         return qkd_pb2.ListLinksResponse(header=self._headers.make(STALE_OK), links=links)
 
+    @read("links.list")
     async def ListLinkAlarms(
-        self, request: qkd_pb2.ListLinkAlarmsRequest, context: Context
+        self, caller: Caller, request: qkd_pb2.ListLinkAlarmsRequest
     ) -> qkd_pb2.ListLinkAlarmsResponse:
-        found = self._cluster.link_alarms(caller.get(), history=request.history)
+        found = self._cluster.link_alarms(caller.principal, history=request.history)
         return qkd_pb2.ListLinkAlarmsResponse(
             header=self._headers.make(STALE_OK), alarms=[link_messages.alarm(alarm) for alarm in found]
         )
 
+    @read("links.list")
     async def ListLinkSamples(
-        self, request: qkd_pb2.ListLinkSamplesRequest, context: Context
+        self, caller: Caller, request: qkd_pb2.ListLinkSamplesRequest
     ) -> qkd_pb2.ListLinkSamplesResponse:
         peer = fields.node_id("peer_node_id", request.peer_node_id)
-        found = self._cluster.link_samples(caller.get(), peer)
+        found = self._cluster.link_samples(caller.principal, peer)
         return qkd_pb2.ListLinkSamplesResponse(
             header=self._headers.make(STALE_OK), samples=[link_messages.sample(each) for each in found]
         )

@@ -1,87 +1,97 @@
-"""Implements the unary methods of CryptoService: translates between protocol messages and use cases."""
+"""The unary methods of CryptoService. They are synchronous, and wait through `service.waiting`."""
 
-from typing import Any
-
-import grpc.aio
-
-from qkms.v1 import common_pb2, crypto_pb2_grpc, key_pb2
+from qkms.v1 import common_pb2, key_pb2
 from qkms.v1 import crypto_pb2 as pb
+from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers
+from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
 from qkms_node.keys.scheme import Manner
 from qkms_node.ledger.key_records import VersionRecord
-from qkms_node.rpc.interceptor import caller
-from qkms_node.service.crypto.encryption import Bound, Crypto
+from qkms_node.service.crypto.encryption import MAX_BYTES, Encryption
 from qkms_node.service.crypto.kem import Encapsulation
 from qkms_node.service.crypto.leasing import Leasing, note_uses
+from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
 from qkms_node.service.freshness import STALE_OK, Wanted
 
-Context = grpc.aio.ServicerContext[Any, Any]
 
+class CryptoHandlers(Handlers):
+    """The operations of qkms.v1.CryptoService."""
 
-class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
-    """Serves qkms.v1.CryptoService."""
+    SERVICE = "CryptoService"
 
     def __init__(
-        self, crypto: Crypto, signing: Signing, encapsulation: Encapsulation, leasing: Leasing, headers: Headers
+        self,
+        encryption: Encryption,
+        macs: Macs,
+        signing: Signing,
+        encapsulation: Encapsulation,
+        leasing: Leasing,
+        headers: Headers,
     ) -> None:
-        self._crypto = crypto
+        self._encryption = encryption
+        self._macs = macs
         self._signing = signing
         self._encapsulation = encapsulation
         self._leasing = leasing
         self._headers = headers
 
-    async def Encrypt(self, request: pb.EncryptRequest, context: Context) -> pb.EncryptResponse:
-        sealed, effective = await self._crypto.encrypt(
-            caller.get(),
+    @read("crypto.encrypt")
+    def Encrypt(self, caller: Caller, request: pb.EncryptRequest) -> pb.EncryptResponse:
+        ciphertext, version, effective = self._encryption.encrypt(
+            caller.principal,
             fields.key_name("name", request.name),
             request.plaintext,
-            _bound(request),
+            fields.context(request.context),
+            fields.aad(request.additional_authenticated_data),
             _wanted(request),
         )
         return pb.EncryptResponse(
             header=self._headers.make(effective),
-            ciphertext=sealed.ciphertext,
-            version=sealed.version.version,
-            grade=_grade(sealed.version),
+            ciphertext=ciphertext,
+            version=version.version,
+            grade=_grade(version),
         )
 
-    async def Decrypt(self, request: pb.DecryptRequest, context: Context) -> pb.DecryptResponse:
-        plaintext, version, effective = await self._crypto.decrypt(
-            caller.get(),
+    @read("crypto.decrypt")
+    def Decrypt(self, caller: Caller, request: pb.DecryptRequest) -> pb.DecryptResponse:
+        plaintext, version, effective = self._encryption.decrypt(
+            caller.principal,
             fields.key_name("name", request.name),
             fields.ciphertext("ciphertext", request.ciphertext),
             request.version,
-            _bound(request),
+            fields.context(request.context),
+            fields.aad(request.additional_authenticated_data),
             _wanted(request),
         )
         return pb.DecryptResponse(
             header=self._headers.make(effective), plaintext=plaintext, version=version.version
         )
 
-    async def Rewrap(self, request: pb.RewrapRequest, context: Context) -> pb.RewrapResponse:
-        sealed, source, effective = await self._crypto.rewrap(
-            caller.get(),
+    @read("crypto.rewrap")
+    def Rewrap(self, caller: Caller, request: pb.RewrapRequest) -> pb.RewrapResponse:
+        ciphertext, source, version, effective = self._encryption.rewrap(
+            caller.principal,
             fields.key_name("name", request.name),
             fields.ciphertext("ciphertext", request.ciphertext),
-            _bound(request),
+            fields.context(request.context),
+            fields.aad(request.additional_authenticated_data),
             _wanted(request),
         )
         return pb.RewrapResponse(
             header=self._headers.make(effective),
-            ciphertext=sealed.ciphertext,
-            version=sealed.version.version,
+            ciphertext=ciphertext,
+            version=version.version,
             source_version=source,
-            grade=_grade(sealed.version),
+            grade=_grade(version),
         )
 
-    async def GenerateDataKey(
-        self, request: pb.GenerateDataKeyRequest, context: Context
-    ) -> pb.GenerateDataKeyResponse:
-        plaintext, sealed, effective = await self._crypto.data_key(
-            caller.get(),
+    @read("crypto.data_key")
+    def GenerateDataKey(self, caller: Caller, request: pb.GenerateDataKeyRequest) -> pb.GenerateDataKeyResponse:
+        plaintext, ciphertext, version, effective = self._encryption.data_key(
+            caller.principal,
             fields.key_name("name", request.name),
             fields.context(request.context),
             _wanted(request),
@@ -89,14 +99,15 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
         return pb.GenerateDataKeyResponse(
             header=self._headers.make(effective),
             plaintext=b"" if request.without_plaintext else plaintext,
-            ciphertext=sealed.ciphertext,
-            version=sealed.version.version,
-            grade=_grade(sealed.version),
+            ciphertext=ciphertext,
+            version=version.version,
+            grade=_grade(version),
         )
 
-    async def DeriveKey(self, request: pb.DeriveKeyRequest, context: Context) -> pb.DeriveKeyResponse:
-        derived, version, effective = await self._crypto.derive(
-            caller.get(),
+    @read("crypto.derive")
+    def DeriveKey(self, caller: Caller, request: pb.DeriveKeyRequest) -> pb.DeriveKeyResponse:
+        derived, version, effective = self._encryption.derive(
+            caller.principal,
             fields.key_name("name", request.name),
             request.version,
             fields.context(request.context),
@@ -110,10 +121,11 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
             grade=_grade(version),
         )
 
-    async def LeaseKey(self, request: pb.LeaseKeyRequest, context: Context) -> pb.LeaseKeyResponse:
+    @read("crypto.lease")
+    def LeaseKey(self, caller: Caller, request: pb.LeaseKeyRequest) -> pb.LeaseKeyResponse:
         note_uses(request.encrypted, request.decrypted)
-        lease, effective = await self._leasing.lease(
-            caller.get(),
+        lease, effective = self._leasing.lease(
+            caller.principal,
             fields.key_name("name", request.name),
             request.version,
             fields.context(request.context),
@@ -131,9 +143,10 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
         response.lifetime.FromMilliseconds(lease.lifetime_ms)
         return response
 
-    async def Mac(self, request: pb.MacRequest, context: Context) -> pb.MacResponse:
-        mac, version, effective = await self._signing.mac(
-            caller.get(),
+    @read("crypto.mac")
+    def Mac(self, caller: Caller, request: pb.MacRequest) -> pb.MacResponse:
+        mac, version, effective = self._macs.mac(
+            caller.principal,
             fields.key_name("name", request.name),
             request.version,
             fields.message("data", request.data),
@@ -143,9 +156,10 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
             header=self._headers.make(effective), mac=mac, version=version.version, grade=_grade(version)
         )
 
-    async def VerifyMac(self, request: pb.VerifyMacRequest, context: Context) -> pb.VerifyMacResponse:
-        valid, version, effective = await self._signing.verify_mac(
-            caller.get(),
+    @read("crypto.verify_mac")
+    def VerifyMac(self, caller: Caller, request: pb.VerifyMacRequest) -> pb.VerifyMacResponse:
+        valid, version, effective = self._macs.verify(
+            caller.principal,
             fields.key_name("name", request.name),
             request.version,
             fields.message("data", request.data),
@@ -154,10 +168,16 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
         )
         return pb.VerifyMacResponse(header=self._headers.make(effective), valid=valid, version=version.version)
 
-    async def Sign(self, request: pb.SignRequest, context: Context) -> pb.SignResponse:
+    @read("crypto.sign")
+    def Sign(self, caller: Caller, request: pb.SignRequest) -> pb.SignResponse:
         message, manner = _message(request)
-        signature, version, effective = await self._signing.sign(
-            caller.get(), fields.key_name("name", request.name), request.version, message, manner, _wanted(request)
+        signature, version, effective = self._signing.sign(
+            caller.principal,
+            fields.key_name("name", request.name),
+            request.version,
+            message,
+            manner,
+            _wanted(request),
         )
         return pb.SignResponse(
             header=self._headers.make(effective),
@@ -166,10 +186,11 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
             grade=_grade(version),
         )
 
-    async def Verify(self, request: pb.VerifyRequest, context: Context) -> pb.VerifyResponse:
+    @read("crypto.verify")
+    def Verify(self, caller: Caller, request: pb.VerifyRequest) -> pb.VerifyResponse:
         message, manner = _message(request)
-        valid, version, effective = await self._signing.verify(
-            caller.get(),
+        valid, version, effective = self._signing.verify(
+            caller.principal,
             fields.key_name("name", request.name),
             request.version,
             message,
@@ -179,9 +200,10 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
         )
         return pb.VerifyResponse(header=self._headers.make(effective), valid=valid, version=version.version)
 
-    async def GetPublicKey(self, request: pb.GetPublicKeyRequest, context: Context) -> pb.GetPublicKeyResponse:
-        algorithm, version, effective = await self._signing.public_key(
-            caller.get(), fields.key_name("name", request.name), request.version, _wanted(request)
+    @read("crypto.public_key")
+    def GetPublicKey(self, caller: Caller, request: pb.GetPublicKeyRequest) -> pb.GetPublicKeyResponse:
+        algorithm, version, effective = self._signing.public_key(
+            caller.principal, fields.key_name("name", request.name), request.version, _wanted(request)
         )
         return pb.GetPublicKeyResponse(
             header=self._headers.make(effective),
@@ -192,9 +214,10 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
             grade=_grade(version),
         )
 
-    async def Encapsulate(self, request: pb.EncapsulateRequest, context: Context) -> pb.EncapsulateResponse:
-        ciphertext, secret, version, effective = await self._encapsulation.encapsulate(
-            caller.get(), fields.key_name("name", request.name), _wanted(request)
+    @read("crypto.encapsulate")
+    def Encapsulate(self, caller: Caller, request: pb.EncapsulateRequest) -> pb.EncapsulateResponse:
+        ciphertext, secret, version, effective = self._encapsulation.encapsulate(
+            caller.principal, fields.key_name("name", request.name), _wanted(request)
         )
         return pb.EncapsulateResponse(
             header=self._headers.make(effective),
@@ -204,9 +227,10 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
             grade=_grade(version),
         )
 
-    async def Decapsulate(self, request: pb.DecapsulateRequest, context: Context) -> pb.DecapsulateResponse:
-        secret, version, effective = await self._encapsulation.decapsulate(
-            caller.get(),
+    @read("crypto.decapsulate")
+    def Decapsulate(self, caller: Caller, request: pb.DecapsulateRequest) -> pb.DecapsulateResponse:
+        secret, version, effective = self._encapsulation.decapsulate(
+            caller.principal,
             fields.key_name("name", request.name),
             request.version,
             fields.ciphertext("ciphertext", request.ciphertext),
@@ -216,13 +240,10 @@ class CryptoServicer(crypto_pb2_grpc.CryptoServiceServicer):
             header=self._headers.make(effective), shared_secret=secret, version=version.version
         )
 
-    async def RandomBytes(self, request: pb.RandomBytesRequest, context: Context) -> pb.RandomBytesResponse:
-        data = self._crypto.random_bytes(caller.get(), request.length)
+    @read("crypto.random", cost=lambda request: min(request.length, MAX_BYTES))
+    def RandomBytes(self, caller: Caller, request: pb.RandomBytesRequest) -> pb.RandomBytesResponse:
+        data = self._encryption.random_bytes(caller.principal, request.length)
         return pb.RandomBytesResponse(header=self._headers.make(STALE_OK), data=data)
-
-
-def _bound(request: pb.EncryptRequest | pb.DecryptRequest | pb.RewrapRequest) -> Bound:
-    return Bound(fields.context(request.context), fields.aad(request.additional_authenticated_data))
 
 
 def _message(request: pb.SignRequest | pb.VerifyRequest) -> tuple[bytes, Manner]:
@@ -252,7 +273,7 @@ _Consistent = (
 
 
 def _wanted(request: _Consistent) -> Wanted | None:
-    return fields.wanted(request.consistency, request.HasField("consistency"))
+    return fields.wanted(request.consistency, True) if request.HasField("consistency") else None
 
 
 def _grade(version: VersionRecord) -> "common_pb2.Grade.ValueType":

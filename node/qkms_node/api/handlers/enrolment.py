@@ -1,43 +1,40 @@
 """Implements EnrolService: translates between protocol messages and the enrolment use cases.
 
-The same servicer handles the enrolment listener, whose callers have no certificate yet,
+The same handlers serve the enrolment listener, whose callers have no certificate yet,
 and the main listener, where nodes forward requests and renew their certificates.
 """
 
-from typing import Any
-
-import grpc.aio
-
 from qkms.v1 import enrol_pb2 as pb
-from qkms.v1 import enrol_pb2_grpc
+from qkms_node.api.caller import ANONYMOUS, Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers, mutation_request
+from qkms_node.api.operations import Handlers, read, write
 from qkms_node.csr import node_uri
 from qkms_node.errors import QkmsError
-from qkms_node.rpc.interceptor import ANONYMOUS, caller
 from qkms_node.service.cluster.enrolment import Application, Enrolment
 from qkms_node.service.freshness import STALE_OK
 
-Context = grpc.aio.ServicerContext[Any, Any]
 
+class EnrolHandlers(Handlers):
+    """The operations of qkms.v1.EnrolService."""
 
-class EnrolServicer(enrol_pb2_grpc.EnrolServiceServicer):
-    """Serves qkms.v1.EnrolService."""
+    SERVICE = "EnrolService"
 
     def __init__(self, enrolment: Enrolment, headers: Headers, trust_domain: str) -> None:
         self._enrolment = enrolment
         self._headers = headers
         self._nodes = node_uri(trust_domain, "")
 
-    async def Enrol(self, request: pb.EnrolRequest, context: Context) -> pb.EnrolResponse:
+    @write()
+    async def Enrol(self, caller: Caller, request: pb.EnrolRequest) -> pb.EnrolResponse:
         node_id = fields.node_id("node_id", request.node_id)
         # Use the same principal whether or not a node forwarded the request: it belongs to the token's holder.
-        identity = mutation_request(request, request.request_id, f"join:{node_id}")
+        identity = mutation_request(f"join:{node_id}", request)
         application = Application(
             identity.request_id, node_id, fields.sized("token", request.token, 32), request.csr
         )
         # Do not forward a request that another node has forwarded.
-        pass_on = not caller.get().startswith(self._nodes)
+        pass_on = not caller.principal.startswith(self._nodes)
         certificate, replayed = await self._enrolment.enrol(identity, application, pass_on=pass_on)
         return pb.EnrolResponse(
             header=self._headers.make(),
@@ -47,17 +44,17 @@ class EnrolServicer(enrol_pb2_grpc.EnrolServiceServicer):
             replayed=replayed,
         )
 
+    @read()
     async def RenewCertificate(
-        self, request: pb.RenewCertificateRequest, context: Context
+        self, caller: Caller, request: pb.RenewCertificateRequest
     ) -> pb.RenewCertificateResponse:
-        if caller.get() == ANONYMOUS:
+        if caller.principal == ANONYMOUS:
             raise QkmsError(
                 "PERMISSION_DENIED",
                 "renewing a certificate requires the current one; call the main listener, which asks for it. "
                 "A node whose certificate has expired must join again with a token",
             )
-        [present] = context.auth_context()["x509_pem_cert"]
-        certificate = await self._enrolment.renew(caller.get(), present, request.csr)
+        certificate = await self._enrolment.renew(caller.principal, caller.certificate, request.csr)
         return pb.RenewCertificateResponse(
             header=self._headers.make(STALE_OK), certificate=certificate, ca_certificate=self._enrolment.ca_pem()
         )

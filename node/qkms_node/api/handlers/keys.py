@@ -1,32 +1,31 @@
 """KeyService: messages to use cases and back, nothing else."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from typing import Any
 
-import grpc.aio
-
 from qkms.v1 import key_pb2 as pb
+from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, key_fields, key_settings, messages, paging
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.watch_encoding import encoded
 from qkms_node.api.handlers.staging import StagingMethods
+from qkms_node.api.operations import read, write
 from qkms_node.config_sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import Outcome
-from qkms_node.rpc.interceptor import caller
 from qkms_node.service.freshness import LINEARIZABLE
 from qkms_node.service.keys.import_export import ImportExport
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.staging import Staging
 from qkms_node.service.keys.watch import Watch
 
-Context = grpc.aio.ServicerContext[Any, Any]
-
 MAX_GRACE_MS = 120 * 24 * 3600 * 1000
 
 
-class KeyServicer(StagingMethods):
-    """Serves qkms.v1.KeyService."""
+class KeyHandlers(StagingMethods):
+    """The operations of qkms.v1.KeyService."""
+
+    SERVICE = "KeyService"
 
     def __init__(
         self,
@@ -41,8 +40,9 @@ class KeyServicer(StagingMethods):
         self._watch = watch
         self._limits = limits
 
-    async def CreateKey(self, request: pb.CreateKeyRequest, context: Context) -> pb.CreateKeyResponse:
-        identity = mutation_request(request, request.request_id)
+    @write("keys.create")
+    async def CreateKey(self, caller: Caller, request: pb.CreateKeyRequest) -> pb.CreateKeyResponse:
+        identity = mutation_request(caller.principal, request)
         command = key_settings.new_key(identity, request, self._limits)
         outcome = await self._keys.create(command, with_version=not request.skip_initial_version)
         assert outcome.key is not None
@@ -50,40 +50,44 @@ class KeyServicer(StagingMethods):
             header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
         )
 
-    async def GetKey(self, request: pb.GetKeyRequest, context: Context) -> pb.GetKeyResponse:
+    @read("keys.get")
+    async def GetKey(self, caller: Caller, request: pb.GetKeyRequest) -> pb.GetKeyResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         key_id = fields.key_name("name", request.name)
-        record = await self._keys.get(caller.get(), key_id, wanted)
+        record = await self._keys.get(caller.principal, key_id, wanted)
         return pb.GetKeyResponse(header=self._headers.make(wanted), key=messages.key(record))
 
-    async def ListKeys(self, request: pb.ListKeysRequest, context: Context) -> pb.ListKeysResponse:
+    @read("keys.list", cost=fields.estimate_page)
+    async def ListKeys(self, caller: Caller, request: pb.ListKeysRequest) -> pb.ListKeysResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = paging.after(request, request.page_token)
         passing = key_fields.key_filter(request.filter)
-        records = await self._keys.page(caller.get(), passing, after, size, wanted)
+        records = await self._keys.page(caller.principal, passing, after, size, wanted)
         return pb.ListKeysResponse(
             header=self._headers.make(wanted),
             keys=[messages.key(r) for r in records],
             next_page_token=paging.token(request, records[-1].key_id) if len(records) == size else "",
         )
 
-    async def ListVersions(self, request: pb.ListVersionsRequest, context: Context) -> pb.ListVersionsResponse:
+    @read("keys.get", cost=fields.estimate_page)
+    async def ListVersions(self, caller: Caller, request: pb.ListVersionsRequest) -> pb.ListVersionsResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         key_id = fields.key_name("parent", request.parent)
         size = fields.page_size(request.page_size)
         after = paging.number(paging.after(request, request.page_token))
         states = key_fields.version_states(list(request.states))
-        records = await self._keys.versions(caller.get(), key_id, states, after, size, wanted)
+        records = await self._keys.versions(caller.principal, key_id, states, after, size, wanted)
         return pb.ListVersionsResponse(
             header=self._headers.make(wanted),
             versions=[messages.version(key_id, record, ids) for record, ids in records],
             next_page_token=paging.token(request, str(records[-1][0].version)) if len(records) == size else "",
         )
 
-    async def UpdateKey(self, request: pb.UpdateKeyRequest, context: Context) -> pb.UpdateKeyResponse:
+    @write("keys.update")
+    async def UpdateKey(self, caller: Caller, request: pb.UpdateKeyRequest) -> pb.UpdateKeyResponse:
         outcome = await self._keys.update(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             fields.key_name("key.name", request.key.name),
             key_settings.changes(request, self._limits),
             key_fields.revision_of("key.etag", request.key.etag),
@@ -93,23 +97,26 @@ class KeyServicer(StagingMethods):
             header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
         )
 
-    async def DisableKey(self, request: pb.DisableKeyRequest, context: Context) -> pb.DisableKeyResponse:
-        outcome = await self._switch("keys.disable", request)
+    @write("keys.disable", urgent=True)
+    async def DisableKey(self, caller: Caller, request: pb.DisableKeyRequest) -> pb.DisableKeyResponse:
+        outcome = await self._switch(caller, "keys.disable", request)
         assert outcome.key is not None
         return pb.DisableKeyResponse(
             header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
         )
 
-    async def EnableKey(self, request: pb.EnableKeyRequest, context: Context) -> pb.EnableKeyResponse:
-        outcome = await self._switch("keys.enable", request)
+    @write("keys.enable")
+    async def EnableKey(self, caller: Caller, request: pb.EnableKeyRequest) -> pb.EnableKeyResponse:
+        outcome = await self._switch(caller, "keys.enable", request)
         assert outcome.key is not None
         return pb.EnableKeyResponse(
             header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
         )
 
-    async def DeleteKey(self, request: pb.DeleteKeyRequest, context: Context) -> pb.DeleteKeyResponse:
+    @write("keys.delete")
+    async def DeleteKey(self, caller: Caller, request: pb.DeleteKeyRequest) -> pb.DeleteKeyResponse:
         outcome = await self._keys.delete(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             fields.key_name("name", request.name),
             key_fields.revision_of("etag", request.etag),
         )
@@ -118,12 +125,13 @@ class KeyServicer(StagingMethods):
             header=self._headers.make(), key=messages.key(outcome.key), replayed=outcome.replayed
         )
 
-    async def RotateKey(self, request: pb.RotateKeyRequest, context: Context) -> pb.RotateKeyResponse:
+    @write("keys.rotate")
+    async def RotateKey(self, caller: Caller, request: pb.RotateKeyRequest) -> pb.RotateKeyResponse:
         key_id = fields.key_name("name", request.name)
         if not request.expected_primary_version:
             raise InvalidField("expected_primary_version", "is needed: the primary version you believe in")
         outcome = await self._keys.rotate(
-            mutation_request(request, request.request_id), key_id, request.expected_primary_version
+            mutation_request(caller.principal, request), key_id, request.expected_primary_version
         )
         assert outcome.key is not None
         return pb.RotateKeyResponse(
@@ -133,65 +141,68 @@ class KeyServicer(StagingMethods):
             replayed=outcome.replayed,
         )
 
-    async def DisableVersion(
-        self, request: pb.DisableVersionRequest, context: Context
-    ) -> pb.DisableVersionResponse:
-        key_id, outcome = await self._change("keys.disable", request)
+    @write("keys.disable", urgent=True)
+    async def DisableVersion(self, caller: Caller, request: pb.DisableVersionRequest) -> pb.DisableVersionResponse:
+        key_id, outcome = await self._change(caller, "keys.disable", request)
         return pb.DisableVersionResponse(
             header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
         )
 
-    async def EnableVersion(self, request: pb.EnableVersionRequest, context: Context) -> pb.EnableVersionResponse:
-        key_id, outcome = await self._change("keys.enable", request)
+    @write("keys.enable")
+    async def EnableVersion(self, caller: Caller, request: pb.EnableVersionRequest) -> pb.EnableVersionResponse:
+        key_id, outcome = await self._change(caller, "keys.enable", request)
         return pb.EnableVersionResponse(
             header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
         )
 
-    async def RestoreVersion(
-        self, request: pb.RestoreVersionRequest, context: Context
-    ) -> pb.RestoreVersionResponse:
-        key_id, outcome = await self._change("keys.restore", request)
+    @write("keys.restore")
+    async def RestoreVersion(self, caller: Caller, request: pb.RestoreVersionRequest) -> pb.RestoreVersionResponse:
+        key_id, outcome = await self._change(caller, "keys.restore", request)
         return pb.RestoreVersionResponse(
             header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
         )
 
+    @write("keys.compromise", urgent=True)
     async def CompromiseVersion(
-        self, request: pb.CompromiseVersionRequest, context: Context
+        self, caller: Caller, request: pb.CompromiseVersionRequest
     ) -> pb.CompromiseVersionResponse:
         key_id, number = fields.version_name("name", request.name)
-        identity = mutation_request(request, request.request_id)
+        identity = mutation_request(caller.principal, request)
         outcome = await self._keys.compromise(identity, key_id, number, key_fields.reason(request.reason))
         return pb.CompromiseVersionResponse(
             header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
         )
 
-    async def DestroyVersion(
-        self, request: pb.DestroyVersionRequest, context: Context
-    ) -> pb.DestroyVersionResponse:
+    @write("keys.destroy")
+    async def DestroyVersion(self, caller: Caller, request: pb.DestroyVersionRequest) -> pb.DestroyVersionResponse:
         key_id, number = fields.version_name("name", request.name)
         grace_ms = self._limits.default_destroy_grace_ms
         if request.HasField("grace"):
             grace_ms = fields.milliseconds("grace", request.grace, 0, MAX_GRACE_MS)
-        outcome = await self._keys.destroy(mutation_request(request, request.request_id), key_id, number, grace_ms)
+        outcome = await self._keys.destroy(mutation_request(caller.principal, request), key_id, number, grace_ms)
         return pb.DestroyVersionResponse(
             header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
         )
 
-    async def WatchKeys(self, request: pb.WatchKeysRequest, context: Context) -> AsyncIterator[Any]:
+    @read("keys.watch")
+    async def WatchKeys(self, caller: Caller, request: pb.WatchKeysRequest) -> AsyncGenerator[Any]:
         # Serialized responses, which the server passes on as they are.
         key_id = fields.key_name("name", request.name) if request.name else ""
-        async for delivery in self._watch.watch(caller.get(), key_id, request.resume_token):
+        async for delivery in self._watch.watch(caller.principal, key_id, request.resume_token):
             yield encoded(self._headers.make(self._watch.consistency), delivery)
 
     async def _change(
         self,
+        caller: Caller,
         action: str,
         request: pb.DisableVersionRequest | pb.EnableVersionRequest | pb.RestoreVersionRequest,
     ) -> tuple[str, Outcome]:
         key_id, number = fields.version_name("name", request.name)
-        identity = mutation_request(request, request.request_id)
+        identity = mutation_request(caller.principal, request)
         return key_id, await self._keys.change(action, identity, key_id, number)
 
-    async def _switch(self, action: str, request: pb.DisableKeyRequest | pb.EnableKeyRequest) -> Outcome:
+    async def _switch(
+        self, caller: Caller, action: str, request: pb.DisableKeyRequest | pb.EnableKeyRequest
+    ) -> Outcome:
         key_id = fields.key_name("name", request.name)
-        return await self._keys.switch(action, mutation_request(request, request.request_id), key_id)
+        return await self._keys.switch(action, mutation_request(caller.principal, request), key_id)

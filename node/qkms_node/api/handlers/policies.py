@@ -1,36 +1,33 @@
 """PolicyService: messages to use cases and back, nothing else."""
 
-from typing import Any
-
-import grpc.aio
-
 from qkms.v1 import policy_pb2 as pb
-from qkms.v1 import policy_pb2_grpc
 from qkms_node.access.policy import Call
+from qkms_node.api.caller import Caller
 from qkms_node.api.convert import access_fields as own
 from qkms_node.api.convert import access_messages as messages
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.handlers.tokens import MAX_TTL_MS, MIN_TTL_MS, TokenMethods
+from qkms_node.api.operations import read, write
 from qkms_node.ledger import commands as c
-from qkms_node.rpc.interceptor import caller
 from qkms_node.service.access import Access
 from qkms_node.service.freshness import LINEARIZABLE
 from qkms_node.service.tokens import Tokens
 
-Context = grpc.aio.ServicerContext[Any, Any]
 
+class PolicyHandlers(TokenMethods):
+    """The operations of qkms.v1.PolicyService."""
 
-class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
-    """Serves qkms.v1.PolicyService."""
+    SERVICE = "PolicyService"
 
     def __init__(self, access: Access, tokens: Tokens, headers: Headers) -> None:
         super().__init__(tokens, headers)
         self._access = access
 
-    async def CreatePolicy(self, request: pb.CreatePolicyRequest, context: Context) -> pb.CreatePolicyResponse:
+    @write("policies.create", urgent=True)
+    async def CreatePolicy(self, caller: Caller, request: pb.CreatePolicyRequest) -> pb.CreatePolicyResponse:
         command = c.CreatePolicy(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             fields.key_id("policy_id", request.policy_id),
             own.description(request.description),
             own.rules(request.rules),
@@ -41,9 +38,10 @@ class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
             header=self._headers.make(), policy=messages.policy(outcome.policy), replayed=outcome.replayed
         )
 
-    async def UpdatePolicy(self, request: pb.UpdatePolicyRequest, context: Context) -> pb.UpdatePolicyResponse:
+    @write("policies.update", urgent=True)
+    async def UpdatePolicy(self, caller: Caller, request: pb.UpdatePolicyRequest) -> pb.UpdatePolicyResponse:
         command = c.UpdatePolicy(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             own.resource("name", "policies", request.name),
             own.etag(request.etag),
             own.description(request.description),
@@ -55,32 +53,36 @@ class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
             header=self._headers.make(), policy=messages.policy(outcome.policy), replayed=outcome.replayed
         )
 
-    async def DeletePolicy(self, request: pb.DeletePolicyRequest, context: Context) -> pb.DeletePolicyResponse:
-        identity = mutation_request(request, request.request_id)
+    @write("policies.delete", urgent=True)
+    async def DeletePolicy(self, caller: Caller, request: pb.DeletePolicyRequest) -> pb.DeletePolicyResponse:
+        identity = mutation_request(caller.principal, request)
         command = c.DeletePolicy(identity, own.resource("name", "policies", request.name), own.etag(request.etag))
         outcome = await self._access.change("policies.delete", command)
         return pb.DeletePolicyResponse(header=self._headers.make(), replayed=outcome.replayed)
 
-    async def GetPolicy(self, request: pb.GetPolicyRequest, context: Context) -> pb.GetPolicyResponse:
+    @read("policies.get", urgent=True)
+    async def GetPolicy(self, caller: Caller, request: pb.GetPolicyRequest) -> pb.GetPolicyResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         identifier = own.resource("name", "policies", request.name)
-        record = await self._access.policy(caller.get(), identifier, wanted)
+        record = await self._access.policy(caller.principal, identifier, wanted)
         return pb.GetPolicyResponse(header=self._headers.make(wanted), policy=messages.policy(record))
 
-    async def ListPolicies(self, request: pb.ListPoliciesRequest, context: Context) -> pb.ListPoliciesResponse:
+    @read("policies.list", cost=fields.estimate_page)
+    async def ListPolicies(self, caller: Caller, request: pb.ListPoliciesRequest) -> pb.ListPoliciesResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = fields.key_id("page_token", request.page_token) if request.page_token else ""
-        records = await self._access.policies(caller.get(), after, size, wanted)
+        records = await self._access.policies(caller.principal, after, size, wanted)
         return pb.ListPoliciesResponse(
             header=self._headers.make(wanted),
             policies=[messages.policy(record) for record in records],
             next_page_token=records[-1].policy_id if len(records) == size else "",
         )
 
-    async def CreateRole(self, request: pb.CreateRoleRequest, context: Context) -> pb.CreateRoleResponse:
+    @write("roles.create", urgent=True)
+    async def CreateRole(self, caller: Caller, request: pb.CreateRoleRequest) -> pb.CreateRoleResponse:
         command = c.CreateRole(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             fields.key_id("role_id", request.role_id),
             own.description(request.description),
             own.principals(request.principals),
@@ -92,9 +94,10 @@ class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
             header=self._headers.make(), role=messages.role(outcome.role), replayed=outcome.replayed
         )
 
-    async def UpdateRole(self, request: pb.UpdateRoleRequest, context: Context) -> pb.UpdateRoleResponse:
+    @write("roles.update", urgent=True)
+    async def UpdateRole(self, caller: Caller, request: pb.UpdateRoleRequest) -> pb.UpdateRoleResponse:
         command = c.UpdateRole(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             own.resource("name", "roles", request.name),
             own.etag(request.etag),
             own.description(request.description),
@@ -107,32 +110,36 @@ class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
             header=self._headers.make(), role=messages.role(outcome.role), replayed=outcome.replayed
         )
 
-    async def DeleteRole(self, request: pb.DeleteRoleRequest, context: Context) -> pb.DeleteRoleResponse:
-        identity = mutation_request(request, request.request_id)
+    @write("roles.delete", urgent=True)
+    async def DeleteRole(self, caller: Caller, request: pb.DeleteRoleRequest) -> pb.DeleteRoleResponse:
+        identity = mutation_request(caller.principal, request)
         command = c.DeleteRole(identity, own.resource("name", "roles", request.name), own.etag(request.etag))
         outcome = await self._access.change("roles.delete", command)
         return pb.DeleteRoleResponse(header=self._headers.make(), replayed=outcome.replayed)
 
-    async def GetRole(self, request: pb.GetRoleRequest, context: Context) -> pb.GetRoleResponse:
+    @read("roles.get", urgent=True)
+    async def GetRole(self, caller: Caller, request: pb.GetRoleRequest) -> pb.GetRoleResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         identifier = own.resource("name", "roles", request.name)
-        record = await self._access.role(caller.get(), identifier, wanted)
+        record = await self._access.role(caller.principal, identifier, wanted)
         return pb.GetRoleResponse(header=self._headers.make(wanted), role=messages.role(record))
 
-    async def ListRoles(self, request: pb.ListRolesRequest, context: Context) -> pb.ListRolesResponse:
+    @read("roles.list", cost=fields.estimate_page)
+    async def ListRoles(self, caller: Caller, request: pb.ListRolesRequest) -> pb.ListRolesResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = fields.key_id("page_token", request.page_token) if request.page_token else ""
-        records = await self._access.roles(caller.get(), after, size, wanted)
+        records = await self._access.roles(caller.principal, after, size, wanted)
         return pb.ListRolesResponse(
             header=self._headers.make(wanted),
             roles=[messages.role(record) for record in records],
             next_page_token=records[-1].role_id if len(records) == size else "",
         )
 
-    async def CreateTenant(self, request: pb.CreateTenantRequest, context: Context) -> pb.CreateTenantResponse:
+    @write("tenants.create")
+    async def CreateTenant(self, caller: Caller, request: pb.CreateTenantRequest) -> pb.CreateTenantResponse:
         command = c.CreateTenant(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             own.tenant_id("tenant_id", request.tenant_id),
             own.description(request.description),
             own.principals(request.principals, needed=False),
@@ -148,9 +155,10 @@ class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
             replayed=outcome.replayed,
         )
 
-    async def UpdateTenant(self, request: pb.UpdateTenantRequest, context: Context) -> pb.UpdateTenantResponse:
+    @write("tenants.update")
+    async def UpdateTenant(self, caller: Caller, request: pb.UpdateTenantRequest) -> pb.UpdateTenantResponse:
         command = c.UpdateTenant(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             own.resource("name", "tenants", request.name),
             own.etag(request.etag),
             own.description(request.description),
@@ -167,32 +175,36 @@ class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
             replayed=outcome.replayed,
         )
 
-    async def DeleteTenant(self, request: pb.DeleteTenantRequest, context: Context) -> pb.DeleteTenantResponse:
-        identity = mutation_request(request, request.request_id)
+    @write("tenants.delete")
+    async def DeleteTenant(self, caller: Caller, request: pb.DeleteTenantRequest) -> pb.DeleteTenantResponse:
+        identity = mutation_request(caller.principal, request)
         command = c.DeleteTenant(identity, own.resource("name", "tenants", request.name), own.etag(request.etag))
         outcome = await self._access.change("tenants.delete", command)
         return pb.DeleteTenantResponse(header=self._headers.make(), replayed=outcome.replayed)
 
-    async def GetTenant(self, request: pb.GetTenantRequest, context: Context) -> pb.GetTenantResponse:
+    @read("tenants.get")
+    async def GetTenant(self, caller: Caller, request: pb.GetTenantRequest) -> pb.GetTenantResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         identifier = own.resource("name", "tenants", request.name)
-        record = await self._access.tenant(caller.get(), identifier, wanted)
+        record = await self._access.tenant(caller.principal, identifier, wanted)
         return pb.GetTenantResponse(header=self._headers.make(wanted), tenant=messages.tenant(record))
 
-    async def ListTenants(self, request: pb.ListTenantsRequest, context: Context) -> pb.ListTenantsResponse:
+    @read("tenants.list", cost=fields.estimate_page)
+    async def ListTenants(self, caller: Caller, request: pb.ListTenantsRequest) -> pb.ListTenantsResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = fields.key_id("page_token", request.page_token) if request.page_token else ""
-        records = await self._access.tenants(caller.get(), after, size, wanted)
+        records = await self._access.tenants(caller.principal, after, size, wanted)
         return pb.ListTenantsResponse(
             header=self._headers.make(wanted),
             tenants=[messages.tenant(record) for record in records],
             next_page_token=records[-1].record.tenant_id if len(records) == size else "",
         )
 
-    async def CreateGrant(self, request: pb.CreateGrantRequest, context: Context) -> pb.CreateGrantResponse:
+    @write("grants.create")
+    async def CreateGrant(self, caller: Caller, request: pb.CreateGrantRequest) -> pb.CreateGrantResponse:
         command = c.CreateGrant(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             fields.uuid_text("grant_id", request.grant_id),
             own.principal("grantee", request.grantee),
             own.lent_actions(request.actions),
@@ -206,24 +218,27 @@ class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
             header=self._headers.make(), grant=messages.grant(outcome.grant), replayed=outcome.replayed
         )
 
-    async def RevokeGrant(self, request: pb.RevokeGrantRequest, context: Context) -> pb.RevokeGrantResponse:
+    @write("grants.revoke", urgent=True)
+    async def RevokeGrant(self, caller: Caller, request: pb.RevokeGrantRequest) -> pb.RevokeGrantResponse:
         grant_id = fields.uuid_text("name", request.name.removeprefix("grants/"))
-        identity = mutation_request(request, request.request_id)
+        identity = mutation_request(caller.principal, request)
         outcome = await self._access.revoke_grant(c.RevokeGrant(identity, grant_id))
         return pb.RevokeGrantResponse(header=self._headers.make(), replayed=outcome.replayed)
 
-    async def ListGrants(self, request: pb.ListGrantsRequest, context: Context) -> pb.ListGrantsResponse:
+    @read("grants.list", cost=fields.estimate_page)
+    async def ListGrants(self, caller: Caller, request: pb.ListGrantsRequest) -> pb.ListGrantsResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = fields.uuid_text("page_token", request.page_token) if request.page_token else ""
-        records = await self._access.grants(caller.get(), after, size, wanted)
+        records = await self._access.grants(caller.principal, after, size, wanted)
         return pb.ListGrantsResponse(
             header=self._headers.make(wanted),
             grants=[messages.grant(record) for record in records],
             next_page_token=records[-1].grant_id if len(records) == size else "",
         )
 
-    async def ExplainPolicy(self, request: pb.ExplainPolicyRequest, context: Context) -> pb.ExplainPolicyResponse:
+    @read("policies.explain")
+    async def ExplainPolicy(self, caller: Caller, request: pb.ExplainPolicyRequest) -> pb.ExplainPolicyResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         call = Call(
             own.principal("principal", request.principal),
@@ -232,6 +247,6 @@ class PolicyServicer(TokenMethods, policy_pb2_grpc.PolicyServiceServicer):
             frozenset(own.context_keys("context_keys", request.context_keys)),
             fields.grade("grade", request.grade),
         )
-        response = messages.explanation(await self._access.explain(caller.get(), call, wanted))
+        response = messages.explanation(await self._access.explain(caller.principal, call, wanted))
         response.header.CopyFrom(self._headers.make(wanted))
         return response

@@ -1,30 +1,26 @@
 """Implements the methods of ClusterService for seals, recovery and backups."""
 
-from collections.abc import AsyncIterator
-from typing import Any
-
-import grpc.aio
+from collections.abc import AsyncGenerator
 
 from qkms.errors import CryptoError
 from qkms.kem import HybridPublicKey
 from qkms.passphrase import Argon2Parameters
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1.common_pb2 import ResponseHeader
+from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.mapping import timestamp
+from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import SetRecovery
-from qkms_node.rpc.interceptor import caller
-from qkms_node.service.cluster.backup import Backup, BackupKey
+from qkms_node.service.cluster.backup import MESSAGE_BYTES, Backup, BackupKey
 from qkms_node.service.cluster.restore import Restore
 from qkms_node.service.cluster.status import Cluster
 from qkms_node.service.freshness import LINEARIZABLE, STALE_OK
 from qkms_node.service.proposer import request as make_request
 from qkms_node.service.root_epochs.node_seal import NodeSeal, SealView
 from qkms_node.service.root_epochs.recovery import Recovery
-
-Context = grpc.aio.ServicerContext[Any, Any]
 
 MAX_SECRET_BYTES = 4096
 
@@ -40,36 +36,39 @@ def seal_status(view: SealView) -> pb.SealStatus:
     )
 
 
-class SealMethods:
+class SealMethods(Handlers):
     """Seal and Unseal."""
 
     _sealing: NodeSeal
     _headers: Headers
 
-    async def Seal(self, request: pb.SealRequest, context: Context) -> pb.SealResponse:
-        changed = await self._sealing.seal(caller.get(), request.even_if_last)
+    @write("seal.seal", urgent=True)
+    async def Seal(self, caller: Caller, request: pb.SealRequest) -> pb.SealResponse:
+        changed = await self._sealing.seal(caller.principal, request.even_if_last)
         return pb.SealResponse(
             header=self._headers.make(STALE_OK), seal=seal_status(self._sealing.view()), changed=changed
         )
 
-    async def Unseal(self, request: pb.UnsealRequest, context: Context) -> pb.UnsealResponse:
+    @write("seal.unseal")
+    async def Unseal(self, caller: Caller, request: pb.UnsealRequest) -> pb.UnsealResponse:
         if len(request.secret) > MAX_SECRET_BYTES:
             raise InvalidField("secret", f"has {len(request.secret)} bytes; the maximum is {MAX_SECRET_BYTES}")
-        changed = await self._sealing.unseal(caller.get(), request.secret)
+        changed = await self._sealing.unseal(caller.principal, request.secret)
         return pb.UnsealResponse(
             header=self._headers.make(STALE_OK), seal=seal_status(self._sealing.view()), changed=changed
         )
 
 
-class RecoveryMethods:
+class RecoveryMethods(Handlers):
     """GetRecovery, SetRecovery, OpenRecovery."""
 
     _recovery: Recovery
     _cluster: Cluster
     _headers: Headers
 
-    async def GetRecovery(self, request: pb.GetRecoveryRequest, context: Context) -> pb.GetRecoveryResponse:
-        view = self._recovery.get(caller.get())
+    @read("recovery.get")
+    async def GetRecovery(self, caller: Caller, request: pb.GetRecoveryRequest) -> pb.GetRecoveryResponse:
+        view = self._recovery.get(caller.principal)
         response = pb.GetRecoveryResponse(
             header=self._headers.make(STALE_OK),
             roots=[pb.RecoverableRoot(epoch=e, sealed=s) for e, s in sorted(view.sealed_roots.items())],
@@ -91,10 +90,11 @@ class RecoveryMethods:
             response.node_key.CopyFrom(pb.HybridPublicKey(mlkem=view.node_key.mlkem, x25519=view.node_key.x25519))
         return response
 
-    async def SetRecovery(self, request: pb.SetRecoveryRequest, context: Context) -> pb.SetRecoveryResponse:
+    @write("recovery.set")
+    async def SetRecovery(self, caller: Caller, request: pb.SetRecoveryRequest) -> pb.SetRecoveryResponse:
         wanted = request.recovery
         command = SetRecovery(
-            request=mutation_request(request, request.request_id),
+            request=mutation_request(caller.principal, request),
             set_id=_set_id("recovery.set_id", wanted.set_id),
             expected_set=request.expected_set_id,
             threshold=wanted.threshold,
@@ -105,35 +105,38 @@ class RecoveryMethods:
         outcome = await self._recovery.set(command)
         return pb.SetRecoveryResponse(header=self._headers.make(), replayed=outcome.replayed)
 
-    async def OpenRecovery(self, request: pb.OpenRecoveryRequest, context: Context) -> pb.OpenRecoveryResponse:
+    @write("recovery.open")
+    async def OpenRecovery(self, caller: Caller, request: pb.OpenRecoveryRequest) -> pb.OpenRecoveryResponse:
         sealed = {root.epoch: root.sealed for root in request.roots}
-        held = self._recovery.open(caller.get(), _set_id("set_id", request.set_id), sealed)
+        held = self._recovery.open(caller.principal, _set_id("set_id", request.set_id), sealed)
         return pb.OpenRecoveryResponse(header=self._headers.make(STALE_OK), open_epochs=held)
 
 
-class BackupMethods:
+class BackupMethods(Handlers):
     """Backup and RestoreBackup."""
 
     _backup: Backup
     _restore: Restore
     _headers: Headers
 
-    async def Backup(self, request: pb.BackupRequest, context: Context) -> AsyncIterator[pb.BackupResponse]:
+    @read("backup.save", cost=lambda _: 2 * MESSAGE_BYTES)
+    async def Backup(self, caller: Caller, request: pb.BackupRequest) -> AsyncGenerator[pb.BackupResponse]:
         if request.HasField("passphrase"):
             key = _passphrase_key(request.passphrase)
         else:
             set_id = _set_id("recovery_set_id", request.recovery_set_id)
-            key = self._backup.recovery_key(caller.get(), set_id)
+            key = self._backup.recovery_key(caller.principal, set_id)
         header: ResponseHeader | None = None
-        async for data, last in self._backup.save(caller.get(), key):
+        async for data, last in self._backup.save(caller.principal, key):
             first = header is None
             header = header or self._headers.make(LINEARIZABLE)
             yield pb.BackupResponse(header=header if first else None, data=data, last=last)
 
-    async def RestoreBackup(self, request: pb.RestoreBackupRequest, context: Context) -> pb.RestoreBackupResponse:
+    @write("backup.restore")
+    async def RestoreBackup(self, caller: Caller, request: pb.RestoreBackupRequest) -> pb.RestoreBackupResponse:
         restore_id = fields.restore_id(request.restore_id)
         # Only the last part changes keys, so the restore_id identifies the request.
-        identity = make_request(restore_id, caller.get(), "RestoreBackup", restore_id.encode())
+        identity = make_request(restore_id, caller.principal, "RestoreBackup", restore_id.encode())
         restored = await self._restore.take(
             identity, restore_id, request.sealed_file_key, request.offset, request.data, request.last
         )

@@ -1,25 +1,19 @@
 """Implements the methods of KeyService for staged versions, import and export."""
 
-from typing import Any
-
-import grpc.aio
-
 from qkms.v1 import key_pb2 as pb
-from qkms.v1 import key_pb2_grpc
+from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, key_fields, messages
 from qkms_node.api.convert.header import Headers, mutation_request
+from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import Outcome
-from qkms_node.rpc.interceptor import caller
 from qkms_node.service.freshness import LINEARIZABLE
 from qkms_node.service.keys.import_export import ImportExport
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.staging import Staging
 
-Context = grpc.aio.ServicerContext[Any, Any]
 
-
-class StagingMethods(key_pb2_grpc.KeyServiceServicer):
+class StagingMethods(Handlers):
     """StageVersion, ValidateVersion, ActivateVersion, AbortVersion, import and export."""
 
     def __init__(self, keys: Keys, staging: Staging, import_export: ImportExport, headers: Headers) -> None:
@@ -28,30 +22,33 @@ class StagingMethods(key_pb2_grpc.KeyServiceServicer):
         self._import_export = import_export
         self._headers = headers
 
-    async def StageVersion(self, request: pb.StageVersionRequest, context: Context) -> pb.StageVersionResponse:
+    @write("keys.stage")
+    async def StageVersion(self, caller: Caller, request: pb.StageVersionRequest) -> pb.StageVersionResponse:
         key_id = fields.key_name("name", request.name)
-        outcome = await self._staging.stage(mutation_request(request, request.request_id), key_id)
+        outcome = await self._staging.stage(mutation_request(caller.principal, request), key_id)
         return pb.StageVersionResponse(
             header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
         )
 
+    @write("keys.validate")
     async def ValidateVersion(
-        self, request: pb.ValidateVersionRequest, context: Context
+        self, caller: Caller, request: pb.ValidateVersionRequest
     ) -> pb.ValidateVersionResponse:
         key_id, number = fields.version_name("name", request.name)
-        outcome = await self._staging.validate(mutation_request(request, request.request_id), key_id, number)
+        outcome = await self._staging.validate(mutation_request(caller.principal, request), key_id, number)
         return pb.ValidateVersionResponse(
             header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
         )
 
+    @write("keys.activate")
     async def ActivateVersion(
-        self, request: pb.ActivateVersionRequest, context: Context
+        self, caller: Caller, request: pb.ActivateVersionRequest
     ) -> pb.ActivateVersionResponse:
         key_id, number = fields.version_name("name", request.name)
         if not request.HasField("expected_primary_version"):
             raise InvalidField("expected_primary_version", "is required; set the current primary version, or 0")
         outcome = await self._staging.activate(
-            mutation_request(request, request.request_id), key_id, number, request.expected_primary_version
+            mutation_request(caller.principal, request), key_id, number, request.expected_primary_version
         )
         assert outcome.key is not None
         return pb.ActivateVersionResponse(
@@ -62,21 +59,23 @@ class StagingMethods(key_pb2_grpc.KeyServiceServicer):
             already_active=not outcome.changed,
         )
 
-    async def AbortVersion(self, request: pb.AbortVersionRequest, context: Context) -> pb.AbortVersionResponse:
+    @write("keys.abort")
+    async def AbortVersion(self, caller: Caller, request: pb.AbortVersionRequest) -> pb.AbortVersionResponse:
         key_id, number = fields.version_name("name", request.name)
-        identity = mutation_request(request, request.request_id)
+        identity = mutation_request(caller.principal, request)
         outcome = await self._staging.abort(identity, key_id, number, key_fields.reason(request.reason))
         return pb.AbortVersionResponse(
             header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
         )
 
+    @write("keys.import")
     async def GetImportParameters(
-        self, request: pb.GetImportParametersRequest, context: Context
+        self, caller: Caller, request: pb.GetImportParametersRequest
     ) -> pb.GetImportParametersResponse:
         key_id = fields.key_name("name", request.name)
         method = key_fields.method(request.method)
         outcome = await self._import_export.open_import(
-            mutation_request(request, request.request_id), key_id, method
+            mutation_request(caller.principal, request), key_id, method
         )
         assert outcome.wrapping is not None
         return pb.GetImportParametersResponse(
@@ -85,21 +84,23 @@ class StagingMethods(key_pb2_grpc.KeyServiceServicer):
             replayed=outcome.replayed,
         )
 
-    async def ImportVersion(self, request: pb.ImportVersionRequest, context: Context) -> pb.ImportVersionResponse:
+    @write("keys.import")
+    async def ImportVersion(self, caller: Caller, request: pb.ImportVersionRequest) -> pb.ImportVersionResponse:
         key_id, import_id = key_fields.import_name("name", request.name)
         wrapped = key_fields.wrapped(request.wrapped_material)
-        identity = mutation_request(request, request.request_id)
+        identity = mutation_request(caller.principal, request)
         outcome = await self._import_export.import_version(identity, key_id, import_id, wrapped)
         return pb.ImportVersionResponse(
             header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
         )
 
-    async def ExportVersion(self, request: pb.ExportVersionRequest, context: Context) -> pb.ExportVersionResponse:
+    @read("keys.export")
+    async def ExportVersion(self, caller: Caller, request: pb.ExportVersionRequest) -> pb.ExportVersionResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         key_id, number = fields.version_name("name", request.name)
         method = key_fields.method(request.method)
         wrapped, version = await self._import_export.export(
-            caller.get(), key_id, number, method, request.public_key, wanted
+            caller.principal, key_id, number, method, request.public_key, wanted
         )
         return pb.ExportVersionResponse(
             header=self._headers.make(wanted),

@@ -1,37 +1,33 @@
 """The methods of PolicyService for access tokens: messages to use cases and back."""
 
-from typing import Any
-
-import grpc.aio
-
 from qkms.v1 import policy_pb2 as pb
+from qkms_node.api.caller import Caller
 from qkms_node.api.convert import access_fields as own
 from qkms_node.api.convert import access_messages as messages
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers, mutation_request
+from qkms_node.api.operations import Handlers, read, write
 from qkms_node.ledger import commands as c
-from qkms_node.rpc.interceptor import caller
 from qkms_node.service.freshness import LINEARIZABLE
 from qkms_node.service.tokens import Tokens, token_id
-
-Context = grpc.aio.ServicerContext[Any, Any]
 
 MIN_TTL_MS = 1_000
 MAX_TTL_MS = 30 * 24 * 3600 * 1000
 
 
-class TokenMethods:
-    """A part of PolicyServicer."""
+class TokenMethods(Handlers):
+    """A part of PolicyHandlers."""
 
     def __init__(self, tokens: Tokens, headers: Headers) -> None:
         self._tokens = tokens
         self._headers = headers
 
-    async def CreateToken(self, request: pb.CreateTokenRequest, context: Context) -> pb.CreateTokenResponse:
+    @write()
+    async def CreateToken(self, caller: Caller, request: pb.CreateTokenRequest) -> pb.CreateTokenResponse:
         command = c.CreateToken(
-            mutation_request(request, request.request_id),
+            mutation_request(caller.principal, request),
             token_id(fields.sized("token_hash", request.token_hash, 32)),
-            own.principal("principal", request.principal, caller.get()),
+            own.principal("principal", request.principal, caller.principal),
             fields.milliseconds("ttl", request.ttl, MIN_TTL_MS, MAX_TTL_MS),
         )
         outcome = await self._tokens.create(command)
@@ -40,25 +36,28 @@ class TokenMethods:
             header=self._headers.make(), token=messages.token(outcome.token), replayed=outcome.replayed
         )
 
-    async def RenewToken(self, request: pb.RenewTokenRequest, context: Context) -> pb.RenewTokenResponse:
+    @write()
+    async def RenewToken(self, caller: Caller, request: pb.RenewTokenRequest) -> pb.RenewTokenResponse:
         ttl_ms = fields.milliseconds("ttl", request.ttl, MIN_TTL_MS, MAX_TTL_MS) if request.HasField("ttl") else 0
-        identity = mutation_request(request, request.request_id)
+        identity = mutation_request(caller.principal, request)
         outcome = await self._tokens.change(c.RenewToken(identity, own.token_name("name", request.name), ttl_ms))
         assert outcome.token is not None
         return pb.RenewTokenResponse(
             header=self._headers.make(), token=messages.token(outcome.token), replayed=outcome.replayed
         )
 
-    async def RevokeToken(self, request: pb.RevokeTokenRequest, context: Context) -> pb.RevokeTokenResponse:
-        identity = mutation_request(request, request.request_id)
+    @write(urgent=True)
+    async def RevokeToken(self, caller: Caller, request: pb.RevokeTokenRequest) -> pb.RevokeTokenResponse:
+        identity = mutation_request(caller.principal, request)
         outcome = await self._tokens.change(c.RevokeToken(identity, own.token_name("name", request.name)))
         return pb.RevokeTokenResponse(header=self._headers.make(), replayed=outcome.replayed)
 
-    async def ListTokens(self, request: pb.ListTokensRequest, context: Context) -> pb.ListTokensResponse:
+    @read("tokens.list", cost=fields.estimate_page)
+    async def ListTokens(self, caller: Caller, request: pb.ListTokensRequest) -> pb.ListTokensResponse:
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = own.token_name("page_token", request.page_token) if request.page_token else ""
-        records = await self._tokens.page(caller.get(), after, size, wanted)
+        records = await self._tokens.page(caller.principal, after, size, wanted)
         return pb.ListTokensResponse(
             header=self._headers.make(wanted),
             tokens=[messages.token(record) for record in records],

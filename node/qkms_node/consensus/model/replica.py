@@ -22,7 +22,7 @@ class Role(enum.Enum):
     LEADER = 3
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)  # not frozen: calls read it, and a frozen one takes five times as long to create
 class ReplicaStatus:
     """This node's view of consensus at one moment.
 

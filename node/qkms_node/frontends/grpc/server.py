@@ -1,70 +1,128 @@
-"""The gRPC listeners: the main one with mutual TLS, and one where new nodes request their first certificate.
+"""The grpcio listeners: the main one with mutual TLS, and one where new nodes request their first certificate.
 
-Both reload their certificate files when they change (`server_credentials`).
+Both reload their certificate files when they change (`credentials`).
 """
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
 
 import grpc
 import grpc.aio
+from grpc_health.v1 import health, health_pb2
+from grpc_reflection.v1alpha import reflection, reflection_pb2
 
+from qkms import tls
+from qkms.addresses import split_address
+from qkms.carrying import CRYPTO_GROUP, CRYPTO_PORT, SERVICE
+from qkms.tls_reload import Reloader
+from qkms.v1 import enrol_pb2
+from qkms_node.api.catalog import SERVICES, Api
 from qkms_node.config import Config
 from qkms_node.descriptors import most_connections
+from qkms_node.frontends.grpc.callers import Callers, CertifiedCallers
 from qkms_node.frontends.grpc.credentials import RenewedCertificates
-from qkms_node.rpc.expired import ExpiredCertificates
-from qkms_node.rpc.interceptor import CallInterceptor
-from qkms_node.rpc.places import RESERVED, Places
+from qkms_node.frontends.grpc.methods import STREAM_WINDOW, Methods
+from qkms_node.frontends.messages import MAX_MESSAGE_BYTES
 
-# The largest single request has a plaintext and its authenticated data, 64 KiB each.
-MAX_MESSAGE_BYTES = 512 * 1024
+HANDSHAKE_MS = 10_000
+IDLE_MS = 30 * 60_000
+AGE_MS = 24 * 3_600_000
+"""After this time a client connects again for new calls; those in progress, such as watches, continue."""
+MIN_STREAMS = 4_096
 
 ENROL_MESSAGE_BYTES = 16 * 1024
 ENROL_CALLS = 16
 ENROL_CONNECTIONS = 64
-ENROL_IDLE_MS = 10_000
-"""Anyone can open connections to this listener, so idle ones are closed after this time."""
 
 
-def make_server(
-    config: Config, calls: CallInterceptor, expired: ExpiredCertificates, places: Places
+class GrpcListeners:
+    """Bound when created. Raises OSError if an address is in use."""
+
+    def __init__(self, config: Config, api: Api, health_servicer: health.aio.HealthServicer) -> None:
+        files = config.tls
+        paths = (files.ca, files.certificate, files.private_key)
+        # `credentials` logs unusable files.
+        trust = Reloader(paths, lambda: tls.server_context([files.ca], *paths[1:]), lambda _: None)
+        self._callers = CertifiedCallers(trust)
+        self._watcher: asyncio.Task[None] | None = None
+        self._servers = [self._build_main(config, api, health_servicer)]
+        if config.enrol is not None:
+            self._servers.append(_build_enrolment(config, config.enrol.listen, api))
+
+    async def start(self) -> None:
+        """Returns when they accept calls."""
+        self._watcher = asyncio.create_task(self._callers.watch_files(), name="trust")
+        for server in self._servers:
+            await server.start()
+
+    async def stop(self, drain_s: float) -> None:
+        """Gives calls in progress `drain_s` to finish."""
+        for server in reversed(self._servers):
+            await server.stop(drain_s)
+        if self._watcher is not None:
+            self._watcher.cancel()
+
+    def _build_main(self, config: Config, api: Api, health_servicer: health.aio.HealthServicer) -> grpc.aio.Server:
+        server = _bind(
+            "rpc.listen",
+            config.rpc.listen,
+            RenewedCertificates(config.tls),
+            {
+                "max_receive_message_length": MAX_MESSAGE_BYTES,
+                "max_send_message_length": 4 * 1024 * 1024,
+                "max_allowed_incoming_connections": most_connections(),
+                "max_connection_idle_ms": IDLE_MS,
+                "max_connection_age_ms": AGE_MS,
+                # Above the limits of the pipeline: those refuse a call, while this one lets it wait unseen.
+                "max_concurrent_streams": max(MIN_STREAMS, 2 * config.limits.max_concurrent_calls),
+                "keepalive_time_ms": 30_000,
+                "http2.min_ping_interval_without_data_ms": 5_000,
+                # Otherwise the windows grow to megabytes, for every stream that is not read yet.
+                "http2.bdp_probe": 0,
+                "http2.lookahead_bytes": STREAM_WINDOW,
+            },
+        )
+        methods, operations = Methods(server, api.pipeline, self._callers), api.list_rpcs()
+        address = config.rpc.crypto_listen
+        offer = ((CRYPTO_PORT, str(split_address(address)[1])), CRYPTO_GROUP) if address else ()
+        for service in SERVICES:
+            methods.add_service(service, operations, offer if service.full_name == SERVICE else ())
+        names = (*(service.full_name for service in SERVICES), health.SERVICE_NAME, reflection.SERVICE_NAME)
+        methods.add_standard_service(health_pb2.DESCRIPTOR.services_by_name["Health"], health_servicer)
+        methods.add_standard_service(
+            reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"],
+            reflection.aio.ReflectionServicer(names),
+        )
+        return server
+
+
+def _build_enrolment(config: Config, listen: str, api: Api) -> grpc.aio.Server:
+    """It is open to unauthenticated callers, so it has tight limits."""
+    options = {
+        "max_receive_message_length": ENROL_MESSAGE_BYTES,
+        "max_allowed_incoming_connections": ENROL_CONNECTIONS,
+        "max_connection_idle_ms": HANDSHAKE_MS,
+    }
+    server = _bind("enrol.listen", listen, RenewedCertificates(config.tls, mutual=False), options, ENROL_CALLS)
+    service = enrol_pb2.DESCRIPTOR.services_by_name["EnrolService"]
+    Methods(server, api.pipeline, Callers()).add_service(service, api.list_rpcs())
+    return server
+
+
+def _bind(
+    field: str,
+    listen: str,
+    certificates: RenewedCertificates,
+    options: Mapping[str, Any],
+    calls: int | None = None,
 ) -> grpc.aio.Server:
-    """Creates a server without services, bound to the configured address. Raises OSError if that is in use."""
+    options = {"so_reuseport": 0, "server_handshake_timeout_ms": HANDSHAKE_MS, **options}
     server = grpc.aio.server(
-        interceptors=[calls, expired, places],
-        options=[
-            ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
-            ("grpc.max_send_message_length", 4 * 1024 * 1024),
-            ("grpc.so_reuseport", 0),
-            ("grpc.max_allowed_incoming_connections", most_connections()),
-            ("grpc.keepalive_time_ms", 30_000),
-            ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
-        ],
-        maximum_concurrent_rpcs=config.limits.max_concurrent_calls + RESERVED,
+        options=[(f"grpc.{name}", value) for name, value in options.items()], maximum_concurrent_rpcs=calls
     )
-    _bind(server, "rpc.listen", config.rpc.listen, RenewedCertificates(config.tls))
-    return server
-
-
-def make_enrol_server(config: Config, listen: str, calls: CallInterceptor) -> grpc.aio.Server:
-    """Creates the enrolment listener. It is open to unauthenticated callers, so it has tight limits.
-
-    `calls` must be an `anonymous` interceptor. Raises OSError if the address is in use.
-    """
-    server = grpc.aio.server(
-        interceptors=[calls],
-        options=[
-            ("grpc.max_receive_message_length", ENROL_MESSAGE_BYTES),
-            ("grpc.so_reuseport", 0),
-            ("grpc.max_allowed_incoming_connections", ENROL_CONNECTIONS),
-            ("grpc.max_connection_idle_ms", ENROL_IDLE_MS),
-            ("grpc.server_handshake_timeout_ms", ENROL_IDLE_MS),
-        ],
-        maximum_concurrent_rpcs=ENROL_CALLS,
-    )
-    _bind(server, "enrol.listen", listen, RenewedCertificates(config.tls, mutual=False))
-    return server
-
-
-def _bind(server: grpc.aio.Server, field: str, listen: str, certificates: RenewedCertificates) -> None:
     try:
         server.add_secure_port(listen, certificates.credentials())
     except RuntimeError as error:
         raise OSError(f"{field}: {listen} cannot be bound; is another process using it?") from error
+    return server

@@ -13,6 +13,10 @@ from typing import Protocol, cast
 
 import grpc
 
+from qkms_node.api.caller import Caller
+from qkms_node.api.errors import rich_status, status_code
+from qkms_node.api.limiter import Budget
+from qkms_node.errors import QkmsError
 from qkms_node.frontends.connection import Served
 from qkms_node.frontends.http2.frames import (
     HEADER_BYTES,
@@ -36,9 +40,10 @@ from qkms_node.frontends.http2.frames import (
 )
 from qkms_node.frontends.http2.headers import MAX_BLOCK, Head, Headers
 from qkms_node.frontends.http2.sending import Sending, refusal
+from qkms_node.frontends.messages import MAX_MESSAGE_BYTES
 
 MAX_STREAMS = 1_000
-MAX_BODY = 512 * 1024 + 5
+MAX_BODY = MAX_MESSAGE_BYTES + 5
 STREAM_WINDOW = 1 << 20
 CONNECTION_WINDOW = 8 << 20
 MAX_UNREAD = 4 << 20
@@ -50,7 +55,7 @@ UPDATES_PER_FRAME = 4
 """Further such frames for each DATA frame sent: a peer may widen two windows after every part that it reads."""
 _LAYOUT = Flag.END_HEADERS | Flag.PADDED | Flag.PRIORITY
 """Flags that say how a HEADERS frame is laid out. Almost every request sets only END_HEADERS."""
-MAX_RESET = 256
+MAX_RESET = MAX_STREAMS
 """Reset streams that are remembered, because frames may still arrive for them."""
 
 
@@ -69,20 +74,15 @@ class Stream:
 class Calls(Protocol):
     """Handles the requests of all connections."""
 
+    budget: Budget
+    """Unfinished requests and unread responses count here."""
+
     def unserved(self, path: str) -> str:
         """Why there is no such method; empty if there is."""
         ...
 
     def begin(self, connection: "Connection", stream: Stream, body: bytes) -> None:
         """Handles a complete request; `body` is its gRPC message without the prefix."""
-        ...
-
-    def opened(self, connection: "Connection") -> None:
-        """Called for a new connection."""
-        ...
-
-    def closed(self, connection: "Connection") -> None:
-        """Called once the connection is gone."""
         ...
 
 
@@ -104,7 +104,10 @@ class Connection(Served):
         self._received = 0
         self._held: deque[tuple[Stream, bytes]] = deque()  # requests that wait until the peer reads
         self._idle_frames, self._idle_since, self._sent_before = 0, 0.0, 0
-        self._draining = self.gone = False
+        self._buffering: set[Stream] = set()  # requests that are unfinished or held
+        self._counted = 0  # in `calls.budget`
+        self._draining = self._blocked = self.gone = False
+        self.caller = Caller("crypto")
         self.transport: asyncio.Transport
 
     # Called by asyncio.
@@ -112,7 +115,7 @@ class Connection(Served):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Greets the peer."""
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are of no common type
-        self._calls.opened(self)
+        self.caller = transport.get_extra_info("caller", self.caller)
         mine = {
             Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
             Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
@@ -129,15 +132,18 @@ class Connection(Served):
             if stream.task is not None:
                 stream.task.cancel()
         self._streams.clear()
-        self._calls.closed(self)
+        self._count_bytes()
 
     def pause_writing(self) -> None:
         """Reads nothing more while the peer does not read."""
+        self._blocked = True
         if not self.transport.is_closing():
             self.transport.pause_reading()
 
     def resume_writing(self) -> None:
         """Reads on."""
+        self._blocked = False
+        self._count_bytes()
         if not self.transport.is_closing():
             self.transport.resume_reading()
 
@@ -168,6 +174,7 @@ class Connection(Served):
             self._fail(fault)
             return
         self._buffer = data[at:]
+        self._count_bytes()
 
     # Called by whoever answers.
 
@@ -184,10 +191,15 @@ class Connection(Served):
         self._sending.forget(stream.number)
         return refusal(stream.number, status.value[0], text, details)
 
+    def fail(self, stream: Stream, error: QkmsError) -> bytes:
+        """Like `refuse`, with the details of an error."""
+        return self.refuse(stream, status_code(error), error.message, rich_status(error))
+
     def write(self, data: bytes) -> None:
         """Writes frames, and closes the connection after the last call of a drain."""
         if data and not self.gone:
             self.transport.write(data)
+        self._count_bytes()
         self._finish()
 
     def drain(self) -> None:
@@ -196,6 +208,16 @@ class Connection(Served):
             self._draining = True
             self.transport.write(goaway(self._last, Code.NO_ERROR, "this node is stopping"))
             self._finish()
+
+    def _count_bytes(self) -> None:
+        """Brings the caller's budget up to date."""
+        held = self._sending.waiting_bytes + (self.transport.get_write_buffer_size() if self._blocked else 0)
+        if self._buffering:
+            self._buffering = {stream for stream in self._buffering if stream.number in self._streams}
+            held += sum(stream.size for stream in self._buffering)
+        if change := (0 if self.gone else held) - self._counted:
+            self._calls.budget.add(self.caller.principal, change)
+            self._counted += change
 
     def _finish(self) -> None:
         if self._draining and not self._streams and not self._sending.waiting_bytes:
@@ -321,6 +343,20 @@ class Connection(Served):
             self._expect_more(number_)
         elif flags & Flag.END_STREAM:
             self._complete(stream)
+        else:
+            self._keep(stream, len(content))
+
+    def _keep(self, stream: Stream, size: int) -> None:
+        """Counts a part of a request that has to wait, or refuses the request."""
+        try:
+            self._calls.budget.take(self.caller.principal, size)
+        except QkmsError as error:
+            stream.parts.clear()
+            self._write(self.fail(stream, error))
+            self._expect_more(stream.number)
+        else:
+            self._counted += size
+            self._buffering.add(stream)
 
     def _credit(self) -> None:
         """Lets the peer send more, unless requests are held: these must fit into the window."""
@@ -407,7 +443,9 @@ class Connection(Served):
             )
         elif self._held or self._sending.waiting_bytes > MAX_UNREAD:
             self._held.append((stream, body[5:]))
+            self._buffering.add(stream)
         else:
+            self._buffering.discard(stream)
             self._calls.begin(self, stream, body[5:])
 
     def _take_up(self) -> None:
@@ -415,6 +453,7 @@ class Connection(Served):
         while self._held and self._sending.waiting_bytes <= MAX_UNREAD:
             stream, body = self._held.popleft()
             if stream.number in self._streams:  # otherwise its caller has given up
+                self._buffering.discard(stream)
                 self._calls.begin(self, stream, body)
         self._credit()
 

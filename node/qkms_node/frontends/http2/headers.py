@@ -12,7 +12,6 @@ from hpack.exceptions import HPACKError
 from hpack.table import HeaderTable
 
 from qkms_node.frontends.http2.frames import Code, ConnectionFault
-from qkms_node.telemetry.traces import sent_trace_id
 
 MAX_BLOCK = 16_384
 MAX_LIST = 32_768
@@ -29,15 +28,14 @@ _SECONDS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1
 class Head:
     """The headers of a request. `fault`: why the request is malformed; empty if it is not.
 
-    `timeout_s`: the caller's deadline, None without one. `metadata`: text only, as gRPC's interceptors see it.
+    `timeout_s`: the caller's deadline, None without one.
     """
 
     path: str = ""
     is_grpc: bool = False
     timeout_s: float | None = None
     length: int | None = None
-    metadata: tuple[tuple[str, str], ...] = ()
-    trace_id: str = ""
+    traceparent: str = ""
     fault: str = ""
 
 
@@ -107,12 +105,10 @@ def checked(found: list[tuple[bytes, bytes]]) -> Head:
     if length is not None and not length.isdigit():
         return Head(fault="content-length is not a number")
     timeout = _TIMEOUT.fullmatch(plain.get(b"grpc-timeout", b""))
-    metadata = tuple((name.decode("latin-1"), value.decode("latin-1")) for name, value in plain.items())
     return Head(
         path=pseudo[b":path"].decode("latin-1"),
         is_grpc=pseudo[b":method"] == b"POST" and plain.get(b"content-type", b"").startswith(b"application/grpc"),
         timeout_s=int(timeout[1]) * _SECONDS[timeout[2]] if timeout else None,
         length=int(length) if length is not None else None,
-        metadata=metadata,
-        trace_id=sent_trace_id(metadata),
+        traceparent=plain.get(b"traceparent", b"").decode("latin-1"),
     )

@@ -1,14 +1,12 @@
 """Answers KMIP messages: one response for each operation of a request, in order."""
 
-import secrets
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
+from qkms_node.api.caller import Caller
+from qkms_node.api.handlers.kmip import Data
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.locate import parse_search
@@ -22,7 +20,6 @@ from qkms_node.frontends.kmip.names import (
     SYMMETRIC_KEY_OBJECT,
     Operation,
     Reason,
-    State,
     Tag,
     Version,
 )
@@ -31,7 +28,6 @@ from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode, encode,
 
 VERSIONS = ((2, 1), (2, 0), (1, 4), (1, 3), (1, 2), (1, 1), (1, 0))
 MAX_OPERATIONS = 100
-NONCE_BYTES, TAG_BYTES = 12, 16
 
 _REASONS = {
     "PERMISSION_DENIED": Reason.PERMISSION_DENIED,
@@ -42,6 +38,8 @@ _REASONS = {
     "INVALID_FIELD": Reason.INVALID_FIELD,
     "CIPHERTEXT_REJECTED": Reason.CRYPTOGRAPHIC_FAILURE,
     "ILLEGAL_TRANSITION": Reason.WRONG_KEY_LIFECYCLE_STATE,
+    "VERSION_STAGED": Reason.WRONG_KEY_LIFECYCLE_STATE,
+    "VERSION_COMPROMISED": Reason.WRONG_KEY_LIFECYCLE_STATE,
     "VERSION_DESTROYED": Reason.ITEM_NOT_FOUND,
     "VERSION_DISABLED": Reason.ITEM_NOT_FOUND,
     "KEY_EXISTS": Reason.NON_UNIQUE_NAME_ATTRIBUTE,
@@ -61,7 +59,7 @@ class KmipApi:
     def __init__(self, objects: Objects, version: str) -> None:
         self._objects = objects
         self._version = version
-        self._operations: dict[Operation, Callable[[str, Item, Version], Awaitable[Payload]]] = {
+        self._operations: dict[Operation, Callable[[Caller, Item, Version], Awaitable[Payload]]] = {
             Operation.CREATE: self._create,
             Operation.REGISTER: self._register,
             Operation.REKEY: self._rekey,
@@ -78,7 +76,7 @@ class KmipApi:
             Operation.DECRYPT: self._decrypt,
         }
 
-    async def answer(self, principal: str, message: bytes) -> bytes:
+    async def answer(self, caller: Caller, message: bytes) -> bytes:
         """The response to a message."""
         major, minor = 1, 0
         try:
@@ -100,9 +98,9 @@ class KmipApi:
             option = header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, STOP)
         except Malformed as error:
             return _message(major, minor, [_failed(None, Reason.INVALID_MESSAGE, str(error))])
-        return _message(major, minor, await self._each(principal, items, (major, minor), option == CONTINUE))
+        return _message(major, minor, await self._each(caller, items, (major, minor), option == CONTINUE))
 
-    async def _each(self, principal: str, items: list[Item], version: Version, goes_on: bool) -> list[Item]:
+    async def _each(self, caller: Caller, items: list[Item], version: Version, goes_on: bool) -> list[Item]:
         """The answers up to the first failure, or to all operations if the batch goes on after one.
 
         An operation that names no object uses that of the one before: KMIP's ID Placeholder.
@@ -110,7 +108,7 @@ class KmipApi:
         answers: list[Item] = []
         last: Item | None = None
         for item in items:
-            answers.append(await self._one(principal, item, version, last))
+            answers.append(await self._one(caller, item, version, last))
             payload = answers[-1].get(Tag.RESPONSE_PAYLOAD)
             if payload is None and not goes_on:
                 break
@@ -118,7 +116,7 @@ class KmipApi:
             last = uids[0] if len(uids) == 1 else None
         return answers
 
-    async def _one(self, principal: str, item: Item, version: Version, last: Item | None) -> Item:
+    async def _one(self, caller: Caller, item: Item, version: Version, last: Item | None) -> Item:
         number = item.read(Tag.OPERATION, Type.ENUMERATION, 0)
         handler = self._operations.get(number)
         if handler is None:
@@ -127,11 +125,13 @@ class KmipApi:
             payload = item.get(Tag.REQUEST_PAYLOAD) or structure(Tag.REQUEST_PAYLOAD, [])
             if number != Operation.LOCATE:
                 payload = _completed(payload, last)
-            answer = await handler(principal, payload, version)
+            answer = await handler(caller, payload, version)
         except Malformed as error:
             return _failed(item, Reason.INVALID_MESSAGE, str(error))
         except QkmsError as error:
             reason = _REASONS.get(error.code, Reason.GENERAL_FAILURE)
+            if error.metadata.get("state") == "DEACTIVATED":  # revoked, and so not gone like a disabled version
+                reason = Reason.WRONG_KEY_LIFECYCLE_STATE
             if version < (2, 0):
                 reason = _REASONS_OF_VERSION_1.get(reason, reason)
             return _failed(item, reason, f"{error.message} ({error.code})")
@@ -144,12 +144,12 @@ class KmipApi:
             ],
         )
 
-    async def _create(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _create(self, caller: Caller, payload: Item, version: Version) -> Payload:
         _require_symmetric(payload)
-        uid = await self._objects.create(principal, attributes.wanted(payload))
+        uid = await self._objects.create(caller, attributes.wanted(payload))
         return [Item(Tag.OBJECT_TYPE, Type.ENUMERATION, SYMMETRIC_KEY_OBJECT), _uid(uid)]
 
-    async def _register(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _register(self, caller: Caller, payload: Item, version: Version) -> Payload:
         _require_symmetric(payload)
         key = payload.get(Tag.SYMMETRIC_KEY)
         block = key.get(Tag.KEY_BLOCK) if key is not None else None
@@ -159,27 +159,27 @@ class KmipApi:
         material = value.read(Tag.KEY_MATERIAL, Type.BYTES, b"")
         if len(material) != KEY_BYTES:
             raise InvalidField("key material", f"must have {KEY_BYTES} bytes")
-        return [_uid(await self._objects.register(principal, material, attributes.wanted(payload)))]
+        return [_uid(await self._objects.register(caller, material, attributes.wanted(payload)))]
 
-    async def _rekey(self, principal: str, payload: Item, version: Version) -> Payload:
-        old = await self._objects.find(principal, _named(payload))
+    async def _rekey(self, caller: Caller, payload: Item, version: Version) -> Payload:
+        old = await self._objects.find(caller, _named(payload))
         inherited = replace(old.given, activated_s=int(time.time()) if old.given.activated_s else 0)
         given = attributes.wanted(payload, inherited)
-        return [_uid(await self._objects.create(principal, given, old.uid if old.given.name else ""))]
+        return [_uid(await self._objects.create(caller, given, old.uid if old.given.name else ""))]
 
-    async def _locate(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _locate(self, caller: Caller, payload: Item, version: Version) -> Payload:
         search = parse_search(payload)
-        uids = search.select(await self._objects.list_candidates(principal, search.name, search.may_match))
+        uids = search.select(await self._objects.list_candidates(caller, search.name, search.may_match))
         total = Item(Tag.LOCATED_ITEMS, Type.INTEGER, len(uids)) if version >= (1, 3) else None
         return [total, *map(_uid, uids[search.page])]
 
-    async def _get(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _get(self, caller: Caller, payload: Item, version: Version) -> Payload:
         if payload.read(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, RAW) != RAW or payload.get(
             Tag.KEY_WRAPPING_SPECIFICATION
         ):
             raise InvalidField("key format type", "must be Raw, without wrapping")
         uid = _named(payload)
-        material = Item(Tag.KEY_MATERIAL, Type.BYTES, await self._objects.material(principal, uid))
+        material = Item(Tag.KEY_MATERIAL, Type.BYTES, await self._objects.material(caller, uid))
         block = structure(
             Tag.KEY_BLOCK,
             [
@@ -192,35 +192,35 @@ class KmipApi:
         kind = Item(Tag.OBJECT_TYPE, Type.ENUMERATION, SYMMETRIC_KEY_OBJECT)
         return [kind, _uid(uid), structure(Tag.SYMMETRIC_KEY, [block])]
 
-    async def _get_attributes(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _get_attributes(self, caller: Caller, payload: Item, version: Version) -> Payload:
         uid, asked = _named(payload), attributes.asked_for(payload)
-        found = attributes.described(await self._objects.find(principal, uid))
+        found = attributes.described(await self._objects.find(caller, uid))
         if Tag.DIGEST in asked:  # only then, because it needs the key itself
-            found.append(attributes.digest(await self._objects.material(principal, uid)))
+            found.append(attributes.digest(await self._objects.material(caller, uid)))
         return [_uid(uid), *attributes.answered(found, asked, version)]
 
-    async def _get_attribute_list(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _get_attribute_list(self, caller: Caller, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
-        found = attributes.described(await self._objects.find(principal, uid))
+        found = attributes.described(await self._objects.find(caller, uid))
         return [_uid(uid), *attributes.list_references(found, version)]
 
-    async def _activate(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _activate(self, caller: Caller, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
-        await self._objects.activate(principal, uid)
+        await self._objects.activate(caller, uid)
         return [_uid(uid)]
 
-    async def _revoke(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _revoke(self, caller: Caller, payload: Item, version: Version) -> Payload:
         uid, reason = _named(payload), payload.get(Tag.REVOCATION_REASON)
         code = reason.read(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, 0) if reason is not None else 0
-        await self._objects.revoke(principal, uid, compromised=code == KEY_COMPROMISE)
+        await self._objects.revoke(caller, uid, compromised=code == KEY_COMPROMISE)
         return [_uid(uid)]
 
-    async def _destroy(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _destroy(self, caller: Caller, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
-        await self._objects.destroy(principal, uid)
+        await self._objects.destroy(caller, uid)
         return [_uid(uid)]
 
-    async def _query(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _query(self, caller: Caller, payload: Item, version: Version) -> Payload:
         asked = {item.value for item in payload.all(Tag.QUERY_FUNCTION)}
         answer: Payload = []
         if 1 in asked:
@@ -231,7 +231,7 @@ class KmipApi:
             answer.append(Item(Tag.VENDOR_IDENTIFICATION, Type.TEXT, f"qkms {self._version}"))
         return answer
 
-    async def _discover(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _discover(self, caller: Caller, payload: Item, version: Version) -> Payload:
         theirs = {
             tuple(
                 item.read(tag, Type.INTEGER, 0) for tag in (Tag.PROTOCOL_VERSION_MAJOR, Tag.PROTOCOL_VERSION_MINOR)
@@ -240,45 +240,34 @@ class KmipApi:
         }
         return [_protocol(*each) for each in VERSIONS if not theirs or each in theirs]
 
-    async def _encrypt(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _encrypt(self, caller: Caller, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
         _require_gcm(payload)
-        nonce = payload.read(Tag.IV_COUNTER_NONCE, Type.BYTES) or secrets.token_bytes(NONCE_BYTES)
-        aad = payload.read(Tag.AUTHENTICATED_ENCRYPTION_ADDITIONAL_DATA, Type.BYTES, b"")
-        if (await self._objects.find(principal, uid)).state is State.DEACTIVATED:
-            raise QkmsError("ILLEGAL_TRANSITION", f"{uid} was revoked: it decrypts, but encrypts nothing new")
-        cipher = AESGCM(await self._objects.material(principal, uid))
-        try:
-            sealed = cipher.encrypt(nonce, payload.read(Tag.DATA, Type.BYTES, b""), aad)
-        except ValueError:
-            raise InvalidField("IV/counter/nonce", "must have 8 to 128 bytes") from None
+        made = await self._objects.encrypt(caller, _read_data(uid, payload))
         return [
             _uid(uid),
-            Item(Tag.DATA, Type.BYTES, sealed[:-TAG_BYTES]),
-            Item(Tag.IV_COUNTER_NONCE, Type.BYTES, nonce),
-            Item(Tag.AUTHENTICATED_ENCRYPTION_TAG, Type.BYTES, sealed[-TAG_BYTES:]),
+            Item(Tag.DATA, Type.BYTES, made.data),
+            Item(Tag.IV_COUNTER_NONCE, Type.BYTES, made.nonce),
+            Item(Tag.AUTHENTICATED_ENCRYPTION_TAG, Type.BYTES, made.tag),
         ]
 
-    async def _decrypt(self, principal: str, payload: Item, version: Version) -> Payload:
+    async def _decrypt(self, caller: Caller, payload: Item, version: Version) -> Payload:
         uid = _named(payload)
         _require_gcm(payload)
-        data, nonce, tag, aad = (
-            payload.read(one, Type.BYTES, b"")
-            for one in (
-                Tag.DATA,
-                Tag.IV_COUNTER_NONCE,
-                Tag.AUTHENTICATED_ENCRYPTION_TAG,
-                Tag.AUTHENTICATED_ENCRYPTION_ADDITIONAL_DATA,
-            )
-        )
-        cipher = AESGCM(await self._objects.material(principal, uid))
-        try:
-            if len(tag) != TAG_BYTES:
-                raise InvalidTag
-            plaintext = cipher.decrypt(nonce, data + tag, aad)
-        except (InvalidTag, ValueError):
-            raise InvalidField("data", "does not verify: it was altered", code="CIPHERTEXT_REJECTED") from None
-        return [_uid(uid), Item(Tag.DATA, Type.BYTES, plaintext)]
+        return [
+            _uid(uid),
+            Item(Tag.DATA, Type.BYTES, await self._objects.decrypt(caller, _read_data(uid, payload))),
+        ]
+
+
+def _read_data(uid: str, payload: Item) -> Data:
+    tags = (
+        Tag.DATA,
+        Tag.AUTHENTICATED_ENCRYPTION_ADDITIONAL_DATA,
+        Tag.IV_COUNTER_NONCE,
+        Tag.AUTHENTICATED_ENCRYPTION_TAG,
+    )
+    return Data(f"keys/{uid}", *(payload.read(tag, Type.BYTES, b"") for tag in tags))
 
 
 def _message(major: int, minor: int, items: list[Item]) -> bytes:

@@ -7,17 +7,13 @@ from dataclasses import dataclass
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.names import ENCRYPT_AND_DECRYPT, TEXT_NAME, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode, encode, structure
+from qkms_node.kmip_labels import ACTIVATED, MAX_NAME, NAME, join_text, read_name, select_name, split_text
 
-PREFIX = "kmip-"
-"""Begins the key_id of every object."""
-OWNED = {"kmip": "object"}
-NAME, NAME_TYPE, MASK = "kmip-name", "kmip-name-type", "kmip-usage"
-ACTIVATED, DEACTIVATED, REPLACES = "kmip-activated", "kmip-deactivated", "kmip-replaces"
+NAME_TYPE, MASK = "kmip-name-type", "kmip-usage"
 METADATA, COMPLETE = "kmip-metadata", "kmip-complete"
 GROUP, CUSTOM = "kmip-group", "kmip-x-"
 """Labels with which an operator gives an object an Object Group or a custom attribute."""
-LABEL_CHARACTERS = 63
-MAX_NAME, MAX_METADATA_BYTES = 8 * LABEL_CHARACTERS, 2_048
+MAX_METADATA_BYTES = 2_048
 
 
 @dataclass(frozen=True)
@@ -51,7 +47,7 @@ def encode_labels(given: ClientAttributes) -> dict[str, str]:
     }
     return (
         select_name(given.name)
-        | _split(METADATA, base64.b64encode(metadata).decode())
+        | split_text(METADATA, base64.b64encode(metadata).decode())
         | {label: str(number) for label, number in numbers.items() if number}
     )
 
@@ -59,7 +55,7 @@ def encode_labels(given: ClientAttributes) -> dict[str, str]:
 def decode_labels(labels: Mapping[str, str]) -> ClientAttributes:
     """Reads the labels of an object. Raises Malformed if somebody has damaged them."""
     try:
-        stored = base64.b64decode(_join(METADATA, labels), validate=True)
+        stored = base64.b64decode(join_text(METADATA, labels), validate=True)
     except ValueError:
         raise Malformed(f"the labels {METADATA}-* are not base64") from None
     metadata = list(decode(stored).members()) if stored else []
@@ -96,25 +92,6 @@ def read_number(labels: Mapping[str, str], label: str) -> int:
         raise Malformed(f"the label {label} is not a number") from None
 
 
-def select_name(name: str) -> dict[str, str]:
-    """Returns labels that every object with this name has. An object with a longer name may have them too."""
-    return OWNED | _split(NAME, name[:MAX_NAME])
-
-
-def read_name(labels: Mapping[str, str]) -> str:
-    """Returns the whole name; empty if there is none."""
-    return _join(NAME, labels)
-
-
 def remove_name(labels: Mapping[str, str]) -> dict[str, str]:
     """Returns the labels without the name and its type."""
     return {label: value for label, value in labels.items() if not label.startswith(f"{NAME}-")}
-
-
-def _split(label: str, text: str) -> dict[str, str]:
-    starts = range(0, len(text), LABEL_CHARACTERS)
-    return {f"{label}-{number}": text[at : at + LABEL_CHARACTERS] for number, at in enumerate(starts)}
-
-
-def _join(label: str, labels: Mapping[str, str]) -> str:
-    return "".join(labels.get(f"{label}-{number}", "") for number in range(len(labels)))

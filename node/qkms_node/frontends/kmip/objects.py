@@ -6,36 +6,37 @@ and only callers that may `keys.export` get it.
 
 import asyncio
 import time
-import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.field_mask_pb2 import FieldMask
 
 from qkms.v1 import key_pb2 as pb
-from qkms.wrapping import Method, WrappingPrivateKey, wrap
+from qkms_node.api.call import new_id
+from qkms_node.api.caller import Caller
+from qkms_node.api.catalog import Api
+from qkms_node.api.handlers.kmip import VERSION, Data, Material
+from qkms_node.api.handlers.transit import ExportRequest
+from qkms_node.api.operations import Operation
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.kmip.labels import (
-    ACTIVATED,
-    DEACTIVATED,
-    PREFIX,
-    REPLACES,
     ClientAttributes,
     decode_labels,
     encode_labels,
     read_number,
     remove_name,
-    select_name,
 )
 from qkms_node.frontends.kmip.names import State
 from qkms_node.frontends.kmip.ttlv import Malformed
-from qkms_node.frontends.kmip.unique_names import ENDED, UniqueNames
-from qkms_node.rpc.local_calls import LocalCalls
+from qkms_node.kmip_labels import ACTIVATED, DEACTIVATED, PREFIX, REPLACES, select_name
 
 KEY_BYTES = 32
 CONCURRENT_READS = 16
+ENDED = frozenset({pb.DESTROYED, pb.DESTROY_SCHEDULED, pb.PRE_ACTIVATION})
+"""States without a key to get. In PRE_ACTIVATION, a Register was broken off."""
 AT_ONCE = Duration(nanos=1_000_000)
 
 
@@ -55,65 +56,63 @@ class ManagedObject:
 class Objects:
     """Creates, finds and ends objects for one caller at a time. Methods raise QkmsError."""
 
-    def __init__(self, calls: LocalCalls, names: UniqueNames) -> None:
-        self._calls = calls
-        self._names = names
+    def __init__(self, api: Api) -> None:
+        self._call = api.pipeline.call
+        self._keys, self._kmip, self._export = api.keys, api.kmip, api.transit.export
 
-    async def create(self, principal: str, given: ClientAttributes, replaces: str = "") -> str:
+    async def create(self, caller: Caller, given: ClientAttributes, replaces: str = "") -> str:
         """Creates a key, which takes over the name of the object that it `replaces`; returns its identifier."""
-        uid = f"{PREFIX}{uuid.uuid4()}"
+        uid = f"{PREFIX}{new_id()}"
         labels = encode_labels(given) | ({REPLACES: replaces} if replaces else {})
         request = pb.CreateKeyRequest(key_id=uid, algorithm=pb.AES_256_GCM, exportable=True, labels=labels)
-        await self._names.claim(principal, uid, request)
+        await self._call(caller, self._kmip.create, request)
         if replaces:
-            await self._label(principal, replaces, remove_name)
+            await self._label(caller, replaces, remove_name)
         return uid
 
-    async def register(self, principal: str, material: bytes, given: ClientAttributes) -> str:
+    async def register(self, caller: Caller, material: bytes, given: ClientAttributes) -> str:
         """Takes in a key that the caller made. It gets its labels last, so an interrupted call blocks no name."""
-        uid, labels = f"{PREFIX}{uuid.uuid4()}", encode_labels(given)
-        if given.name:
-            await self._names.require_free(principal, uid, given.name)
+        uid, labels, keys = f"{PREFIX}{new_id()}", encode_labels(given), self._keys
         creation = pb.CreateKeyRequest(
             key_id=uid,
             algorithm=pb.AES_256_GCM,
             exportable=True,
+            labels=labels,
             skip_initial_version=True,
             max_staleness=AT_ONCE,  # lets the first version become active at once
         )
-        await self._calls.change(principal, "KeyService/CreateKey", creation)
-        name = f"keys/{uid}"
-        opening = pb.GetImportParametersRequest(name=name, method=pb.MLKEM768_AES_KWP)
-        parameters = (await self._calls.change(principal, "KeyService/GetImportParameters", opening)).parameters
-        wrapped = wrap(Method.MLKEM768_AES_KWP, parameters.public_key, material, parameters.name)
-        importing = pb.ImportVersionRequest(name=parameters.name, wrapped_material=wrapped)
-        await self._calls.change(principal, "KeyService/ImportVersion", importing)
-        version = f"{name}/versions/1"
-        await self._calls.change(principal, "KeyService/ValidateVersion", pb.ValidateVersionRequest(name=version))
-        await self._calls.change(
-            principal,
-            "KeyService/ActivateVersion",
-            pb.ActivateVersionRequest(name=version, expected_primary_version=0),
+        await self._call(caller, self._kmip.create, creation)
+        name, version = f"keys/{uid}", _version_name(uid)
+        opening = pb.GetImportParametersRequest(request_id=new_id(), name=name, method=pb.MLKEM768_AES_KWP)
+        parameters = (await self._call(caller, keys.GetImportParameters, opening)).parameters
+        importing = Material(parameters.name, parameters.public_key, material, new_id())
+        await self._call(caller, self._kmip.import_material, importing)
+        await self._call(
+            caller, keys.ValidateVersion, pb.ValidateVersionRequest(request_id=new_id(), name=version)
         )
+        activation = pb.ActivateVersionRequest(request_id=new_id(), name=version, expected_primary_version=0)
+        await self._call(caller, keys.ActivateVersion, activation)
         mask = FieldMask(paths=["max_staleness", "labels"])
         try:
-            await self._names.claim(
-                principal, uid, pb.UpdateKeyRequest(key=pb.Key(name=name, labels=labels), update_mask=mask)
+            await self._call(
+                caller,
+                self._kmip.label,
+                pb.UpdateKeyRequest(key=pb.Key(name=name, labels=labels), update_mask=mask),
             )
         except QkmsError as error:
             if error.code == "KEY_EXISTS":
                 with suppress(QkmsError):  # the caller may lack the permission
-                    await self.destroy(principal, uid)
+                    await self.destroy(caller, uid)
             raise
         return uid
 
-    async def find(self, principal: str, uid: str) -> ManagedObject:
+    async def find(self, caller: Caller, uid: str) -> ManagedObject:
         """One object."""
-        key = (await self._calls.call(principal, "KeyService/GetKey", pb.GetKeyRequest(name=f"keys/{uid}"))).key
-        return await self._seen(principal, key)
+        key = (await self._call(caller, self._keys.GetKey, pb.GetKeyRequest(name=f"keys/{uid}"))).key
+        return await self._seen(caller, key)
 
     async def list_candidates(
-        self, principal: str, name: str, keep: Callable[[ManagedObject], bool]
+        self, caller: Caller, name: str, keep: Callable[[ManagedObject], bool]
     ) -> list[ManagedObject]:
         """Lists the objects that may have this name, or all if it is empty.
 
@@ -122,7 +121,7 @@ class Objects:
         request = pb.ListKeysRequest(page_size=1_000, filter=pb.KeyFilter(labels=select_name(name)))
         keys: list[pb.Key] = []
         while True:
-            page = await self._calls.call(principal, "KeyService/ListKeys", request)
+            page = await self._call(caller, self._keys.ListKeys, request)
             keys += page.keys
             request.page_token = page.next_page_token
             if not request.page_token:
@@ -132,62 +131,74 @@ class Objects:
         keys = [key for key in keys if key.name not in replaced and keep(_build_object(key))]
         found = []
         for at in range(0, len(keys), CONCURRENT_READS):
-            found += await asyncio.gather(
-                *(self._seen(principal, key) for key in keys[at : at + CONCURRENT_READS])
-            )
+            found += await asyncio.gather(*(self._seen(caller, key) for key in keys[at : at + CONCURRENT_READS]))
         return found
 
-    async def material(self, principal: str, uid: str) -> bytes:
+    async def material(self, caller: Caller, uid: str) -> bytes:
         """The key itself."""
-        private = WrappingPrivateKey.generate(Method.MLKEM768_AES_KWP)
-        request = pb.ExportVersionRequest(
-            name=f"keys/{uid}/versions/1", method=pb.MLKEM768_AES_KWP, public_key=private.public
-        )
-        response = await self._calls.call(principal, "KeyService/ExportVersion", request)
-        return private.unwrap(response.wrapped_material, request.name)
+        return await self._call(caller, self._export, ExportRequest(_version_name(uid)))
 
-    async def activate(self, principal: str, uid: str) -> None:
+    async def encrypt(self, caller: Caller, request: Data) -> Data:
+        """Encrypts with AES-GCM."""
+        return await self._call(caller, self._kmip.encrypt, request, len(request.data))
+
+    async def decrypt(self, caller: Caller, request: Data) -> bytes:
+        """Decrypts with AES-GCM."""
+        return await self._call(caller, self._kmip.decrypt, request, len(request.data))
+
+    async def activate(self, caller: Caller, uid: str) -> None:
         """Makes an object active. Raises QkmsError if it was before."""
-        if (await self.find(principal, uid)).state is not State.PRE_ACTIVE:
+        if (await self.find(caller, uid)).state is not State.PRE_ACTIVE:
             raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is not in the state Pre-Active")
-        await self._mark(principal, uid, ACTIVATED)
+        await self._mark(caller, uid, ACTIVATED)
 
-    async def revoke(self, principal: str, uid: str, *, compromised: bool) -> None:
+    async def revoke(self, caller: Caller, uid: str, *, compromised: bool) -> None:
         """Ends the use of an object for new data."""
+        version = _version_name(uid)
         if compromised:
-            request = pb.CompromiseVersionRequest(name=f"keys/{uid}/versions/1", reason="revoked over KMIP")
-            await self._calls.change(principal, "KeyService/CompromiseVersion", request)
+            request = pb.CompromiseVersionRequest(request_id=new_id(), name=version, reason="revoked over KMIP")
+            await self._call(caller, self._keys.CompromiseVersion, request)
         else:
-            await self._mark(principal, uid, DEACTIVATED)
+            await self._end_use(caller, self._kmip.deactivate, version)
+            await self._mark(caller, uid, DEACTIVATED)
 
-    async def destroy(self, principal: str, uid: str) -> None:
+    async def destroy(self, caller: Caller, uid: str) -> None:
         """Destroys an object after the cluster's grace period. Refuses one that is active."""
-        if (await self.find(principal, uid)).state is State.ACTIVE:
+        if (await self.find(caller, uid)).state is State.ACTIVE:
             raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is active; revoke it first")
-        version = f"keys/{uid}/versions/1"
+        version = _version_name(uid)
+        await self._end_use(caller, self._keys.DisableVersion, version)
+        await self._call(
+            caller, self._keys.DestroyVersion, pb.DestroyVersionRequest(request_id=new_id(), name=version)
+        )
+
+    async def _end_use(
+        self, caller: Caller, operation: Operation[pb.DisableVersionRequest, Any], version: str
+    ) -> None:
         try:
-            await self._calls.change(
-                principal, "KeyService/DisableVersion", pb.DisableVersionRequest(name=version)
-            )
+            await self._call(caller, operation, pb.DisableVersionRequest(request_id=new_id(), name=version))
         except QkmsError as error:
-            if error.code != "ILLEGAL_TRANSITION":  # a compromised version needs no disabling
+            if error.code != "ILLEGAL_TRANSITION":  # a compromised version is out of use already
                 raise
-        await self._calls.change(principal, "KeyService/DestroyVersion", pb.DestroyVersionRequest(name=version))
 
-    async def _mark(self, principal: str, uid: str, label: str) -> None:
-        await self._label(principal, uid, lambda labels: labels | {label: str(int(time.time()))})
+    async def _mark(self, caller: Caller, uid: str, label: str) -> None:
+        await self._label(caller, uid, lambda labels: labels | {label: str(int(time.time()))})
 
-    async def _label(self, principal: str, uid: str, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
+    async def _label(self, caller: Caller, uid: str, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
         """Changes labels, unless somebody else changes the key at the same time."""
-        key = (await self._calls.call(principal, "KeyService/GetKey", pb.GetKeyRequest(name=f"keys/{uid}"))).key
+        key = (await self._call(caller, self._keys.GetKey, pb.GetKeyRequest(name=f"keys/{uid}"))).key
         changed = pb.Key(name=key.name, etag=key.etag, labels=change(dict(key.labels)))
-        request = pb.UpdateKeyRequest(key=changed, update_mask=FieldMask(paths=["labels"]))
-        await self._calls.change(principal, "KeyService/UpdateKey", request)
+        request = pb.UpdateKeyRequest(request_id=new_id(), key=changed, update_mask=FieldMask(paths=["labels"]))
+        await self._call(caller, self._keys.UpdateKey, request)
 
-    async def _seen(self, principal: str, key: pb.Key) -> ManagedObject:
+    async def _seen(self, caller: Caller, key: pb.Key) -> ManagedObject:
         request = pb.ListVersionsRequest(parent=key.name, page_size=1)
-        versions = (await self._calls.call(principal, "KeyService/ListVersions", request)).versions
+        versions = (await self._call(caller, self._keys.ListVersions, request)).versions
         return _build_object(key, versions[0] if versions else None)
+
+
+def _version_name(uid: str) -> str:
+    return f"keys/{uid}/versions/{VERSION}"
 
 
 def _build_object(key: pb.Key, version: pb.KeyVersion | None = None) -> ManagedObject:
@@ -212,6 +223,6 @@ def _state(version: pb.VersionState.ValueType, activated: int, deactivated: int)
         return State.DESTROYED
     if version == pb.COMPROMISED:
         return State.COMPROMISED
-    if deactivated:
+    if deactivated or version == pb.DEACTIVATED:
         return State.DEACTIVATED
     return State.ACTIVE if 0 < activated <= time.time() else State.PRE_ACTIVE

@@ -98,13 +98,14 @@ class CallMiddleware:
         try:
             self._admit()
             answer = await handler(request)
-            await self._calls.record(record(_code(answer)))
+            if (written := self._calls.write([record(_code(answer))])) is not None:
+                await written
         except QkmsError as error:
             told = UnavailableError(error.code, error.message, error.retry_after_s)
             return answered(unavailable(503, told), error.code)
         except asyncio.CancelledError:
             # The node is stopping: record what was done anyway.
-            self._calls.leave(record("CANCELLED"))
+            self._calls.write([record("CANCELLED")], wait=False)
             raise
         return answer
 

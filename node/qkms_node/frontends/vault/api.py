@@ -9,24 +9,44 @@ from typing import Any
 import msgspec
 
 from qkms_node.api.caller import Caller
-from qkms_node.errors import InvalidField, QkmsError, Unidentified
+from qkms_node.api.catalog import Api
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.http import HttpError, Request, Response
-from qkms_node.frontends.vault import answers, hashes
+from qkms_node.frontends.vault import answers, encryption, hashes, keys, signing
 from qkms_node.frontends.vault.answers import Answer
-from qkms_node.frontends.vault.auth import Auth
-from qkms_node.frontends.vault.encryption import Encryption
-from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.items import items_of
-from qkms_node.frontends.vault.keys import Keys
-from qkms_node.frontends.vault.macs import Macs
-from qkms_node.frontends.vault.signing import Signing
-from qkms_node.rpc.local_calls import LocalCalls
+from qkms_node.frontends.vault.auth import Auth, Unauthenticated
 from qkms_node.service.tokens import Tokens
 
-NAME = r"(?P<name>[^/]+)"
-LATER = r"(?:/(?P<more>[^/]+))?"
+MAX_VALUES = 32_768
+"""JSON values in a request. Each takes twenty times the memory of its text."""
+
+_NAME = r"([^/]+)"
+_LAST = r"(?:/([^/]+))?"
 WRITES, READS, LISTS = ("POST", "PUT"), ("GET",), ("LIST",)
 _OPEN = ("sys/health", "sys/seal-status", "sys/leader")
+
+ROUTES: list[tuple[tuple[str, ...], re.Pattern[str], Callable[..., Awaitable[Answer]]]] = [
+    (methods, re.compile(path), serve)
+    for methods, path, serve in (
+        (WRITES, f"transit/encrypt/{_NAME}", encryption.encrypt),
+        (WRITES, f"transit/decrypt/{_NAME}", encryption.decrypt),
+        (WRITES, f"transit/rewrap/{_NAME}", encryption.rewrap),
+        (WRITES, f"transit/datakey/{_NAME}/{_NAME}", encryption.generate_data_key),
+        (WRITES, f"transit/hmac/{_NAME}{_LAST}", signing.mac),
+        (WRITES, f"transit/sign/{_NAME}{_LAST}", signing.sign),
+        (WRITES, f"transit/verify/{_NAME}{_LAST}", signing.verify),
+        (WRITES, r"(?:transit|sys/tools)/random(?:/([a-z]+))?(?:/([0-9]{1,9}))?", hashes.draw_random),
+        (WRITES, f"(?:transit|sys/tools)/hash{_LAST}", hashes.hash_input),
+        (LISTS, "transit/keys", keys.list_names),
+        (WRITES, f"transit/keys/{_NAME}", keys.create),
+        (READS, f"transit/keys/{_NAME}", keys.read),
+        (WRITES, f"transit/keys/{_NAME}/rotate", keys.rotate),
+        (WRITES, f"transit/keys/{_NAME}/config", keys.configure),
+        (("DELETE",), f"transit/keys/{_NAME}", keys.refuse_deletion),
+        (READS, f"transit/export/{_NAME}/{_NAME}{_LAST}", keys.export),
+    )
+]
+"""Each function takes the API, the caller, the body, and the groups of its path."""
 
 
 @dataclass(frozen=True)
@@ -39,81 +59,21 @@ class Standing:
     ready: bool
 
 
-@dataclass(frozen=True)
-class _Route:
-    methods: tuple[str, ...]
-    path: re.Pattern[str]
-    serve: Callable[..., Any]
-
-
 class VaultApi:
     """Serves requests below `/v1`."""
 
-    def __init__(self, calls: LocalCalls, tokens: Tokens, standing: Callable[[], Standing]) -> None:
-        self._auth, self._calls = Auth(tokens, calls), calls
+    def __init__(self, api: Api, tokens: Tokens, standing: Callable[[], Standing]) -> None:
+        self._api = api
+        self._auth = Auth(tokens, api)
         self._standing = standing
-        crypto, keys, signing, macs = Encryption(calls), Keys(calls), Signing(calls), Macs(calls)
-        self._routes = [
-            _Route(methods, re.compile(path), serve)
-            for methods, path, serve in (
-                (WRITES, f"transit/encrypt/{NAME}", lambda who, body, name: crypto.encrypt(who, name, body)),
-                (WRITES, f"transit/decrypt/{NAME}", lambda who, body, name: crypto.decrypt(who, name, body)),
-                (WRITES, f"transit/rewrap/{NAME}", lambda who, body, name: crypto.rewrap(who, name, body)),
-                (
-                    WRITES,
-                    f"transit/datakey/(?P<kind>[^/]+)/{NAME}",
-                    lambda who, body, kind, name: crypto.data_key(who, kind, name, body),
-                ),
-                (
-                    WRITES,
-                    f"transit/hmac/{NAME}{LATER}",
-                    lambda who, body, name, more: macs.make(who, name, more or "", body),
-                ),
-                (
-                    WRITES,
-                    f"transit/sign/{NAME}{LATER}",
-                    lambda who, body, name, more: signing.sign(who, name, more or "", body),
-                ),
-                (
-                    WRITES,
-                    f"transit/verify/{NAME}{LATER}",
-                    lambda who, body, name, more: (macs if _has_macs(body) else signing).verify(
-                        who, name, more or "", body
-                    ),
-                ),
-                (
-                    WRITES,
-                    r"(?:transit|sys/tools)/random(?:/(?P<source>[a-z]+))?(?:/(?P<count>[0-9]{1,9}))?",
-                    lambda who, body, source, count: hashes.random(
-                        calls, who, source or "", int(count or 0), body
-                    ),
-                ),
-                (
-                    WRITES,
-                    r"(?:transit|sys/tools)/hash(?:/(?P<algorithm>[^/]+))?",
-                    lambda who, body, algorithm: hashes.hashed(algorithm or "", body),
-                ),
-                (LISTS, "transit/keys/?", lambda who, body: keys.names(who)),
-                (WRITES, f"transit/keys/{NAME}", lambda who, body, name: keys.create(who, name, body)),
-                (READS, f"transit/keys/{NAME}", lambda who, body, name: keys.read(who, name)),
-                (WRITES, f"transit/keys/{NAME}/rotate", lambda who, body, name: keys.rotate(who, name)),
-                (WRITES, f"transit/keys/{NAME}/config", lambda who, body, name: keys.configure(who, name, body)),
-                (("DELETE",), f"transit/keys/{NAME}", _refuse_deletion),
-                (
-                    READS,
-                    f"transit/export/(?P<kind>[^/]+)/{NAME}{LATER}",
-                    lambda who, body, kind, name, more: keys.export(who, kind, name, more or ""),
-                ),
-            )
-        ]
 
     async def authenticate(self, request: Request) -> Caller:
         """See http.Frontend."""
         if request.path.removeprefix("/v1/").rstrip("/") in _OPEN:
             return Caller("vault")
         try:
-            return replace(request.caller, principal=await self._auth.principal(request), problem="")
-        except Unidentified as error:
+            return await self._auth.authenticate(request)
+        except Unauthenticated as error:
             return replace(request.caller, principal="", problem=error.message)
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
@@ -136,16 +96,17 @@ class VaultApi:
             open_answer = self._open(request, path)
             if open_answer is not None:
                 return open_answer
-            body = _body(request.body)
-            answer = await self._own(request, method, path, body)
-            if answer is None:
-                answer = await self._transit(caller, method, path, body)
-            if answer is None:
-                return answers.errors(404, f"there is no {method} {path}: this is the transit engine alone")
-            return answers.respond(answer)
-        except Unidentified as error:
-            await self._calls.stranger("PolicyService/Authenticate")
-            return answers.refused(error)
+            if path.startswith("auth/") and (answer := await self._own(request, method, path)) is not None:
+                return answers.respond(answer)
+            if not caller.principal:
+                raise Unauthenticated(caller.problem)
+            for methods, pattern, serve in ROUTES:
+                if method in methods and (found := pattern.fullmatch(path)) is not None:
+                    return answers.respond(await serve(self._api, caller, _body(request.body), *found.groups("")))
+            return answers.errors(404, f"there is no {method} {path}: this is the transit engine alone")
+        except Unauthenticated as error:
+            stranger = replace(caller, principal="", problem=error.message)
+            return answers.refused(await self._api.pipeline.refuse(stranger, "PolicyService/Authenticate", error))
         except QkmsError as error:
             return answers.refused(error)
 
@@ -160,7 +121,7 @@ class VaultApi:
             return answers.said({"ha_enabled": False, "is_self": True, "leader_address": ""})
         return None
 
-    async def _own(self, request: Request, method: str, path: str, body: dict[str, Any]) -> Answer | None:
+    async def _own(self, request: Request, method: str, path: str) -> Answer | None:
         """What concerns the caller's own token."""
         match path, method in WRITES:
             case "auth/cert/login", True:
@@ -168,42 +129,21 @@ class VaultApi:
             case "auth/token/lookup-self", _:
                 return await self._auth.look_up(request)
             case "auth/token/renew-self", True:
-                return await self._auth.renew(request, body)
+                return await self._auth.renew(request, lambda: _body(request.body))
             case "auth/token/revoke-self", True:
                 return await self._auth.revoke(request)
-        return None
-
-    async def _transit(self, caller: Caller, method: str, path: str, body: dict[str, Any]) -> Answer | None:
-        principal = caller.principal
-        if not principal:
-            raise Unidentified(caller.problem)
-        for route in self._routes:
-            found = route.path.fullmatch(path) if method in route.methods else None
-            if found is not None:
-                answer = route.serve(principal, body, **found.groupdict())
-                made: Answer = await answer if isinstance(answer, Awaitable) else answer
-                return made
         return None
 
 
 def _body(content: bytes) -> dict[str, Any]:
     if not content:
         return {}
+    if len(content) > MAX_VALUES and sum(map(content.count, (b",", b"[", b"{"))) > MAX_VALUES:
+        raise InvalidField("body", f"has more than {MAX_VALUES} values; send smaller batches")
     try:
         return msgspec.json.decode(content, type=dict[str, Any] | None) or {}  # `vault write -force` sends null
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         raise InvalidField("body", "is not a JSON object") from None
-
-
-def _has_macs(body: Body) -> bool:
-    return all(item.get("hmac") for item in items_of(body) or (dict(body),))
-
-
-def _refuse_deletion(who: str, body: object, name: str) -> Answer:
-    raise QkmsError(
-        "DELETION_PROTECTED",
-        f"keys/{name} cannot be deleted here: destroy its versions with `qkms keys destroy`, which can be undone",
-    )
 
 
 def _health(standing: Standing, request: Request) -> Response:

@@ -5,39 +5,45 @@ together with a certificate.
 """
 
 import time
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from qkms.v1 import policy_pb2 as pb
+from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
+from qkms_node.api.catalog import Api
 from qkms_node.errors import QkmsError, Unidentified
 from qkms_node.frontends.http import Request
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
 from qkms_node.ledger.access_records import TokenRecord
-from qkms_node.rpc.local_calls import LocalCalls
 from qkms_node.service.tokens import Tokens, drawn, hashed
 
 LOGIN_TTL, MAX_TTL = timedelta(hours=1), timedelta(days=30)
 
 
+class Unauthenticated(Unidentified):
+    """The request has no valid credential, and so has not reached the pipeline."""
+
+
 class Auth:
     """Identifies callers, and serves the token methods."""
 
-    def __init__(self, tokens: Tokens, calls: LocalCalls) -> None:
+    def __init__(self, tokens: Tokens, api: Api) -> None:
         self._tokens = tokens
-        self._calls = calls
+        self._call, self._policies = api.pipeline.call, api.policies
 
-    async def principal(self, request: Request) -> str:
-        """The caller's principal. Raises Unidentified."""
+    async def authenticate(self, request: Request) -> Caller:
+        """The caller. Raises Unauthenticated."""
         token = sent_token(request)
         record = await self._tokens.find(token) if token else None
         if record is not None:
-            return record.principal
+            return _caller(record)
         if request.caller.issuer:
-            return _certified(request.caller)
-        raise Unidentified(
+            return request.caller
+        raise Unauthenticated(
             "the token is unknown, has expired, or was revoked; log in again"
             if token
             else "there is neither a token nor a client certificate"
@@ -46,12 +52,15 @@ class Auth:
     async def log_in(self, request: Request) -> Answer:
         """Exchanges a client certificate for a token with the same rights."""
         if not request.caller.issuer:
-            raise Unidentified("a login needs a client certificate of this cluster's CA")
-        principal, token = _certified(request.caller), drawn()
+            raise Unauthenticated("a login needs a client certificate of this cluster's CA")
+        caller, token = request.caller, drawn()
         creation = pb.CreateTokenRequest(
-            token_hash=hashed(token), principal=principal, ttl=fields.message(LOGIN_TTL)
+            request_id=new_id(),
+            token_hash=hashed(token),
+            principal=caller.principal,
+            ttl=fields.message(LOGIN_TTL),
         )
-        made = await self._calls.change(principal, "PolicyService/CreateToken", creation)
+        made = await self._call(caller, self._policies.CreateToken, creation)
         return Answer(auth=_auth(made.token, token))
 
     async def look_up(self, request: Request) -> Answer:
@@ -77,20 +86,22 @@ class Auth:
             }
         )
 
-    async def renew(self, request: Request, body: Body) -> Answer:
+    async def renew(self, request: Request, read_body: Callable[[], Body]) -> Answer:
         """Lets the caller's token live on, for `increment` or as long as it was first given."""
-        token, ttl = await self._own(request), fields.duration(body, "increment")
+        token, ttl = await self._own(request), fields.duration(read_body(), "increment")
         renewal = pb.RenewTokenRequest(
-            name=f"tokens/{token.token_id}", ttl=fields.message(min(ttl, MAX_TTL)) if ttl else None
+            request_id=new_id(),
+            name=f"tokens/{token.token_id}",
+            ttl=fields.message(min(ttl, MAX_TTL)) if ttl else None,
         )
-        renewed = await self._calls.change(token.principal, "PolicyService/RenewToken", renewal)
+        renewed = await self._call(_caller(token), self._policies.RenewToken, renewal)
         return Answer(auth=_auth(renewed.token, sent_token(request)))
 
     async def revoke(self, request: Request) -> Answer:
         """Ends the caller's token."""
         token = await self._own(request)
-        revocation = pb.RevokeTokenRequest(name=f"tokens/{token.token_id}")
-        await self._calls.change(token.principal, "PolicyService/RevokeToken", revocation)
+        revocation = pb.RevokeTokenRequest(request_id=new_id(), name=f"tokens/{token.token_id}")
+        await self._call(_caller(token), self._policies.RevokeToken, revocation)
         return Answer()
 
     async def _own(self, request: Request) -> TokenRecord:
@@ -100,12 +111,10 @@ class Auth:
         return record
 
 
-def _certified(caller: Caller) -> str:
-    if caller.expires_s <= time.time():
-        raise Unidentified("your certificate has expired; renew it, and connect again")
-    if not caller.principal:
-        raise Unidentified(caller.problem)
-    return caller.principal
+def _caller(token: TokenRecord) -> Caller:
+    return Caller(
+        "vault", token.principal, credential=f"tokens/{token.token_id}", expires_s=token.expire_ms / 1000
+    )
 
 
 def sent_token(request: Request) -> str:

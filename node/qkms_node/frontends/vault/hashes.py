@@ -1,24 +1,15 @@
 """The names of hashes, `transit/hash` and `transit/random`."""
 
-import hashlib
-
 from qkms.v1 import crypto_pb2 as pb
+from qkms_node.api.caller import Caller
+from qkms_node.api.catalog import Api
+from qkms_node.api.handlers.transit import Message
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.rpc.local_calls import LocalCalls
+from qkms_node.hashes import HASHES
 
-HASHES = {
-    "sha2-224": "sha224",
-    "sha2-256": "sha256",
-    "sha2-384": "sha384",
-    "sha2-512": "sha512",
-    "sha3-224": "sha3_224",
-    "sha3-256": "sha3_256",
-    "sha3-384": "sha3_384",
-    "sha3-512": "sha3_512",
-}
 DEFAULT = "sha2-256"
 MAX_RANDOM, MAX_DRAWN = 128 * 1024, 64 * 1024
 """Random bytes of one request, and of one call that it makes."""
@@ -37,15 +28,16 @@ def asked(body: Body) -> str:
     return fields.text(body, "hash_algorithm") or fields.text(body, "algorithm")
 
 
-def hashed(algorithm: str, body: Body) -> Answer:
+async def hash_input(api: Api, caller: Caller, body: Body, algorithm: str) -> Answer:
     """The hash of `input`."""
     name = known("algorithm", algorithm or fields.text(body, "algorithm") or DEFAULT)
-    return Answer({"sum": _shown(body, "hex", hashlib.new(HASHES[name], fields.octets(body, "input")).digest())})
+    digest = await api.pipeline.call(caller, api.transit.hash, Message("", 0, fields.octets(body, "input"), name))
+    return Answer({"sum": _shown(body, "hex", digest)})
 
 
-async def random(calls: LocalCalls, principal: str, source: str, count: int, body: Body) -> Answer:
+async def draw_random(api: Api, caller: Caller, body: Body, source: str, count: str) -> Answer:
     """Random bytes."""
-    size = count or fields.number(body, "bytes", 32)
+    size = int(count or 0) or fields.number(body, "bytes", 32)
     if not 1 <= size <= MAX_RANDOM:
         raise InvalidField("bytes", f"must be 1 to {MAX_RANDOM}")
     if source not in SOURCES:
@@ -53,7 +45,7 @@ async def random(calls: LocalCalls, principal: str, source: str, count: int, bod
     drawn = b""
     while len(drawn) < size:
         request = pb.RandomBytesRequest(length=min(size - len(drawn), MAX_DRAWN))
-        drawn += (await calls.call(principal, "CryptoService/RandomBytes", request)).data
+        drawn += (await api.pipeline.call(caller, api.crypto.RandomBytes, request)).data
     return Answer({"random_bytes": _shown(body, "base64", drawn)})
 
 

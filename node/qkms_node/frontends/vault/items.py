@@ -1,26 +1,27 @@
 """Requests with one item, or with many in `batch_input`."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from google.protobuf.message import Message
-
+from qkms_node.api.call import Call
+from qkms_node.api.caller import Caller
+from qkms_node.api.operations import Operation, Request, Response
+from qkms_node.api.pipeline import Pipeline
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.answers import Answer, status_of
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.rpc.local_calls import LocalCalls
 
 MAX_ITEMS = 1_000
 
 Results = list[dict[str, Any] | QkmsError]
 
 
-def items_of(body: Body) -> Sequence[dict[str, Any]] | None:
-    """The items of `batch_input`; None if there is none. Raises InvalidField."""
+def items_of(body: Body) -> Sequence[Body]:
+    """The items of `batch_input`, or else the request as the only item. Raises InvalidField."""
     items = body.get("batch_input")
     if items is None:
-        return None
+        return [body]
     if not isinstance(items, list) or not all(isinstance(item, dict) for item in items):
         raise InvalidField("batch_input", "must be a list of objects")
     if not 1 <= len(items) <= MAX_ITEMS:
@@ -28,19 +29,38 @@ def items_of(body: Body) -> Sequence[dict[str, Any]] | None:
     return items
 
 
-async def answer_each(body: Body, work: Callable[[Sequence[Body]], Awaitable[Results]]) -> Answer:
-    """Answers all items of a request with the results of `work`. Raises the QkmsError of a single item."""
-    items = items_of(body)
+async def call_each(
+    pipeline: Pipeline,
+    caller: Caller,
+    operation: Operation[Request, Response],
+    body: Body,
+    decode: Callable[[Body], Request],
+    encode: Callable[[Response], dict[str, Any]],
+) -> Results:
+    """Makes one call for each item of a request. Raises QkmsError if the request is refused as a whole."""
+    calls: list[Call[Any, Response]] = []
+    for item in items_of(body):
+        try:
+            calls.append(Call(caller, operation, decode(item)))
+        except QkmsError as error:
+            calls.append(Call(caller, operation, None))
+            calls[-1].error = error
+    await pipeline.run_all(calls)
+    return [call.error or encode(call.response) for call in calls]
+
+
+def build_answer(body: Body, results: Results) -> Answer:
+    """The answer to all items of a request. Raises the QkmsError of a single item."""
+    items = body.get("batch_input")
     if items is None:
-        [result] = await work([body])
+        [result] = results
         if isinstance(result, QkmsError):
             raise result
         return Answer(result)
-    results = await work(items)
     shown = []
     for item, result in zip(items, results, strict=True):
         data = {"error": result.message} if isinstance(result, QkmsError) else result
-        shown.append(data | ({"reference": item["reference"]} if item.get("reference") else {}))
+        shown.append(data | {"reference": item["reference"]} if item.get("reference") else data)
     return Answer({"batch_results": shown}, _status(body, results))
 
 
@@ -52,27 +72,3 @@ def _status(body: Body, results: Results) -> int:
     if len(failures) < len(results):
         return fields.number(body, "partial_failure_response_code") or 400
     return max(failures) if max(failures) >= 500 else 400
-
-
-async def call_each(
-    calls: LocalCalls,
-    principal: str,
-    method: str,
-    items: Sequence[Body],
-    make: Callable[[Body], Message],
-    read: Callable[[Any], dict[str, Any]],
-) -> Results:
-    """Makes one call for each item, all at once."""
-    requests = [attempted(make, item) for item in items]
-    good = [request for request in requests if isinstance(request, Message)]
-    answers = iter(await calls.calls(principal, method, good))
-    results = [next(answers) if isinstance(request, Message) else request for request in requests]
-    return [result if isinstance(result, QkmsError) else read(result) for result in results]
-
-
-def attempted(make: Callable[[Body], Any], item: Body) -> Any:
-    """What `make` returns, or the QkmsError that it raises."""
-    try:
-        return make(item)
-    except QkmsError as error:
-        return error

@@ -8,19 +8,16 @@ from typing import Any
 
 from google.protobuf.field_mask_pb2 import FieldMask
 
-from qkms.v1 import crypto_pb2, key_pb2
+from qkms.v1 import crypto_pb2
 from qkms.v1 import key_pb2 as pb
-from qkms.wrapping import Method, WrappingPrivateKey
+from qkms_node.api.call import new_id
+from qkms_node.api.caller import Caller
+from qkms_node.api.catalog import Api
+from qkms_node.api.handlers.transit import EXPORTS, IN_PKCS8, ExportRequest
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.keys import algorithms
-from qkms_node.keys.data import derived_key
-from qkms_node.keys.encoding import ENCODINGS
-from qkms_node.keys.forms import Pkcs8
-from qkms_node.keys.secret import VersionSecret
-from qkms_node.rpc.local_calls import LocalCalls
 
 DEFAULT_TYPE = "aes256-gcm96"
 TYPES: Mapping[str, Any] = {
@@ -44,16 +41,6 @@ NAMES = {algorithm: name for name, algorithm in TYPES.items()} | _MORE_NAMES
 SYMMETRIC = frozenset({pb.AES_256_GCM, pb.HMAC_SHA256, pb.HMAC_SHA512})
 ENCRYPTING = frozenset({pb.AES_256_GCM, pb.RSA_3072_OAEP_SHA256, pb.RSA_4096_OAEP_SHA256})
 USABLE = (pb.ACTIVE, pb.DEACTIVATED)
-_RSA = {name for name in algorithms.ALGORITHMS if name.startswith("RSA_")}  # in Vault, these sign and encrypt
-EXPORTS = {
-    "encryption-key": {*algorithms.ENCRYPTION, *algorithms.KEMS, *_RSA},
-    "signing-key": {*algorithms.SIGNATURES, *_RSA},
-    "hmac-key": {*algorithms.MACS, *algorithms.SEALING},
-    "public-key": {*algorithms.WITH_PUBLIC_KEY},
-}
-"""The algorithms that have each type of export."""
-HMAC_CONTEXT, HMAC_KEY_BYTES = {"purpose": "hmac"}, 32
-"""How the HMAC key of an encryption key is derived."""
 ED25519_BYTES = 32
 PAGE = 1_000
 ATTEMPTS = 5
@@ -64,171 +51,171 @@ def key_name(name: str) -> str:
     return f"keys/{name}"
 
 
-class Keys:
-    """Manages keys for one caller at a time."""
+async def create(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+    """Creates a key, or shows the one that there is."""
+    kind = fields.text(body, "type") or DEFAULT_TYPE
+    if kind not in TYPES:
+        raise InvalidField("type", f"is {kind[:40]!r}; the types are {', '.join(TYPES)}")
+    for refused in ("convergent_encryption", "allow_plaintext_backup"):
+        if fields.flag(body, refused):
+            raise InvalidField(refused, "is not supported")
+    request = pb.CreateKeyRequest(
+        request_id=new_id(),
+        key_id=name,
+        algorithm=TYPES[kind],
+        exportable=fields.flag(body, "exportable"),
+        # In Vault, a derived key requires a context for every use.
+        required_context=["context"] if fields.flag(body, "derived") else [],
+        deletion_protection=True,
+    )
+    period = fields.duration(body, "auto_rotate_period")
+    if period:
+        request.rotation_period.FromTimedelta(period)
+    try:
+        await api.pipeline.call(caller, api.keys.CreateKey, request)
+    except QkmsError as error:
+        if error.code != "KEY_EXISTS":
+            raise
+    return await read(api, caller, body, name)
 
-    def __init__(self, calls: LocalCalls) -> None:
-        self._calls = calls
 
-    async def create(self, principal: str, name: str, body: Body) -> Answer:
-        """Creates a key, or shows the one that there is."""
-        kind = fields.text(body, "type") or DEFAULT_TYPE
-        if kind not in TYPES:
-            raise InvalidField("type", f"is {kind[:40]!r}; the types are {', '.join(TYPES)}")
-        for refused in ("convergent_encryption", "allow_plaintext_backup"):
-            if fields.flag(body, refused):
-                raise InvalidField(refused, "is not supported")
-        request = pb.CreateKeyRequest(
-            key_id=name,
-            algorithm=TYPES[kind],
-            exportable=fields.flag(body, "exportable"),
-            # In Vault, a derived key requires a context for every use.
-            required_context=["context"] if fields.flag(body, "derived") else [],
-            deletion_protection=True,
+async def read(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+    """Shows a key and its versions."""
+    key = await _get(api, caller, name)
+    shown: dict[str, Any] = {}
+    async for version in _versions(api, caller, key):
+        begun = version.create_time.ToDatetime(UTC)
+        if key.algorithm in SYMMETRIC:
+            shown[str(version.version)] = int(begun.timestamp())
+        else:
+            public = await _public(api, caller, name, version.version)
+            shown[str(version.version)] = {
+                "creation_time": begun.isoformat(),
+                "name": NAMES.get(key.algorithm, "other"),
+                "public_key": public,
+            }
+    return Answer(_described(key, shown))
+
+
+async def list_names(api: Api, caller: Caller, body: Body) -> Answer:
+    """Lists the keys that the caller may see; the answer is 404 if there are none."""
+    request, found = pb.ListKeysRequest(page_size=PAGE), []
+    while True:
+        page = await api.pipeline.call(caller, api.keys.ListKeys, request)
+        found += [key.name.removeprefix("keys/") for key in page.keys]
+        request.page_token = page.next_page_token
+        if not request.page_token:
+            return Answer({"keys": found}, 200 if found else 404)
+
+
+async def rotate(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+    """Adds a version and makes it the latest."""
+    for _ in range(ATTEMPTS):
+        key = await _get(api, caller, name)
+        request = pb.RotateKeyRequest(
+            request_id=new_id(), name=key_name(name), expected_primary_version=key.primary_version
         )
+        try:
+            await api.pipeline.call(caller, api.keys.RotateKey, request)
+        except QkmsError as error:
+            if error.code != "VERSION_CONFLICT":
+                raise
+            await asyncio.sleep(0)
+        else:
+            return await read(api, caller, body, name)
+    raise QkmsError("VERSION_CONFLICT", f"{name} was rotated by others at every attempt; nothing was changed")
+
+
+async def configure(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+    """Changes the settings that a request names."""
+    body = {field: value for field, value in body.items() if value is not None}
+    key, paths = pb.Key(name=key_name(name)), []
+    for theirs, ours in (
+        ("min_decryption_version", "min_decrypt_version"),
+        ("min_encryption_version", "min_encrypt_version"),
+    ):
+        if theirs in body:
+            setattr(key, ours, fields.number(body, theirs))
+            paths.append(ours)
+    if "deletion_allowed" in body:
+        key.deletion_protection = not fields.flag(body, "deletion_allowed")
+        paths.append("deletion_protection")
+    if "auto_rotate_period" in body:
         period = fields.duration(body, "auto_rotate_period")
         if period:
-            request.rotation_period.FromTimedelta(period)
-        try:
-            await self._calls.change(principal, "KeyService/CreateKey", request)
-        except QkmsError as error:
-            if error.code != "KEY_EXISTS":
-                raise
-        return await self.read(principal, name)
+            key.rotation_period.FromTimedelta(period)
+        paths.append("rotation_period")
+    for fixed in ("exportable", "allow_plaintext_backup"):
+        if fields.flag(body, fixed):
+            raise InvalidField(fixed, "cannot be changed after the key was created")
+    if paths:
+        request = pb.UpdateKeyRequest(request_id=new_id(), key=key, update_mask=FieldMask(paths=paths))
+        await api.pipeline.call(caller, api.keys.UpdateKey, request)
+    return await read(api, caller, body, name)
 
-    async def read(self, principal: str, name: str) -> Answer:
-        """Shows a key and its versions."""
-        key = await self._get(principal, name)
-        shown: dict[str, Any] = {}
-        async for version in self._versions(principal, key):
-            begun = version.create_time.ToDatetime(UTC)
-            if key.algorithm in SYMMETRIC:
-                shown[str(version.version)] = int(begun.timestamp())
-            else:
-                public = await self._public(principal, name, version.version)
-                shown[str(version.version)] = {
-                    "creation_time": begun.isoformat(),
-                    "name": NAMES.get(key.algorithm, "other"),
-                    "public_key": public,
-                }
-        return Answer(_described(key, shown))
 
-    async def names(self, principal: str) -> Answer:
-        """Lists the keys that the caller may see; the answer is 404 if there are none."""
-        request, found = pb.ListKeysRequest(page_size=PAGE), []
-        while True:
-            page = await self._calls.call(principal, "KeyService/ListKeys", request)
-            found += [key.name.removeprefix("keys/") for key in page.keys]
-            request.page_token = page.next_page_token
-            if not request.page_token:
-                return Answer({"keys": found}, 200 if found else 404)
-
-    async def rotate(self, principal: str, name: str) -> Answer:
-        """Adds a version and makes it the latest."""
-        for _ in range(ATTEMPTS):
-            key = await self._get(principal, name)
-            request = pb.RotateKeyRequest(name=key_name(name), expected_primary_version=key.primary_version)
-            try:
-                await self._calls.change(principal, "KeyService/RotateKey", request)
-            except QkmsError as error:
-                if error.code != "VERSION_CONFLICT":
-                    raise
-                await asyncio.sleep(0)
-            else:
-                return await self.read(principal, name)
-        raise QkmsError("VERSION_CONFLICT", f"{name} was rotated by others at every attempt; nothing was changed")
-
-    async def configure(self, principal: str, name: str, body: Body) -> Answer:
-        """Changes the settings that a request names."""
-        body = {field: value for field, value in body.items() if value is not None}
-        key, paths = pb.Key(name=key_name(name)), []
-        for theirs, ours in (
-            ("min_decryption_version", "min_decrypt_version"),
-            ("min_encryption_version", "min_encrypt_version"),
-        ):
-            if theirs in body:
-                setattr(key, ours, fields.number(body, theirs))
-                paths.append(ours)
-        if "deletion_allowed" in body:
-            key.deletion_protection = not fields.flag(body, "deletion_allowed")
-            paths.append("deletion_protection")
-        if "auto_rotate_period" in body:
-            period = fields.duration(body, "auto_rotate_period")
-            if period:
-                key.rotation_period.FromTimedelta(period)
-            paths.append("rotation_period")
-        for fixed in ("exportable", "allow_plaintext_backup"):
-            if fields.flag(body, fixed):
-                raise InvalidField(fixed, "cannot be changed after the key was created")
-        if paths:
-            request = pb.UpdateKeyRequest(key=key, update_mask=FieldMask(paths=paths))
-            await self._calls.change(principal, "KeyService/UpdateKey", request)
-        return await self.read(principal, name)
-
-    async def export(self, principal: str, kind: str, name: str, version: str) -> Answer:
-        """Returns the material of an exportable key in clear, or public keys."""
-        if kind not in EXPORTS:
-            raise InvalidField("type", f"must be one of {', '.join(EXPORTS)}")
-        key = await self._get(principal, name)
-        algorithm = pb.KeyAlgorithm.Name(key.algorithm)
-        if algorithm not in EXPORTS[kind]:
-            offered = " or ".join(other for other, supported in EXPORTS.items() if algorithm in supported)
-            raise InvalidField("type", f"does not fit: {name} ({algorithm}) has no {kind}; export its {offered}")
-        if version in ("", "latest"):
-            numbers = (
-                [key.primary_version]
-                if version
-                else [found.version async for found in self._versions(principal, key)]
-            )
-        else:
-            numbers = [fields.number({"version": version.removeprefix("v")}, "version")]
-        if 0 in numbers:
-            raise InvalidField("version", f"names no version of {name}; they are numbered from 1")
-        keys = {
-            str(number): await self._export_version(principal, kind, name, algorithm, number) for number in numbers
-        }
-        return Answer({"name": name, "type": NAMES.get(key.algorithm, "other"), "keys": keys})
-
-    async def _get(self, principal: str, name: str) -> pb.Key:
-        response = await self._calls.call(principal, "KeyService/GetKey", pb.GetKeyRequest(name=key_name(name)))
-        key: pb.Key = response.key
-        return key
-
-    async def _versions(self, principal: str, key: pb.Key) -> AsyncIterator[pb.KeyVersion]:
-        """The versions that decrypt or verify. The others have no public key or material to show."""
-        request = pb.ListVersionsRequest(parent=key.name, page_size=PAGE, states=USABLE)
-        while True:
-            page = await self._calls.call(principal, "KeyService/ListVersions", request)
-            for version in page.versions:
-                if version.version >= key.min_decrypt_version:
-                    yield version
-            request.page_token = page.next_page_token
-            if not request.page_token:
-                return
-
-    async def _public(self, principal: str, name: str, number: int) -> str:
-        request = crypto_pb2.GetPublicKeyRequest(name=key_name(name), version=number)
-        response = await self._calls.call(principal, "CryptoService/GetPublicKey", request)
-        if response.algorithm == pb.ED25519:  # Vault shows the 32 bytes alone
-            return fields.encoded(response.public_key[-ED25519_BYTES:])
-        return _pem("PUBLIC KEY", response.public_key)
-
-    async def _export_version(self, principal: str, kind: str, name: str, algorithm: str, number: int) -> str:
-        if kind == "public-key":
-            return await self._public(principal, name, number)
-        private = WrappingPrivateKey.generate(Method.MLKEM768_AES_KWP)
-        request = pb.ExportVersionRequest(
-            name=f"{key_name(name)}/versions/{number}", method=key_pb2.MLKEM768_AES_KWP, public_key=private.public
+async def export(api: Api, caller: Caller, body: Body, kind: str, name: str, version: str) -> Answer:
+    """Returns the material of an exportable key in clear, or public keys."""
+    if kind not in EXPORTS:
+        raise InvalidField("type", f"must be one of {', '.join(EXPORTS)}")
+    key = await _get(api, caller, name)
+    algorithm = pb.KeyAlgorithm.Name(key.algorithm)
+    if algorithm not in EXPORTS[kind]:
+        offered = " or ".join(other for other, supported in EXPORTS.items() if algorithm in supported)
+        raise InvalidField("type", f"does not fit: {name} ({algorithm}) has no {kind}; export its {offered}")
+    if version in ("", "latest"):
+        numbers = (
+            [key.primary_version] if version else [found.version async for found in _versions(api, caller, key)]
         )
-        response = await self._calls.call(principal, "KeyService/ExportVersion", request)
-        material = private.unwrap(response.wrapped_material, request.name)
-        if kind == "hmac-key" and algorithm in algorithms.SEALING:
-            # Not by DeriveKey: an export needs `keys.export` and an exportable key, and nothing else.
-            with VersionSecret(material) as secret:
-                material = derived_key(secret, algorithm, name, number, HMAC_CONTEXT, HMAC_KEY_BYTES)
-        if isinstance(ENCODINGS[algorithm], Pkcs8):
-            return _pem("PRIVATE KEY", material)
-        return fields.encoded(material)
+    else:
+        numbers = [fields.number({"version": version.removeprefix("v")}, "version")]
+    if 0 in numbers:
+        raise InvalidField("version", f"names no version of {name}; they are numbered from 1")
+    keys = {str(number): await _export_version(api, caller, kind, name, algorithm, number) for number in numbers}
+    return Answer({"name": name, "type": NAMES.get(key.algorithm, "other"), "keys": keys})
+
+
+async def _get(api: Api, caller: Caller, name: str) -> pb.Key:
+    response = await api.pipeline.call(caller, api.keys.GetKey, pb.GetKeyRequest(name=key_name(name)))
+    key: pb.Key = response.key
+    return key
+
+
+async def _versions(api: Api, caller: Caller, key: pb.Key) -> AsyncIterator[pb.KeyVersion]:
+    """The versions that decrypt or verify. The others have no public key or material to show."""
+    request = pb.ListVersionsRequest(parent=key.name, page_size=PAGE, states=USABLE)
+    while True:
+        page = await api.pipeline.call(caller, api.keys.ListVersions, request)
+        for version in page.versions:
+            if version.version >= key.min_decrypt_version:
+                yield version
+        request.page_token = page.next_page_token
+        if not request.page_token:
+            return
+
+
+async def _public(api: Api, caller: Caller, name: str, number: int) -> str:
+    request = crypto_pb2.GetPublicKeyRequest(name=key_name(name), version=number)
+    response = await api.pipeline.call(caller, api.crypto.GetPublicKey, request)
+    if response.algorithm == pb.ED25519:  # Vault shows the 32 bytes alone
+        return fields.encoded(response.public_key[-ED25519_BYTES:])
+    return _pem("PUBLIC KEY", response.public_key)
+
+
+async def _export_version(api: Api, caller: Caller, kind: str, name: str, algorithm: str, number: int) -> str:
+    if kind == "public-key":
+        return await _public(api, caller, name, number)
+    request = ExportRequest(f"{key_name(name)}/versions/{number}", hmac_key=kind == "hmac-key")
+    material = await api.pipeline.call(caller, api.transit.export, request)
+    return _pem("PRIVATE KEY", material) if algorithm in IN_PKCS8 else fields.encoded(material)
+
+
+async def refuse_deletion(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+    """Keys are not deleted here."""
+    raise QkmsError(
+        "DELETION_PROTECTED",
+        f"keys/{name} cannot be deleted here: destroy its versions with `qkms keys destroy`, which can be undone",
+    )
 
 
 def _described(key: pb.Key, versions: dict[str, Any]) -> dict[str, Any]:

@@ -14,14 +14,16 @@ import grpc
 import msgspec
 
 from qkms.v1 import key_pb2
+from qkms_node.access.guard import Guard
 from qkms_node.api.caller import Caller
+from qkms_node.api.catalog import Api
 from qkms_node.api.errors import status_code
-from qkms_node.errors import QkmsError
+from qkms_node.api.operations import Operation
+from qkms_node.errors import QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
 from qkms_node.frontends.xks import cipher
 from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.frontends.xks.signature import NO_MATCH, SignatureRefused, Signed, read_claim, verify
-from qkms_node.rpc.local_calls import About, LocalCalls
 from qkms_node.service.crypto.message_keys import MessageKeys
 
 VENDOR = "qkms"
@@ -78,12 +80,21 @@ class Member:
     healthy: bool
 
 
+@dataclass(frozen=True)
+class About:
+    """What the audit records of a request."""
+
+    name: str
+    request_id: str
+
+
 class XksApi:
     """Serves AWS KMS. `check_callers`: fields of requestMetadata with ARNs that policy must allow too."""
 
     def __init__(
         self,
-        calls: LocalCalls,
+        api: Api,
+        guard: Guard,
         keys: MessageKeys,
         credentials: Credentials,
         members: Callable[[], Sequence[Member]],
@@ -91,7 +102,8 @@ class XksApi:
         version: str,
         check_callers: Sequence[str],
     ) -> None:
-        self._calls = calls
+        self._api = api
+        self._guard = guard
         self._keys = keys
         self._credentials = credentials
         self._members = members
@@ -124,7 +136,7 @@ class XksApi:
         if request.method != "POST":
             raise XksError(405, "InvalidUriPathException", "requests must be POSTs")
         if not caller.principal:
-            await self._calls.stranger("CryptoService/Authenticate")
+            await self._api.pipeline.refuse(caller, "CryptoService/Authenticate", Unidentified(""))
             raise XksError(401, "AuthenticationFailedException", caller.problem)
         body = _body(request.body)
         if found["health"]:
@@ -149,19 +161,21 @@ class XksApi:
         if method == "metadata":
             if self._check_callers:
                 checked = partial(self._require_callers, about, method, key_id)
-                await self._calls.run(principal, "KeyService/GetKey", described, checked)
+                await self._run(principal, "KeyService/GetKey", described, checked)
             return await self._metadata(principal, key_id)
 
-        async def work() -> dict[str, Any]:
-            await self._require_callers(about, method, key_id)
-            return await (self._encrypt if method == "encrypt" else self._decrypt)(principal, key_id, body)
+        def work() -> dict[str, Any]:
+            self._require_callers(about, method, key_id)
+            return (self._encrypt if method == "encrypt" else self._decrypt)(principal, key_id, body)
 
-        answer: dict[str, Any] = await self._calls.run(
-            principal, f"CryptoService/{method.title()}", described, work
-        )
+        answer: dict[str, Any] = await self._run(principal, f"CryptoService/{method.title()}", described, work)
         return answer
 
-    async def _require_callers(self, about: dict[str, Any], method: str, key_id: str) -> None:
+    async def _run(self, principal: str, method: str, about: About, work: Callable[[], Any]) -> Any:
+        operation: Operation[About, Any] = Operation(lambda *_: work(), (), False, False, method)
+        return await self._api.pipeline.call(Caller("xks", principal), operation, about)
+
+    def _require_callers(self, about: dict[str, Any], method: str, key_id: str) -> None:
         """Checks the rights of the callers in AWS. Within a recorded call, so that the audit has the decisions."""
         for field in self._check_callers:
             if method == "metadata" and field == "kmsKeyArn":
@@ -169,11 +183,11 @@ class XksApi:
             caller = about.get(field)
             if not isinstance(caller, str) or not caller:
                 raise XksError(400, "ValidationException", f"requestMetadata.{field} is missing")
-            self._calls.require(caller, _ACTIONS[method], key_id)
+            self._guard.require(caller, _ACTIONS[method], key_id)
 
     async def _metadata(self, principal: str, key_id: str) -> dict[str, Any]:
         request = key_pb2.GetKeyRequest(name=f"keys/{key_id}")
-        key = (await self._calls.call(principal, "KeyService/GetKey", request)).key
+        key = (await self._api.pipeline.call(Caller("xks", principal), self._api.keys.GetKey, request)).key
         if key.algorithm != key_pb2.AES_256_GCM:
             raise XksError(400, "InvalidKeyUsageException", f"keys/{key_id} is no key for AES-256-GCM")
         enabled = key.state == key_pb2.KEY_STATE_ENABLED and key.primary_version
@@ -183,13 +197,13 @@ class XksApi:
             "keyStatus": "ENABLED" if enabled else "DISABLED",
         }
 
-    async def _encrypt(self, principal: str, key_id: str, body: dict[str, Any]) -> dict[str, Any]:
+    def _encrypt(self, principal: str, key_id: str, body: dict[str, Any]) -> dict[str, Any]:
         plaintext, aad = _input(body, "plaintext")
         wants_integrity = body.get("ciphertextDataIntegrityValueAlgorithm")
         if wants_integrity not in (None, "SHA_256"):
             raise XksError(400, "ValidationException", "ciphertextDataIntegrityValueAlgorithm must be SHA_256")
         salt, nonce = secrets.token_bytes(cipher.SALT_BYTES), secrets.token_bytes(cipher.NONCE_BYTES)
-        key, version = await self._keys.to_encrypt(principal, key_id, CONTEXT, salt)
+        key, version = self._keys.to_encrypt(principal, key_id, CONTEXT, salt)
         parts = cipher.seal(key, plaintext, aad, cipher.metadata(version.version, salt), nonce)
         answer = {
             "ciphertext": _text(parts.ciphertext),
@@ -205,7 +219,7 @@ class XksApi:
             answer["ciphertextDataIntegrityValue"] = _text(value)
         return answer
 
-    async def _decrypt(self, principal: str, key_id: str, body: dict[str, Any]) -> dict[str, Any]:
+    def _decrypt(self, principal: str, key_id: str, body: dict[str, Any]) -> dict[str, Any]:
         ciphertext, aad = _input(body, "ciphertext")
         about, nonce, tag = (
             _octets(body, name) for name in ("ciphertextMetadata", "initializationVector", "authenticationTag")
@@ -214,7 +228,7 @@ class XksApi:
             raise _altered()
         try:
             number, salt = cipher.version_and_salt(about)
-            key = await self._keys.to_decrypt(principal, key_id, number, CONTEXT, salt)
+            key = self._keys.to_decrypt(principal, key_id, number, CONTEXT, salt)
             return {"plaintext": _text(cipher.open_sealed(key, cipher.Parts(ciphertext, about, nonce, tag), aad))}
         except cipher.Altered:
             raise _altered() from None

@@ -19,7 +19,6 @@ from qkms_node.ledger.commands import AdvanceTime
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.versions import ClusterVersions
-from qkms_node.service.crypto.plans import Plans
 from qkms_node.service.keys.evidence import Witness
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger_store import LedgerStore
@@ -71,7 +70,6 @@ class Upkeep:
         rewrapper: Rewrapper,
         proposer: Proposer,
         versions: Versions,
-        plans: Plans,
         now_ms: Callable[[], int],
         members: Members,
         membership: Membership,
@@ -91,7 +89,6 @@ class Upkeep:
         self._rewrapper = rewrapper
         self._proposer = proposer
         self._versions = versions
-        self._plans = plans
         self._now_ms = now_ms
         self._members = members
         self._membership = membership
@@ -151,7 +148,6 @@ class Upkeep:
 
     async def _pass(self) -> None:
         self._versions.sweep()
-        self._plans.sweep()
         with self._store.view() as state:
             is_member = self._members.holds_me(state)
             peers = self._members.peers(state)

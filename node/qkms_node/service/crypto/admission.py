@@ -1,41 +1,64 @@
-"""Admits calls that use a key: asks the guard before and after the wait for freshness, by the version's grade."""
+"""Admits every use of a key: authorizes it, and ensures that the ledger is fresh enough.
 
+The use cases of this package are synchronous, and wait through `service.waiting`. A call that has waited runs
+again, so the guard decides on the state that the call is answered from.
+"""
+
+import asyncio
 from collections.abc import Callable, Collection
+from functools import partial
+from typing import TypeVar
 
 from qkms_node.access.guard import Guard
-from qkms_node.service.authorization import EXACT, decided_twice
+from qkms_node.keys.scheme import Scheme
+from qkms_node.service.authorization import EXACT
 from qkms_node.service.freshness import Wanted
-from qkms_node.service.keys.versions import Versions
+from qkms_node.service.keys.versions import Selection, Usable, Versions
+from qkms_node.service.waiting import wait_for
+from qkms_node.service.work import WorkQueue
+
+T = TypeVar("T")
 
 
-class Admission:
-    """Asks the guard before and after the wait for freshness."""
+class KeyUseCases:
+    """The base of the use cases that use a key."""
 
-    def __init__(self, guard: Guard, versions: Versions) -> None:
+    def __init__(self, guard: Guard, versions: Versions, work: WorkQueue) -> None:
         self._guard = guard
         self._versions = versions
+        self._work = work
 
-    async def admit(
+    def _admit(
         self,
         principal: str,
         action: str,
         key_id: str,
+        number: int,
         wanted: Wanted | None,
         context: Collection[str] = (),
-        number: int = 0,
-    ) -> Wanted:
-        """Returns the consistency that was satisfied. `number`: the version in question; 0: the primary version.
+        implied_by: str = "",
+    ) -> tuple[Selection, Wanted]:
+        """Returns version `number` (0: the primary one), and the consistency that was satisfied.
 
         `wanted` None means the key's own staleness bound. Raises QkmsError PERMISSION_DENIED, RATE_LIMITED, and
         the errors of waiting for freshness.
         """
+        # A denied call causes no wait, unless it demands an exact state: this node may lack a new permission.
+        exact = self._wait_until_fresh(key_id, number, wanted) if wanted and wanted.level in EXACT else None
+        selection = self._versions.select(key_id, number)
+        self._guard.require(principal, action, key_id, context, selection.grade, implied_by)
+        effective = exact or self._versions.is_fresh(selection, wanted)
+        return selection, effective or self._wait_until_fresh(key_id, number, wanted)
 
-        def asked(guard: Callable[[str, str, str, Collection[str], int], None]) -> Callable[[], None]:
-            return lambda: guard(principal, action, key_id, context, self._versions.grade(key_id, number))
+    def _wait_until_fresh(self, key_id: str, number: int, wanted: Wanted | None) -> Wanted:
+        def start() -> Wanted | asyncio.Future[Wanted]:
+            return asyncio.create_task(self._versions.fresh(key_id, wanted, number))
 
-        return await decided_twice(
-            asked(self._guard.require),
-            lambda: self._versions.fresh(key_id, wanted),
-            asked(self._guard.still),
-            exact=wanted is not None and wanted.level in EXACT,
-        )
+        return wait_for("fresh", start)
+
+    def _compute(
+        self, principal: str, used: Usable[Scheme], operation: str, function: Callable[..., T], *arguments: object
+    ) -> T:
+        """Returns `function(*arguments)`, an operation of a version; slow ones wait in the work queue."""
+        start = partial(self._work.compute, principal, used.scheme.cost_ms(operation), function, *arguments)
+        return wait_for((operation, used.version.version), start, is_work=True)

@@ -13,13 +13,13 @@ from qkms_node.access.trail import trail
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import SEALING
-from qkms_node.keys.data import encryption_key
 from qkms_node.ledger.key_records import KeyRecord, VersionRecord
 from qkms_node.ledger.transitions import ENCRYPTS
-from qkms_node.service.authorization import decided_twice
+from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import missing_pairs, require_context
 from qkms_node.service.freshness import Level, Wanted
 from qkms_node.service.keys.versions import Versions
+from qkms_node.service.work import WorkQueue
 
 
 @dataclass(frozen=True, repr=False)
@@ -35,15 +35,14 @@ class Lease:
     lifetime_ms: int
 
 
-class Leasing:
+class Leasing(KeyUseCases):
     """Grants and renews leases."""
 
-    def __init__(self, guard: Guard, versions: Versions, replica: Replica) -> None:
-        self._guard = guard
-        self._versions = versions
+    def __init__(self, guard: Guard, versions: Versions, work: WorkQueue, replica: Replica) -> None:
+        super().__init__(guard, versions, work)
         self._replica = replica
 
-    async def lease(
+    def lease(
         self,
         principal: str,
         key_id: str,
@@ -57,28 +56,19 @@ class Leasing:
 
         `check_value`: that of the material which the caller holds; empty if unknown.
         """
-
-        def allowed() -> None:
-            grade = self._versions.grade(key_id, number)
-            self._guard.unlimited(principal, "crypto.lease", key_id, context, grade)
-            self._guard.unlimited(principal, "crypto.encrypt", key_id, context, grade)
-            self._guard.unlimited(principal, "crypto.decrypt", key_id, context, grade)
-
+        selection = self._versions.select(key_id, number)
+        for action in ("crypto.lease", "crypto.encrypt", "crypto.decrypt"):
+            self._guard.unlimited(principal, action, key_id, context, selection.grade)
         # With a state at most half as old as allowed, at least half of the time is left.
-        bound_ms = max(1, self._versions.max_staleness_ms(key_id) // 2)
-        effective = await decided_twice(
-            allowed,
-            lambda: self._versions.fresh(key_id, Wanted(Level.BOUNDED, 0, bound_ms)),
-            allowed,
-            exact=False,
-        )
+        wanted = Wanted(Level.BOUNDED, 0, max(1, selection.key.max_staleness_ms // 2 if selection.key else 0))
+        effective = self._versions.is_fresh(selection, wanted) or self._wait_until_fresh(key_id, number, wanted)
         if number:
-            used = await self._versions.numbered(key_id, number, SEALING, "lease")
+            used = self._versions.to_process(selection, SEALING, "lease")
         else:
-            used = self._versions.primary(key_id, SEALING, "lease")
+            used = self._versions.to_protect(selection, SEALING, "lease")
             require_context(used, context)
         lifetime_ms = self._lifetime_ms(used.key)
-        version, key = used.version, b""
+        version = used.version
         if check_value and check_value != version.check_value:
             raise _refused(
                 used.key,
@@ -87,26 +77,19 @@ class Leasing:
             )
         if held and not check_value and self._versions.may_reuse_numbers():
             lifetime_ms = 0  # SDKs of 0.1.0 then fetch the key again
-        if not held:
-            derived = encryption_key(used.material, used.key.algorithm, key_id, version.version, context)
-            key = bytes(derived.reveal())
-            derived.wipe()
+        key = b"" if held else used.derived.encryption_key(context)
         return Lease(key, version, primary_for(used.key, version, context), lifetime_ms), effective
 
     def _lifetime_ms(self, key: KeyRecord) -> int:
         if not key.allow_leases:
             raise _refused(key, "does not allow leases; an operator can change that with --allow-leases")
-        left_ms = lease_ms(key, self._replica.status().staleness_s)
+        staleness_s = self._replica.status().staleness_s
+        left_ms = 0 if staleness_s is None else key.max_staleness_ms - int(staleness_s * 1000)
         if left_ms <= 0:
             raise _refused(
                 key, f"may be used for {key.max_staleness_ms} ms without a quorum, too short for a lease"
             )
         return left_ms
-
-
-def lease_ms(key: KeyRecord, staleness_s: float | None) -> int:
-    """How long a lease from a state of this age may last; 0 or less: there can be none."""
-    return 0 if staleness_s is None or not key.allow_leases else key.max_staleness_ms - int(staleness_s * 1000)
 
 
 def primary_for(key: KeyRecord, version: VersionRecord, context: Collection[str]) -> int:
@@ -123,7 +106,7 @@ def note_uses(encrypted: int, decrypted: int) -> None:
     """Adds the uses that a caller reports to the audit record of this call, even if the call is refused."""
     known = trail.get()
     if known is not None:
-        known.uses = {"encrypted": encrypted, "decrypted": decrypted}
+        known.uses = (("encrypted", encrypted), ("decrypted", decrypted))
 
 
 def _refused(key: KeyRecord, why: str) -> QkmsError:

@@ -19,7 +19,7 @@ from qkms_node.keys.importing import (
 )
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.commands import ImportVersion, NewVersion, OpenImport, Outcome, Request
-from qkms_node.ledger.key_records import VersionRecord, WrappingRecord
+from qkms_node.ledger.key_records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.usage import Use, version_for
 from qkms_node.service.authorization import EXACT, decided_twice
 from qkms_node.service.freshness import Wanted
@@ -99,12 +99,7 @@ class ImportExport:
         with self._store.view() as state:
             key, version = version_for(state, key_id, number, Use.PROCESS)
             root = state.roots[version.epoch]
-        if not key.exportable:
-            raise QkmsError(
-                "NOT_EXPORTABLE",
-                f"keys/{key_id} was not created exportable, and that cannot be changed; its material stays here",
-                name=f"keys/{key_id}",
-            )
+        require_exportable(key)
         purpose = f"keys/{key_id}/versions/{version.version}"
         with self._materials.open(key, version, root) as material:
             try:
@@ -139,6 +134,16 @@ class ImportExport:
             raise InvalidField("wrapped_material", str(error), code=error.code) from None
         with material:
             return self._materials.wrap(material, key_id, key.version_count + 1, key.algorithm)
+
+
+def require_exportable(key: KeyRecord) -> None:
+    """Raises QkmsError NOT_EXPORTABLE."""
+    if not key.exportable:
+        raise QkmsError(
+            "NOT_EXPORTABLE",
+            f"keys/{key.key_id} was not created exportable, and that cannot be changed; its material stays here",
+            name=f"keys/{key.key_id}",
+        )
 
 
 def _generation_ms(method: Method) -> float:

@@ -109,14 +109,15 @@ class Keys:
         return await self._proposer.effect(VERSION_CHANGES[action](request, key_id, version))
 
     def can_deactivate(self) -> bool:
-        """Whether every member can apply `deactivate`; until then it raises NOT_COMMITTED."""
+        """Whether every member can apply `deactivate`."""
         with self._store.view() as state:
             return cluster_version(state) >= 6
 
-    async def deactivate(self, command: DeactivateVersion) -> Outcome:
-        """Ends the use of a version for new data, permanently. Raises QkmsError."""
-        self._guard.require(command.request.principal, "keys.update", command.key_id)
-        return await self._proposer.effect(command)
+    async def deactivate(self, command: DeactivateVersion) -> None:
+        """Ends the use of a version for new data, permanently, if `can_deactivate`. Raises QkmsError."""
+        self._guard.require(command.request.principal, "keys.disable", command.key_id, implied_by="keys.update")
+        if self.can_deactivate():
+            await self._proposer.effect(command)
 
     async def compromise(self, request: Request, key_id: str, version: int, reason: str) -> Outcome:
         """Marks a version as compromised, permanently."""

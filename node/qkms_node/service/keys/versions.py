@@ -1,29 +1,33 @@
 """Finds the key version that a call may use, and opens its material.
 
-`ledger.usage` decides on every call; the cache of opened versions only saves unwrapping. This cache is the only
+`ledger.usage` decides, again after every command that the ledger applies. The cache of loaded versions is the only
 place where version material stays in memory. It wipes versions that must no longer be used (suspended, destroyed),
 that were rewrapped, or that are evicted, and all of them at the end.
 """
 
+import time
 from collections import OrderedDict
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Generic, TypeVar
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
 
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
+from qkms_node.keys.data import ContextKeys
 from qkms_node.keys.scheme import Scheme
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import VersionBinding, check_version, unwrap_version
+from qkms_node.kmip_labels import require_active_object
 from qkms_node.ledger.key_records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.transitions import DECRYPTS
 from qkms_node.ledger.usage import Use, version_for
-from qkms_node.service.freshness import LINEARIZABLE, STALE_OK, Freshness, Level, Wanted
+from qkms_node.service.freshness import LINEARIZABLE, STALE_OK, Freshness, Level, Wanted, bounded
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.telemetry.state import CacheUse
 
 CACHED_VERSIONS = 1_024
+CACHED_SELECTIONS = 4_096
 
 S = TypeVar("S", bound=Scheme)
 S_co = TypeVar("S_co", bound=Scheme, covariant=True)
@@ -37,6 +41,25 @@ class Usable(Generic[S_co]):
     version: VersionRecord
     scheme: S_co
     material: VersionSecret
+    derived: ContextKeys
+
+
+@dataclass(slots=True)
+class Selection:
+    """What the ledger says about a key and one of its versions; holds until it applies the next command.
+
+    `default`: the consistency that the key asks for; None if key or version are unknown here, or still staged.
+    """
+
+    key_id: str
+    number: int
+    """0: the primary version."""
+    key: KeyRecord | None
+    version: VersionRecord | None
+    grade: int
+    default: Wanted | None
+    usable: dict[bool, Usable[Scheme]] = field(default_factory=dict)
+    """By whether the version applies protection."""
 
 
 class Versions:
@@ -46,98 +69,101 @@ class Versions:
         self._store = store
         self._roots = roots
         self._freshness = freshness
-        self._opened: OrderedDict[tuple[str, int, bytes], VersionSecret] = OrderedDict()
+        self._opened: OrderedDict[tuple[str, int, bytes], tuple[VersionSecret, ContextKeys]] = OrderedDict()
+        self._selections: dict[tuple[str, int], Selection] = {}
+        self._selected_at = -1
         self._hits = self._misses = 0
 
     def cache_use(self) -> CacheUse:
         """Cache statistics since the start."""
         return CacheUse(self._hits, self._misses, len(self._opened))
 
-    async def fresh(self, key_id: str, wanted: Wanted | None) -> Wanted:
+    def select(self, key_id: str, number: int = 0) -> Selection:
+        """Looks up a version in this node's ledger; `number` 0: the primary one."""
+        if (applied := self._store.applied) != self._selected_at or len(self._selections) > CACHED_SELECTIONS:
+            self._selections.clear()
+            self._selected_at = applied
+        found = self._selections.get((key_id, number))
+        if found is None:
+            with self._store.view() as state:
+                key = state.keys.get(key_id)
+                version = state.versions.get((key_id, number or key.primary)) if key else None
+            is_known = not number or (version is not None and version.state is not VersionState.PRE_ACTIVATION)
+            default = bounded(STALE_OK, key.max_staleness_ms) if key and is_known else None
+            grade = int(version.grade) if version else 0
+            found = self._selections[key_id, number] = Selection(key_id, number, key, version, grade, default)
+        return found
+
+    def is_fresh(self, selection: Selection, wanted: Wanted | None) -> Wanted | None:
+        """Like `fresh`, without waiting; None if a wait may be necessary."""
+        effective = selection.default
+        if effective is not None and wanted is not None:
+            effective = bounded(wanted, effective.max_staleness_ms)
+        if effective is None or effective.level is not Level.BOUNDED:
+            return None
+        return effective if self._freshness.within(effective.max_staleness_ms / 1000) else None
+
+    async def fresh(self, key_id: str, wanted: Wanted | None, number: int = 0) -> Wanted:
         """Waits until the ledger is as fresh as requested; returns the consistency that was satisfied.
 
         The key's own staleness bound always applies, even if the caller would accept more. A revoked version
         therefore stops being used everywhere within that time, even during a partition.
         """
-        with self._store.view() as state:
-            known = state.keys.get(key_id)
+        known = self.select(key_id).key
         if known is None:
             # Only a linearizable read can tell that the key does not exist. If it appears, its bound applies.
             wanted = await self._freshness.ensure(wanted or LINEARIZABLE)
-            with self._store.view() as state:
-                known = state.keys.get(key_id)
+            known = self.select(key_id).key
             if known is None or wanted.level is Level.LINEARIZABLE:
                 return wanted
-        return await self._freshness.ensure_bounded(wanted or STALE_OK, known.max_staleness_ms)
+        effective = await self._freshness.ensure_bounded(wanted or STALE_OK, known.max_staleness_ms)
+        if self.select(key_id, number).default is None and effective.level is not Level.LINEARIZABLE:
+            # The caller must have learned of this version from a node that is ahead of this one.
+            await self._freshness.ensure(LINEARIZABLE)
+        return effective
 
-    def scheme(self, key_id: str, family: Mapping[str, S], operation: str) -> S:
+    def scheme(self, selection: Selection, family: Mapping[str, S], operation: str) -> S:
         """Returns the key's algorithm as one of `family`, the algorithms that support `operation`.
 
         Raises QkmsError KEY_NOT_FOUND, ALGORITHM_UNSUITABLE.
         """
-        with self._store.view() as state:
-            algorithm = state.key(key_id).algorithm
-        scheme = family.get(algorithm)
+        key = selection.key
+        if key is None or key.algorithm not in family:
+            with self._store.view() as state:
+                key = state.key(selection.key_id)
+        scheme = family.get(key.algorithm)
         if scheme is None:
-            operations = ", ".join(ALGORITHMS[algorithm].operations)
+            operations = ", ".join(ALGORITHMS[key.algorithm].operations)
             raise QkmsError(
                 "ALGORITHM_UNSUITABLE",
-                f"keys/{key_id} has algorithm {algorithm}, which cannot {operation}; it supports: {operations}",
-                algorithm=algorithm,
+                f"keys/{key.key_id} has algorithm {key.algorithm}, which cannot {operation}; "
+                f"it supports: {operations}",
+                algorithm=key.algorithm,
                 operation=operation,
                 operations=operations,
             )
         return scheme
-
-    def max_staleness_ms(self, key_id: str) -> int:
-        """Returns the key's bound on staleness; 0 if the key is unknown here."""
-        with self._store.view() as state:
-            key = state.keys.get(key_id)
-        return key.max_staleness_ms if key else 0
 
     def may_reuse_numbers(self) -> bool:
         """Whether the ledger comes from a backup, so that a name and number may once have meant other material."""
         with self._store.view() as state:
             return any(restore.finished for restore in state.restores.values())
 
-    def grade(self, key_id: str, number: int = 0) -> int:
-        """Returns the grade of a version, `number` 0: the primary one; 0 if there is no such version here."""
-        with self._store.view() as state:
-            key = state.keys.get(key_id)
-            version = state.versions.get((key_id, number or key.primary)) if key else None
-        return int(version.grade) if version else 0
-
     def primary_number(self, key_id: str) -> int:
         """Returns the number of the primary version. Raises QkmsError, such as KEY_NOT_FOUND."""
         with self._store.view() as state:
             return version_for(state, key_id, None, Use.PROCESS)[1].version
 
-    def primary(self, key_id: str, family: Mapping[str, S], operation: str) -> Usable[S]:
-        """Returns the primary version, for encrypting, signing and the like. Raises QkmsError."""
-        return self._usable(key_id, None, self.scheme(key_id, family, operation), Use.PROTECT)
+    def to_protect(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
+        """Returns the version for encrypting, signing and the like: the primary one. Raises QkmsError."""
+        return self._usable(selection, self.scheme(selection, family, operation), protects=True)
 
-    async def expected(self, key_id: str, number: int, family: Mapping[str, S], operation: str) -> Usable[S]:
-        """Like `primary`, but the version must be `number` unless that is 0. Raises QkmsError."""
-        if number:
-            await self._heard_of(key_id, number)
-        return self._usable(key_id, number or None, self.scheme(key_id, family, operation), Use.PROTECT)
-
-    async def numbered(self, key_id: str, number: int, family: Mapping[str, S], operation: str) -> Usable[S]:
+    def to_process(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
         """Returns the version that the caller names, for decrypting, verifying and the like. Raises QkmsError."""
-        scheme = self.scheme(key_id, family, operation)
-        if not number:
+        scheme = self.scheme(selection, family, operation)
+        if not selection.number:
             raise InvalidField("version", "is required: pass the version returned when the data was protected")
-        await self._heard_of(key_id, number)
-        return self._usable(key_id, number, scheme, Use.PROCESS)
-
-    def at_once(self, key_id: str, number: int, family: Mapping[str, S]) -> Usable[S] | None:
-        """Like `primary` (`number` 0) or `numbered`; None if that needs a wait, or for another algorithm."""
-        with self._store.view() as state:
-            scheme = family.get(state.key(key_id).algorithm)
-            version = state.versions.get((key_id, number)) if number else None
-        if scheme is None or (number and (version is None or version.state is VersionState.PRE_ACTIVATION)):
-            return None
-        return self._usable(key_id, number or None, scheme, Use.PROCESS if number else Use.PROTECT)
+        return self._usable(selection, scheme, protects=False)
 
     def sweep(self) -> None:
         """Wipes cached versions that the ledger has deleted or rewrapped, or that must no longer be used."""
@@ -150,28 +176,34 @@ class Versions:
                 or version.state not in DECRYPTS
             ]
         for cached in gone:
-            self._opened.pop(cached).wipe()
+            self._drop(cached)
 
     def wipe(self) -> None:
         """Wipes every cached key version."""
-        while self._opened:
-            self._opened.popitem()[1].wipe()
+        for cached in list(self._opened):
+            self._drop(cached)
 
-    async def _heard_of(self, key_id: str, number: int) -> None:
-        """Catches up with the ledger if the version is unknown here or still staged: the caller must have
-        learned of it from a node that is ahead of this one. Raises QkmsError NO_QUORUM."""
-        with self._store.view() as state:
-            version = state.versions.get((key_id, number))
-        if version is None or version.state is VersionState.PRE_ACTIVATION:
-            await self._freshness.ensure(LINEARIZABLE)
+    def _drop(self, cached: tuple[str, int, bytes]) -> None:
+        self._selections.clear()
+        material, derived = self._opened.pop(cached)
+        material.wipe()
+        derived.forget()
 
-    def _usable(self, key_id: str, number: int | None, scheme: S, use: Use) -> Usable[S]:
+    def _usable(self, selection: Selection, scheme: S, *, protects: bool) -> Usable[S]:
+        usable: Any = selection.usable.get(protects)
+        if usable is not None:
+            self._hits += 1
+            return usable  # type: ignore[no-any-return]  # its scheme is that of the key
+        key_id = selection.key_id
         with self._store.view() as state:
-            key, version = version_for(state, key_id, number, use)
+            use = Use.PROTECT if protects else Use.PROCESS
+            key, version = version_for(state, key_id, selection.number or None, use)
             root = state.roots.get(version.epoch)
+        if protects:
+            require_active_object(key.key_id, key.labels, version.version, time.time())
         cached = (key_id, version.version, version.wrapped)
-        material = self._opened.get(cached)
-        if material is not None:
+        opened = self._opened.get(cached)
+        if opened is not None:
             self._hits += 1
         else:
             self._misses += 1
@@ -179,8 +211,10 @@ class Versions:
             bound = VersionBinding(key_id, version.version, key.algorithm, version.epoch)
             material = unwrap_version(self._roots.kek(root), version.wrapped, bound)
             check_version(material, key_id, version.version, version.public_key, version.check_value)
-            self._opened[cached] = material
+            opened = self._opened[cached] = material, ContextKeys(material, key.algorithm, key_id, version.version)
             if len(self._opened) > CACHED_VERSIONS:
-                self._opened.popitem(last=False)[1].wipe()
+                self._drop(next(iter(self._opened)))
         self._opened.move_to_end(cached)
-        return Usable(key, version, scheme, material)
+        found = Usable(key, version, scheme, *opened)
+        selection.usable[protects] = found
+        return found

@@ -88,7 +88,9 @@ class NodeSeal:
 
         Raises QkmsError UNSEAL_REJECTED or SEAL_UNUSABLE; InvalidField when a secret is missing.
         """
-        if principal != self._own_name:
+        if principal == self._own_name:
+            self._guard.waive("seal.unseal", "own node")
+        else:
             self._guard.require(principal, "seal.unseal")
         # A caller that gives up while it waits here unseals nothing: a call to seal may come first.
         await self._one_at_a_time.acquire()

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
+from qkms_node.rpc import call_audit
 
 from qkms.programs.authority import private_pem
 from qkms.programs.paths import configured_path
@@ -20,7 +21,6 @@ from qkms_client.errors import ProfileInvalid
 from qkms_client.renewal import renew
 from qkms_client.testing import MemoryServer
 from qkms_node import config
-from qkms_node.rpc import call_audit
 from qkms_qkd.tls import TlsFiles, TlsFilesError, client_context
 
 PEM = private_pem(ec.derive_private_key(3**150, ec.SECP256R1())).decode()

@@ -3,12 +3,12 @@
 import asyncio
 
 import pytest
+from qkms_node.frontends.kmip.unique_names import UniqueNames
 
 from kmip_node import SYMMETRIC, attribute, creation, kmip_node, named
 from local_node import BOB
 from qkms_node.frontends.kmip.names import CONTINUE, KEY_COMPROMISE, RAW, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
-from qkms_node.frontends.kmip.unique_names import UniqueNames
 from qkms_node.pki import Identity
 
 ABSENT = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "absent")

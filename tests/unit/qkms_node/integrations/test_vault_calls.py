@@ -1,13 +1,13 @@
 """The calls that requests of Vault's API amount to."""
 
 import pytest
+from qkms_node.frontends.vault.macs import Macs
 
 from qkms.v1 import crypto_pb2, key_pb2
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.vault import fields, hashes
 from qkms_node.frontends.vault.encryption import Encryption
 from qkms_node.frontends.vault.keys import Keys
-from qkms_node.frontends.vault.macs import Macs
 from qkms_node.frontends.vault.signing import Signing
 
 

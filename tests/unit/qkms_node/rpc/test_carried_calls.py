@@ -15,8 +15,8 @@ from qkms.carrying import BY_FIELD, MAX_BATCH_CALLS
 from qkms.v1 import common_pb2, crypto_pb2_grpc, key_pb2
 from qkms.v1 import crypto_pb2 as pb
 from qkms_chaos.cluster.waits import patient
+from qkms_node.api.handlers.batches import MAX_STREAM_CALLS
 from qkms_node.config_sections import Rule
-from qkms_node.rpc.carrying_servicer import MAX_STREAM_CALLS
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

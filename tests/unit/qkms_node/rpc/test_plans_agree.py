@@ -8,6 +8,7 @@ from typing import Any
 
 import grpc
 import pytest
+from qkms_node.rpc.quick_answers import QuickAnswers
 
 from local_node import ALICE, BOB, create_key, local_node
 from qkms.v1 import common_pb2, crypto_pb2_grpc
@@ -15,7 +16,6 @@ from qkms.v1 import crypto_pb2 as pb
 from qkms_client import AsyncClient, Grade, QkmsError, RateLimit
 from qkms_client import Rule as PolicyRule
 from qkms_node.config_sections import Rule
-from qkms_node.rpc.quick_answers import QuickAnswers
 
 CRYPTO = ("crypto.*",)
 POLICIES = (

@@ -9,6 +9,7 @@ from uuid import uuid4
 
 import pytest
 from msgspec.structs import replace
+from qkms_node.service.crypto.plans import Plans
 
 from eventually import eventually
 from qkms_node.access.guard import Guard
@@ -22,7 +23,6 @@ from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret, VersionSecret
 from qkms_node.keys.version import CheckValueMismatch
 from qkms_node.ledger import commands as c
-from qkms_node.service.crypto.plans import Plans
 from qkms_node.service.freshness import Freshness
 from qkms_node.service.keys import versions as module
 from qkms_node.service.keys.key_material import Materials

@@ -1,0 +1,128 @@
+"""One call on its way through the pipeline, and its audit record."""
+
+import asyncio
+import re
+import uuid
+from collections.abc import Callable
+from typing import Any, Generic
+
+from qkms_node.access.trail import Trail
+from qkms_node.api.caller import Caller
+from qkms_node.api.limiter import Budget
+from qkms_node.api.operations import Operation, Request, Response
+from qkms_node.errors import QkmsError
+
+CALL_BYTES = 2_048
+"""The memory of a call besides its request and response."""
+
+_RESOURCE_FIELDS = {
+    "name": "",
+    "parent": "",
+    "key": "",
+    "key_id": "keys/",
+    "session_id": "sessions/",
+    "policy_id": "policies/",
+    "role_id": "roles/",
+    "tenant_id": "tenants/",
+    "grant_id": "grants/",
+    "node_id": "nodes/",
+}
+# A caller may send a token in place of its name.
+_NAME = re.compile(r"(?!tokens/(?![0-9a-f]{32}$))[A-Za-z]{1,32}/[A-Za-z0-9._/-]{1,160}")
+_ID = re.compile(r"[A-Za-z0-9._-]{1,80}")
+_DESCRIBED: dict[type, tuple[list[tuple[str, str]], bool]] = {}
+
+
+class Call(Trail, Generic[Request, Response]):
+    """A request, and then its `response` or `error`. `size`: the bytes of the request as it was received."""
+
+    response: Response
+    error: QkmsError | None = None
+    """A frontend that cannot decode the request sets this; the call is then refused, and audited."""
+    traceparent = ""
+    timeout_s: float | None = None
+    """Time after which a call that waits fails with DEADLINE_EXCEEDED."""
+    is_item = False
+    """Whether the call belongs to a batch or stream, which holds the concurrency slot."""
+
+    # Set by the pipeline.
+    done: Callable[["Call[Any, Any]"], None]
+    begun_s = 0.0
+    trace_id = ""
+    task: asyncio.Task[None] | None = None
+    slot: Budget | None = None
+    held_bytes = 0
+    is_work = False
+
+    def __init__(
+        self, caller: Caller, operation: Operation[Request, Response], request: Request, size: int = 0
+    ) -> None:
+        self.decisions = []
+        self.caller = caller
+        self.operation = operation
+        self.request = request
+        self.bytes = CALL_BYTES + 2 * size
+        """The memory that the call may take: most responses are no larger than their request."""
+        if operation.cost is not None and request is not None:
+            self.bytes += operation.cost(request)
+
+    def cancel(self) -> None:
+        """Ends the call if it waits; it may have had an effect. `done` is then not called."""
+        if self.task is not None:
+            self.task.cancel()
+
+    def read_request_id(self) -> str:
+        """The caller's id of this call; empty if there is none or it is malformed."""
+        given: str = self.request_id
+        if not given and _describe(type(self.request))[1]:
+            given = self.request.request_id  # type: ignore[attr-defined]
+        return given if given and _ID.fullmatch(given) else ""
+
+    def build_record(self, time_ms: int, code: str) -> dict[str, Any]:
+        """The audit record. Of the request it has only names and ids, and only if they are well-formed."""
+        caller = self.caller
+        record: dict[str, Any] = {
+            "time_ms": time_ms,
+            "principal": caller.principal,
+            "method": self.operation.name,
+            "resource": self.resource or resource_of(self.request),
+            "request_id": self.read_request_id(),
+            "code": code,
+            "decisions": tuple(self.decisions),
+            "listener": caller.listener,
+        }
+        if caller.tls_group:
+            record["tls_group"] = caller.tls_group
+        if caller.credential:
+            record["credential"] = caller.credential
+        if self.subject:
+            record["subject"] = self.subject
+        if self.context_keys:
+            record["context_keys"] = sorted(self.context_keys)
+        for name, count in self.uses:
+            if count:
+                record[name] = count
+        return record
+
+
+def new_id() -> str:
+    """A request id, for protocols whose mutations have none."""
+    return str(uuid.uuid4())
+
+
+def resource_of(request: object) -> str:
+    """The name of the resource in a request; empty if there is none or it is malformed."""
+    for field, collection in _describe(type(request))[0]:
+        value = getattr(request, field)
+        if isinstance(value, str) and (_ID if collection else _NAME).fullmatch(value):
+            return collection + value
+    return ""
+
+
+def _describe(kind: Any) -> tuple[list[tuple[str, str]], bool]:
+    """Which of the resource fields a protobuf message or dataclass has, and whether it has a request id."""
+    if kind not in _DESCRIBED:
+        is_message = hasattr(kind, "DESCRIPTOR")
+        fields = kind.DESCRIPTOR.fields_by_name if is_message else getattr(kind, "__dataclass_fields__", ())
+        _DESCRIBED[kind] = [pair for pair in _RESOURCE_FIELDS.items() if pair[0] in fields], "request_id" in fields
+    return _DESCRIBED[kind]

@@ -1,0 +1,63 @@
+"""Everything that a frontend needs: the pipeline, and the operations to run in it."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from qkms.v1 import audit_pb2, cluster_pb2, crypto_pb2, enrol_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
+from qkms_node.api.handlers.audit import AuditHandlers
+from qkms_node.api.handlers.batches import BatchHandlers
+from qkms_node.api.handlers.cluster import ClusterHandlers, QkdHandlers
+from qkms_node.api.handlers.crypto import CryptoHandlers
+from qkms_node.api.handlers.enrolment import EnrolHandlers
+from qkms_node.api.handlers.keys import KeyHandlers
+from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.policies import PolicyHandlers
+from qkms_node.api.handlers.sessions import SessionHandlers
+from qkms_node.api.handlers.transit import TransitHandlers
+from qkms_node.api.operations import Handlers, Operation
+from qkms_node.api.pipeline import Pipeline
+
+KEY_SERVICES = (
+    key_pb2.DESCRIPTOR.services_by_name["KeyService"],
+    crypto_pb2.DESCRIPTOR.services_by_name["CryptoService"],
+    session_pb2.DESCRIPTOR.services_by_name["SessionService"],
+)
+"""These need the root and a ledger that is not too old."""
+CLUSTER_SERVICES = (
+    cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"],
+    enrol_pb2.DESCRIPTOR.services_by_name["EnrolService"],
+    qkd_pb2.DESCRIPTOR.services_by_name["QkdService"],
+    policy_pb2.DESCRIPTOR.services_by_name["PolicyService"],
+    audit_pb2.DESCRIPTOR.services_by_name["AuditService"],
+)
+"""These answer as long as the node runs."""
+SERVICES = (*KEY_SERVICES, *CLUSTER_SERVICES)
+
+
+@dataclass(frozen=True)
+class Api:
+    """The pipeline, and every group of handlers."""
+
+    pipeline: Pipeline
+    keys: KeyHandlers
+    crypto: CryptoHandlers
+    batches: BatchHandlers
+    sessions: SessionHandlers
+    policies: PolicyHandlers
+    audit: AuditHandlers
+    cluster: ClusterHandlers
+    qkd: QkdHandlers
+    enrolment: EnrolHandlers
+    transit: TransitHandlers
+    kmip: KmipHandlers
+
+    def list_groups(self) -> Iterator[Handlers]:
+        """Yields the groups of handlers."""
+        return (group for group in vars(self).values() if isinstance(group, Handlers))
+
+    def list_rpcs(self) -> dict[str, Operation[Any, Any]]:
+        """The operations that are methods of the gRPC protocol, by name: "KeyService/GetKey"."""
+        return {
+            each.name: each for group in self.list_groups() if group.SERVICE for each in group.list_operations()
+        }

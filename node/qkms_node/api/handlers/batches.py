@@ -1,0 +1,181 @@
+"""Batch and Stream of CryptoService: many calls in one message, or over one stream.
+
+Each call takes the pipeline like its unary equivalent. A stream is read only while it has a free slot, so HTTP/2
+flow control slows down callers that send faster than the node responds, or that do not read. Its responses are
+sent as they complete, in any order.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator
+from functools import partial
+from typing import Any
+
+from qkms.carrying import BY_FIELD, MAX_BATCH_CALLS
+from qkms.v1 import crypto_pb2 as pb
+from qkms_node.access.trail import trail
+from qkms_node.api.call import CALL_BYTES, Call
+from qkms_node.api.caller import Caller
+from qkms_node.api.convert.header import Headers
+from qkms_node.api.errors import status_message
+from qkms_node.api.handlers.crypto import CryptoHandlers
+from qkms_node.api.operations import Handlers, Operation, read
+from qkms_node.api.pipeline import AnyCall, Pipeline
+from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.service.freshness import STALE_OK
+
+MAX_STREAM_CALLS = 64
+"""The maximum number of concurrent calls of one stream."""
+
+MAX_ANSWER_BYTES = 3 * 1024 * 1024
+"""The maximum size of the answers in one BatchResponse: by default, gRPC clients accept messages up to 4 MiB."""
+
+DEFAULT_TIMEOUT_MS = 60_000
+
+
+class BatchHandlers(Handlers):
+    """Needs no action itself: each call in it requires its own."""
+
+    SERVICE = "CryptoService"
+
+    def __init__(self, pipeline: Pipeline, crypto: CryptoHandlers, headers: Headers) -> None:
+        self._pipeline = pipeline
+        self._headers = headers
+        self._by_field: dict[str, Operation[Any, Any]] = {
+            field: getattr(crypto, carried.method) for field, carried in BY_FIELD.items()
+        }
+        self._readers: set[asyncio.Task[None]] = set()
+        self._closing = False
+
+    def close(self) -> None:
+        """Stops reading from streams; they answer the calls already read and end with SHUTTING_DOWN."""
+        self._closing = True
+        for reader in self._readers:
+            reader.cancel()
+
+    @read()
+    async def Batch(self, caller: Caller, request: pb.BatchRequest) -> pb.BatchResponse:
+        count = len(request.calls)
+        if not 1 <= count <= MAX_BATCH_CALLS:
+            raise InvalidField("calls", f"has {count} calls; a batch takes 1 to {MAX_BATCH_CALLS}")
+        items = [self._build_call(caller, item, request.timeout_ms, self.Batch) for item in request.calls]
+        room = MAX_ANSWER_BYTES
+        for _, call in items:  # a call whose response is known not to fit does not run
+            if (size := call.bytes - CALL_BYTES) > room:
+                call.error, call.bytes = _full(), CALL_BYTES
+            else:
+                room -= size
+        await self._pipeline.run_all([call for _, call in items], holds_slot=True)
+        response = pb.BatchResponse(header=self._headers.make(STALE_OK))
+        room = MAX_ANSWER_BYTES
+        for field, call in items:
+            answer = response.answers.add()
+            _fill(answer, field, call)
+            if (size := answer.ByteSize()) > room:
+                answer.status.CopyFrom(status_message(_full()))
+            else:
+                room -= size
+        return response
+
+    @read()
+    async def Stream(
+        self, caller: Caller, requests: AsyncIterator[pb.StreamRequest]
+    ) -> AsyncGenerator[pb.StreamResponse | None]:
+        yield None  # the stream is open
+        free, unsent = asyncio.Semaphore(MAX_STREAM_CALLS), _Unsent(self._pipeline, caller)
+        running: set[AnyCall] = set()
+
+        def answer(number: int, field: str, call: AnyCall) -> None:
+            running.discard(call)
+            response = pb.StreamResponse(id=number)
+            _fill(response.answer, field, call)
+            unsent.put(response)
+
+        async def read_calls() -> None:
+            await free.acquire()
+            async for request in requests:
+                field, call = self._build_call(caller, request.call, request.timeout_ms, self.Stream)
+                call.is_item, call.bytes = True, call.bytes + 2 * request.ByteSize()
+                running.add(call)
+                self._pipeline.submit(call, partial(answer, request.id, field))
+                await free.acquire()
+
+        reader = asyncio.create_task(read_calls())
+        reader.add_done_callback(lambda _: unsent.put(None))
+        self._readers.add(reader)
+        if self._closing:
+            reader.cancel()
+        try:
+            while not reader.done() or running or unsent:
+                if (response := await unsent.get()) is not None:
+                    yield response
+                    free.release()
+        finally:
+            self._readers.discard(reader)
+            reader.cancel()
+            unsent.close()
+            for call in running:
+                call.cancel()
+        if self._closing:
+            raise QkmsError("SHUTTING_DOWN", "this node is shutting down; continue on another node", 0.1)
+        reader.result()
+
+    def _build_call(
+        self, caller: Caller, item: pb.CryptoCall, timeout_ms: int, carrier: Operation[Any, Any]
+    ) -> tuple[str, AnyCall]:
+        field = item.WhichOneof("call") or ""
+        if field:
+            call = Call(caller, self._by_field[field], getattr(item, field))
+        else:
+            call = Call(caller, carrier, None)
+            call.error = InvalidField(
+                "call", "is missing or unknown; set the request of a method that this node supports"
+            )
+        call.timeout_s = (timeout_ms or DEFAULT_TIMEOUT_MS) / 1000
+        if isinstance(outer := trail.get(), Call):
+            call.traceparent = outer.traceparent
+        return field, call
+
+
+class _Unsent:
+    """The responses of a stream that its caller has yet to read. They count against its bytes."""
+
+    def __init__(self, pipeline: Pipeline, caller: Caller) -> None:
+        self._count = partial(pipeline.limiter.bytes.add, caller.principal)
+        self._queue: asyncio.Queue[tuple[pb.StreamResponse | None, int]] = asyncio.Queue()
+        self._closed = False
+
+    def __bool__(self) -> bool:
+        return not self._queue.empty()
+
+    def put(self, response: pb.StreamResponse | None) -> None:
+        """Adds a response; None only wakes the reader."""
+        if not self._closed:
+            size = 0 if response is None else response.ByteSize()
+            self._count(size)
+            self._queue.put_nowait((response, size))
+
+    async def get(self) -> pb.StreamResponse | None:
+        """Removes the next response."""
+        response, size = await self._queue.get()
+        self._count(-size)
+        return response
+
+    def close(self) -> None:
+        """Drops these and all later responses."""
+        self._closed = True
+        while self:
+            self._count(-self._queue.get_nowait()[1])
+
+
+def _fill(answer: pb.CryptoAnswer, field: str, call: AnyCall) -> None:
+    if call.error is not None:
+        answer.status.CopyFrom(status_message(call.error))
+    else:
+        getattr(answer, BY_FIELD[field].answer_field).CopyFrom(call.response)
+
+
+def _full() -> QkmsError:
+    return QkmsError(
+        "BATCH_FULL",
+        "the response is full: earlier answers use most of its 3 MiB; send this call in another batch",
+    )

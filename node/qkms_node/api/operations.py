@@ -1,0 +1,112 @@
+"""Operations: what the pipeline runs. A decorator on its handler declares each one.
+
+    class KeyHandlers(Handlers):
+        SERVICE = "KeyService"
+
+        @read("keys.get")
+        async def GetKey(self, caller: Caller, request: pb.GetKeyRequest) -> pb.GetKeyResponse: ...
+
+`handlers.GetKey` is then an Operation, which only the pipeline calls. A handler is a coroutine function, an
+asynchronous generator for a stream, or a plain function, which waits through `service.waiting`.
+"""
+
+import inspect
+from collections.abc import Callable, Coroutine, Iterator
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
+
+from qkms_node.api.caller import Caller
+
+Request = TypeVar("Request")
+Response = TypeVar("Response")
+
+
+class Audited(Enum):
+    """Which calls of an operation have an audit record."""
+
+    BEFORE_RESPONSE = auto()
+    """All, and the response waits until the record is durable."""
+    IF_POSSIBLE = auto()
+    """All, but calls are also served while the audit log cannot be written."""
+    REFUSALS = auto()
+    """Like IF_POSSIBLE, but only refused calls have a record and a log line."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Operation(Generic[Request, Response]):
+    """A typed handler, and what the pipeline must know about it."""
+
+    handler: Callable[[Caller, Request], Any]
+    actions: tuple[str, ...]
+    """The pipeline sends a response only if the guard has allowed one of these. Empty: it needs none."""
+    writes: bool
+    is_async: bool
+    name: str = ""
+    """The method in audit records, metrics and logs. Several operations may be forms of one method."""
+    cost: Callable[[Any], int] | None = None
+    """Estimates the bytes of a response that can be much larger than its request."""
+    urgent: bool = False
+    """Whether the operation withdraws access or reports status, so that a busy node must serve it."""
+    audited: Audited = Audited.BEFORE_RESPONSE
+
+
+class _Options(TypedDict, total=False):
+    name: str
+    cost: Callable[[Any], int]
+    urgent: bool
+    audited: Audited
+
+
+class Handlers:
+    """A group of operations. `SERVICE` begins the names that are not given."""
+
+    SERVICE = ""
+
+    def list_operations(self) -> Iterator[Operation[Any, Any]]:
+        """Yields every operation of the group."""
+        for name, _ in inspect.getmembers_static(self.__class__, lambda member: isinstance(member, _Declared)):
+            yield getattr(self, name)
+
+
+class _Declared(Generic[Request, Response]):
+    """Becomes an Operation, bound to its group, when it is first read."""
+
+    def __init__(self, function: Any, declaration: "_Declaration") -> None:
+        self._function = function
+        waits = inspect.iscoroutinefunction(function)
+        self._unbound: Operation[Request, Response] = Operation(
+            function, declaration.actions, declaration.writes, waits, **declaration.options
+        )
+
+    def __get__(self, group: Handlers, _: type) -> Operation[Request, Response]:
+        method = self._function.__name__
+        name = self._unbound.name or f"{group.SERVICE}/{method}"
+        operation = vars(group)[method] = replace(self._unbound, handler=self._function.__get__(group), name=name)
+        return operation
+
+
+@dataclass(frozen=True)
+class _Declaration:
+    actions: tuple[str, ...]
+    writes: bool
+    options: _Options
+
+    @overload
+    def __call__(
+        self, function: Callable[[Any, Caller, Request], Coroutine[Any, Any, Response]]
+    ) -> _Declared[Request, Response]: ...
+    @overload
+    def __call__(self, function: Callable[[Any, Caller, Request], Response]) -> _Declared[Request, Response]: ...
+    def __call__(self, function: Any) -> _Declared[Any, Any]:
+        return _Declared(function, self)
+
+
+def read(*actions: str, **options: Unpack[_Options]) -> _Declaration:
+    """Declares an operation that changes nothing. See Operation."""
+    return _Declaration(actions, False, options)
+
+
+def write(*actions: str, **options: Unpack[_Options]) -> _Declaration:
+    """Declares an operation that may change something. See Operation."""
+    return _Declaration(actions, True, options)

@@ -1,0 +1,370 @@
+"""The one path of every request, whatever its protocol.
+
+    authenticate -> limit -> run the handler -> audit -> count and log -> respond
+
+The handler's use case checks freshness and asks the guard. The pipeline verifies that it has, confirms refusals
+with the quorum, and hides unexpected exceptions behind an incident number. A call that need not wait runs without
+a task, and all calls that end in one turn of the event loop share one write of the audit log.
+"""
+
+import asyncio
+import time
+import uuid
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
+from functools import partial
+from typing import Any
+
+import structlog
+
+from qkms_node.access.call_log import CallLog
+from qkms_node.access.trail import trail
+from qkms_node.api.call import Call
+from qkms_node.api.caller import Caller
+from qkms_node.api.convert.fields import duration_text
+from qkms_node.api.limiter import Limiter
+from qkms_node.api.operations import Audited, Operation, Request, Response
+from qkms_node.api.reporting import Reporter
+from qkms_node.errors import QkmsError, Unidentified, fault
+from qkms_node.service.refusals import RefusalCheck, is_revisable
+from qkms_node.service.waiting import MustWait
+from qkms_node.telemetry.traces import NoSpans, Spans
+
+log = structlog.get_logger(__name__)
+
+TURN_S = 0.004
+"""How long a batch keeps the event loop before others get their turn."""
+QUEUED_ITEMS = 16
+"""How many items of a batch wait in the work queue at once."""
+
+_MAY_HAVE_AN_EFFECT = frozenset({"OK", "OUTCOME_UNKNOWN", "INTERNAL"})
+_NO_SPANS = NoSpans()
+
+AnyCall = Call[Any, Any]
+
+
+class Pipeline:
+    """Runs calls. `hint` returns metadata for an error, such as the leader's address."""
+
+    def __init__(
+        self,
+        limiter: Limiter,
+        refusals: RefusalCheck,
+        audit: CallLog,
+        reporter: Reporter,
+        spans: Spans,
+        hint: Callable[[QkmsError], dict[str, str]],
+    ) -> None:
+        self.limiter = limiter
+        self._refusals = refusals
+        self._audit = audit
+        self._reporter = reporter
+        self._spans = spans
+        self._is_tracing = not isinstance(spans, NoSpans)
+        self._hint = hint
+        self._loop = asyncio.get_running_loop()
+        self._ended: list[AnyCall] = []
+
+    # The entries for frontends.
+
+    def submit(self, call: AnyCall, done: Callable[[AnyCall], None]) -> None:
+        """Starts a call. Calls `done` later, once the response or error may be sent."""
+        call.done = done
+        revision, interruption = self._refusals.revision, None
+        context = trail.set(call)
+        try:
+            self._admit(call)
+            if not call.operation.is_async and not self._is_tracing:
+                call.response = call.operation.handler(call.caller, call.request)
+                self._require_authorized(call)
+                return self._end(call)
+        except MustWait as wait:
+            interruption, call.is_work = wait, wait.is_work
+        except Exception as error:
+            if error is call.error or not (isinstance(error, QkmsError) and is_revisable(error)):
+                return self._end(call, error)
+            interruption = error  # type: ignore[assignment]
+        finally:
+            trail.reset(context)
+        call.task = self._loop.create_task(self._continue(call, interruption, revision))
+        call.task.add_done_callback(partial(self._task_ended, call))
+        return None
+
+    async def run(self, call: Call[Any, Response]) -> Response:
+        """Returns the response to a call. Raises only QkmsError."""
+        delivered = self._loop.create_future()
+        self.submit(call, lambda _: None if delivered.done() else delivered.set_result(None))
+        try:
+            await delivered
+        finally:
+            call.cancel()
+        if call.error is not None:
+            raise call.error
+        return call.response
+
+    async def call(
+        self, caller: Caller, operation: Operation[Request, Response], request: Request, size: int = 0
+    ) -> Response:
+        """Like `run`."""
+        return await self.run(Call(caller, operation, request, size))
+
+    async def run_all(self, calls: Sequence[AnyCall], *, holds_slot: bool = False) -> None:
+        """Runs the calls of one batch, until each has its response or error.
+
+        The limits apply to the batch as a whole: raises QkmsError RESOURCE_EXHAUSTED, and then nothing has run.
+        `holds_slot`: the batch is a call itself.
+        """
+        if len(calls) == 1 and not holds_slot:
+            with suppress(QkmsError):
+                await self.run(calls[0])
+            return
+        first, delivered, left = calls[0], self._loop.create_future(), len(calls)
+        batch: AnyCall = Call(first.caller, first.operation, None)
+        batch.bytes, batch.is_item = sum(call.bytes for call in calls), holds_slot
+        try:
+            self._limit(batch)
+        except QkmsError as error:
+            if holds_slot:
+                raise
+            first.error = error
+            await self.run(first)  # audits the refusal, and raises it
+
+        def count_down(_: AnyCall) -> None:
+            nonlocal left
+            left -= 1
+            if not left and not delivered.done():
+                delivered.set_result(None)
+
+        queued: set[asyncio.Task[None]] = set()
+        turn_ends_s = time.perf_counter() + TURN_S
+        try:
+            for call in calls:
+                call.is_item, call.bytes = True, 0
+                self.submit(call, count_down)
+                if call.task is not None and (call.is_work or self._is_tracing):
+                    queued.add(call.task)
+                    if len(queued) >= QUEUED_ITEMS:
+                        _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
+                if call.begun_s > turn_ends_s:
+                    await asyncio.sleep(0)
+                    turn_ends_s = time.perf_counter() + TURN_S
+            await delivered
+        finally:
+            self._release(batch)
+            if left:
+                for call in calls:
+                    call.cancel()
+
+    async def stream(self, call: AnyCall, send: Callable[[Any], Awaitable[None]]) -> None:
+        """Runs a streaming operation, and sends what it yields unless that is None. Raises only QkmsError.
+
+        A stream has two audit records: one before its first response, one at its end.
+        """
+
+        async def start() -> tuple[Any, AsyncGenerator[Any]]:
+            responses = call.operation.handler(call.caller, call.request)
+            return await anext(responses), responses
+
+        delivered = self._loop.create_future()
+        call.done = lambda _: None if delivered.done() else delivered.set_result(None)
+        try:
+            self._admit(call)
+            with _bind(call, _NO_SPANS):  # a stream may be open for days, so it gets no span
+                first, responses = await self._refusals.run(start)
+                async with aclosing(responses):
+                    self._require_authorized(call)
+                    if (written := self._audit.write([call.build_record(_now_ms(), "STREAMING")])) is not None:
+                        await written
+                    if first is not None:
+                        await send(first)
+                    async for response in responses:
+                        await send(response)
+        except asyncio.CancelledError:
+            self._abandon(call)
+            raise
+        except Exception as error:
+            self._end(call, error)
+        else:
+            self._end(call)
+        await delivered
+        if call.error is not None:
+            raise call.error
+
+    async def refuse(self, caller: Caller, method: str, error: QkmsError) -> QkmsError:
+        """Audits a request that names no operation, or has no credential. Returns the error to send."""
+        call: AnyCall = Call(caller, Operation(print, (), writes=False, is_async=False, name=method), None)
+        call.error = error
+        try:
+            await self.run(call)
+        except QkmsError as refusal:
+            return refusal
+        raise AssertionError("a refused call was served")
+
+    # The stages.
+
+    def _admit(self, call: AnyCall) -> None:
+        """Raises QkmsError unless the handler may run."""
+        call.begun_s = time.perf_counter()
+        self._reporter.in_flight += 1
+        caller = call.caller
+        if not caller.principal:
+            call.error = Unidentified(caller.problem)
+        elif caller.expires_s <= time.time():
+            call.error = Unidentified(caller.describe_expiry())
+        if call.error is not None:
+            raise call.error
+        if call.operation.audited is Audited.BEFORE_RESPONSE:
+            self._audit.require()
+        self._limit(call)
+
+    def _limit(self, call: AnyCall) -> None:
+        limiter, principal = self.limiter, call.caller.principal
+        try:
+            if not call.is_item:
+                limiter.calls.take(principal)
+                call.slot = limiter.calls
+            if call.bytes:
+                limiter.bytes.take(principal, call.bytes)
+                call.held_bytes = call.bytes
+        except QkmsError:
+            self._release(call)
+            if not call.operation.urgent:
+                raise
+            limiter.urgent_calls.take(principal)
+            call.slot = limiter.urgent_calls
+
+    async def _continue(self, call: AnyCall, interruption: Exception | None, revision: int) -> None:
+        """Runs a call that waits. `interruption`: what its first run has raised, if it had one."""
+        operation, interruptions = call.operation, [interruption] if interruption else []
+
+        async def attempt() -> Any:
+            while True:
+                try:
+                    if interruptions:
+                        raise interruptions.pop()
+                    response = operation.handler(call.caller, call.request)
+                    return await response if operation.is_async else response
+                except MustWait as wait:
+                    await asyncio.wait([wait.future])
+
+        with _bind(call, self._spans):
+            try:
+                async with asyncio.timeout(call.timeout_s) as deadline:
+                    call.response = await self._refusals.run(attempt, revision)
+            except TimeoutError:
+                if call.timeout_s is None or not deadline.expired():
+                    raise
+                allowed = duration_text(round(call.timeout_s * 1000))
+                message = f"no response within {allowed}; allow more time, or try another node"
+                raise QkmsError("DEADLINE_EXCEEDED", message) from None
+            self._require_authorized(call)
+
+    def _task_ended(self, call: AnyCall, task: asyncio.Task[None]) -> None:
+        call.task = None
+        for future in (call.results or {}).values():
+            if not future.cancel() and not future.cancelled():
+                future.exception()  # or asyncio would log one that the call did not come back for
+        if task.cancelled():
+            self._abandon(call)
+        else:
+            self._end(call, task.exception())
+
+    def _require_authorized(self, call: AnyCall) -> None:
+        actions = call.operation.actions
+        for decision in call.decisions:
+            if decision.allowed and decision.action in actions:
+                return
+        if actions:
+            raise UncheckedAction
+
+    def _end(self, call: AnyCall, error: BaseException | None = None) -> None:
+        """Queues a call for its audit record. It keeps its bytes until it is delivered."""
+        if error is not None:
+            call.error = error if isinstance(error, QkmsError) else _report_incident(call, error)
+        if call.slot is not None:
+            call.slot.add(call.caller.principal, -1)
+            call.slot = None
+        if not self._ended:
+            self._loop.call_soon(self._record)
+        self._ended.append(call)
+
+    def _abandon(self, call: AnyCall) -> None:
+        """Records a call that its caller has cancelled; it may have had an effect."""
+        self._release(call)
+        self._reporter.in_flight -= 1
+        self._audit.write([call.build_record(_now_ms(), "CANCELLED")], wait=False)
+
+    def _record(self) -> None:
+        ended, self._ended, now_ms = self._ended, [], _now_ms()
+        waiting, others, records = [], [], []
+        for call in ended:
+            audited, code = call.operation.audited, "OK" if call.error is None else call.error.code
+            if audited is Audited.BEFORE_RESPONSE:
+                waiting.append(call)
+                records.append(call.build_record(now_ms, code))
+                continue
+            others.append(call)
+            if audited is Audited.IF_POSSIBLE or call.error is not None:
+                self._audit.write([call.build_record(now_ms, code)], wait=False)
+        if (written := self._audit.write(records)) is None:
+            others += waiting
+        else:
+            written.add_done_callback(lambda _: self._deliver(waiting, written.exception()))
+        self._deliver(others, None)
+
+    def _deliver(self, calls: list[AnyCall], audit_failure: BaseException | None) -> None:
+        for call in calls:
+            if isinstance(audit_failure, QkmsError):
+                call.error = _unaudited(call, audit_failure)
+            if call.error is not None:
+                call.error.metadata |= self._hint(call.error)
+        self._reporter.report(calls)
+        for call in calls:
+            self._release(call)
+            call.done(call)
+
+    def _release(self, call: AnyCall) -> None:
+        if call.slot is not None:
+            call.slot.add(call.caller.principal, -1)
+            call.slot = None
+        if call.held_bytes:
+            self.limiter.bytes.add(call.caller.principal, -call.held_bytes)
+            call.held_bytes = 0
+
+
+class UncheckedAction(Exception):
+    """A handler has returned without asking the guard for the action that it declares."""
+
+
+@contextmanager
+def _bind(call: AnyCall, spans: Spans) -> Iterator[None]:
+    """Makes a call the current one of this task, for the guard, the log and the trace."""
+    trail.set(call)
+    ids = {"request_id": request_id} if (request_id := call.read_request_id()) else {}
+    with spans.call(call.operation.name, call.traceparent or None) as call.trace_id:  # noqa: SIM117
+        with structlog.contextvars.bound_contextvars(trace_id=call.trace_id, **ids):
+            yield
+
+
+def _report_incident(call: AnyCall, error: BaseException) -> QkmsError:
+    """Logs the type and location of an unexpected exception; the caller only gets an incident number."""
+    number = uuid.uuid4().hex[:12]
+    log.error("rpc.incident", incident=number, method=call.operation.name, **fault(error))
+    return QkmsError("INTERNAL", f"internal error; search the node's log for incident {number}", incident=number)
+
+
+def _unaudited(call: AnyCall, failure: QkmsError) -> QkmsError:
+    """The error for a call without a record. A mutation that may have taken effect must not look refused."""
+    code = "OK" if call.error is None else call.error.code
+    if call.operation.writes and code in _MAY_HAVE_AN_EFFECT and call.read_request_id():
+        return QkmsError(
+            "OUTCOME_UNKNOWN",
+            f"the call may have taken effect, but could not be audited ({failure.message}); "
+            "repeat it with the same request_id to learn the outcome",
+            retry_after_s=failure.retry_after_s,
+        )
+    return failure
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

@@ -1,0 +1,82 @@
+"""Counts and logs finished calls, many at once.
+
+Formatting and flushing a line with structlog takes longer than an encryption, so the lines are formatted here,
+exactly as structlog would. With another configuration than the node's own, as in tests, they go through structlog.
+"""
+
+import json
+import logging
+import os
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import Any
+
+import structlog
+
+from qkms_node.api.call import Call
+from qkms_node.api.operations import Audited
+from qkms_node.service.freshness import Level
+from qkms_node.telemetry.metrics import Metrics
+from qkms_node.telemetry.traces import TRACE_ID_BYTES, read_trace_id
+
+log = structlog.get_logger(__name__)
+
+_LEVELS = {0: "none"} | {level.value: level.name for level in Level}
+
+
+class Reporter:
+    """Create it once structlog is configured."""
+
+    def __init__(self, metrics: Metrics) -> None:
+        self._metrics = metrics
+        config = structlog.get_config()
+        is_json = isinstance(config["processors"][-1], structlog.processors.JSONRenderer)
+        self._logger: Any = config["logger_factory"]() if is_json else None
+        self._logs = bool(log.is_enabled_for(logging.INFO))
+        self.in_flight = 0
+        """The pipeline counts a call here when it begins; `report` ends it."""
+        metrics.calls_in_flight.set_function(lambda: self.in_flight)
+
+    def report(self, calls: Sequence[Call[Any, Any]]) -> None:
+        """Counts each call, and writes its log line."""
+        self.in_flight -= len(calls)
+        now_s, lines = time.perf_counter(), []
+        durations: defaultdict[tuple[str, str, int], list[float]] = defaultdict(list)
+        for call in calls:
+            if call.error is not None:
+                code, level = call.error.code, 0
+            elif call.operation.audited is Audited.REFUSALS:
+                continue
+            else:
+                header = getattr(getattr(call, "response", None), "header", None)
+                code, level = "OK", 0 if header is None else header.consistency
+            seconds = now_s - call.begun_s
+            durations[call.operation.name, code, level].append(seconds)
+            if self._logs:
+                lines.append(self._format(call, code, round(seconds * 1000, 2)))
+        for (method, code, level), each in durations.items():
+            self._metrics.calls_ended(method, code, _LEVELS[level], each)
+        if lines and self._logger is not None:
+            now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
+            end = f'"level": "info", "timestamp": "{now}"}}'
+            self._logger.info(f"{end}\n".join(lines) + end)
+
+    def _format(self, call: Call[Any, Any], code: str, ms: float) -> str:
+        """Returns the line without its end, or logs it."""
+        trace_id = call.trace_id or read_trace_id(call.traceparent) or os.urandom(TRACE_ID_BYTES).hex()
+        method, principal = call.operation.name, call.caller.principal
+        request_id = call.read_request_id() if call.operation.writes else ""
+        if self._logger is None:
+            ids = {"trace_id": trace_id} | ({"request_id": request_id} if request_id else {})
+            log.info("rpc.call", method=method, principal=principal, code=code, ms=ms, **ids)
+            return ""
+        line = f'{_begin(method, principal, code)}, "ms": {ms}, "event": "rpc.call", "trace_id": "{trace_id}", '
+        return f'{line}"request_id": "{request_id}", ' if request_id else line
+
+
+@lru_cache(maxsize=4_096)
+def _begin(method: str, principal: str, code: str) -> str:
+    return json.dumps({"method": method, "principal": principal, "code": code})[:-1]

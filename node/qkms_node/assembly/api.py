@@ -1,0 +1,94 @@
+"""Builds the pipeline, the use cases, and the handlers between them."""
+
+from qkms_node.api.catalog import Api
+from qkms_node.api.convert.header import Headers
+from qkms_node.api.handlers.audit import AuditHandlers
+from qkms_node.api.handlers.batches import BatchHandlers
+from qkms_node.api.handlers.cluster import ClusterHandlers, QkdHandlers
+from qkms_node.api.handlers.crypto import CryptoHandlers
+from qkms_node.api.handlers.enrolment import EnrolHandlers
+from qkms_node.api.handlers.keys import KeyHandlers
+from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.policies import PolicyHandlers
+from qkms_node.api.handlers.sessions import SessionHandlers
+from qkms_node.api.handlers.transit import TransitHandlers
+from qkms_node.api.limiter import Limiter
+from qkms_node.api.pipeline import Pipeline
+from qkms_node.api.reporting import Reporter
+from qkms_node.assembly.background import Background
+from qkms_node.assembly.foundation import Foundation, now_ms
+from qkms_node.service.access import Access
+from qkms_node.service.audit.archiving import Archiving
+from qkms_node.service.cluster.backup import Backup
+from qkms_node.service.cluster.restore import Restore
+from qkms_node.service.cluster.roster import Roster
+from qkms_node.service.cluster.status import Cluster
+from qkms_node.service.crypto.encryption import Encryption
+from qkms_node.service.crypto.exportable import ExportableKeys
+from qkms_node.service.crypto.kem import Encapsulation
+from qkms_node.service.crypto.leasing import Leasing
+from qkms_node.service.crypto.macs import Macs
+from qkms_node.service.crypto.signing import Signing
+from qkms_node.service.keys.import_export import ImportExport
+from qkms_node.service.keys.lifecycle import Keys
+from qkms_node.service.keys.object_names import ObjectNames
+from qkms_node.service.keys.staging import Staging
+from qkms_node.service.keys.watch import Watch
+from qkms_node.service.root_epochs.node_seal import NodeSeal
+from qkms_node.service.sessions import Sessions
+from qkms_node.service.tokens import Tokens
+
+
+def build_api(
+    base: Foundation, background: Background, archiving: Archiving, watch: Watch, tokens: Tokens, roster: Roster
+) -> Api:
+    """Builds everything between the frontends and the ledger."""
+    config, guard, store, roots = base.config, base.guard, base.store, base.roots
+    replica, proposer, freshness = base.replica, base.proposer, base.freshness
+    headers, materials = Headers(config.node.id, replica, store), background.materials
+    limiter = Limiter(config.limits.max_concurrent_calls, config.limits.max_buffered_mib)
+    pipeline = Pipeline(limiter, base.refusals, base.calls, Reporter(base.metrics), base.spans, base.leader_hint)
+
+    uses = guard, background.versions, base.work
+    encryption, macs, signing, exportable = Encryption(*uses), Macs(*uses), Signing(*uses), ExportableKeys(*uses)
+    crypto = CryptoHandlers(encryption, macs, signing, Encapsulation(*uses), Leasing(*uses, replica), headers)
+
+    keys = Keys(guard, store, proposer, freshness, materials)
+    staging = Staging(guard, replica, store, proposer, freshness, materials)
+    import_export = ImportExport(guard, replica, store, roots, background.versions, materials, base.work)
+    key_handlers = KeyHandlers(keys, staging, import_export, watch, headers, config.limits)
+
+    cluster = Cluster(
+        config,
+        guard,
+        replica,
+        store,
+        roots,
+        base.links,
+        proposer,
+        background.upkeep,
+        base.members,
+        background.certificates,
+        base.capacity,
+        base.versions,
+        lambda: "; ".join(filter(None, (background.audit.failure, archiving.failure))),
+        lambda: filter(None, [base.rejoining.warning]),
+    )
+    sealing = NodeSeal(config, guard, replica, store, roots, background.voter)
+    backup = Backup(config, guard, store, roots, freshness, now_ms)
+    restore = Restore(config, guard, store, roots, proposer)
+
+    return Api(
+        pipeline,
+        keys=key_handlers,
+        crypto=crypto,
+        batches=BatchHandlers(pipeline, crypto, headers),
+        sessions=SessionHandlers(Sessions(guard, store, roots, proposer, freshness), headers),
+        policies=PolicyHandlers(Access(guard, store, proposer, freshness), tokens, headers),
+        audit=AuditHandlers(background.audit, headers),
+        cluster=ClusterHandlers(cluster, roster, sealing, background.recovery, backup, restore, headers),
+        qkd=QkdHandlers(cluster, headers),
+        enrolment=EnrolHandlers(background.enrolment, headers, config.tls.trust_domain),
+        transit=TransitHandlers(encryption, macs, signing, exportable),
+        kmip=KmipHandlers(key_handlers, keys, ObjectNames(guard, store, freshness), exportable),
+    )

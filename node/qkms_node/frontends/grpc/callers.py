@@ -1,0 +1,123 @@
+"""Authenticates the callers of a grpcio listener, for as long as their certificates are valid.
+
+TLS checks a certificate only during the handshake, and grpcio cannot close one connection. So each call is checked
+against the certificate's expiry and the current CA file. Streams end without an error, so that clients connect
+again, with a new certificate if they have one.
+"""
+
+import asyncio
+import hashlib
+import ssl
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from math import inf
+from typing import Any
+
+import grpc.aio
+
+from qkms import tls
+from qkms.certificates import UNREADABLE
+from qkms.programs.renewal import validity
+from qkms.tls_reload import Reloader
+from qkms_node.access.identity import principal
+from qkms_node.api.caller import ANONYMOUS, Caller
+from qkms_node.errors import Unidentified
+
+CHECK_FILES_S = 1.0
+MAX_CACHED = 16_384
+
+Context = grpc.aio.ServicerContext[Any, Any]
+
+_END = b"-----END CERTIFICATE-----"
+
+
+class Callers:
+    """The callers of the enrolment listener, which asks for no certificate."""
+
+    _ANONYMOUS = Caller("enrol", ANONYMOUS)
+
+    def identify(self, context: Context) -> Caller:
+        """Returns the caller of a call."""
+        return self._ANONYMOUS
+
+    @asynccontextmanager
+    async def while_valid(self, caller: Caller) -> AsyncIterator[None]:
+        """Ends the block quietly once the caller's certificate is no longer valid."""
+        yield
+
+
+class CertifiedCallers(Callers):
+    """The callers of the main listener. `trust`: a TLS context with its CAs."""
+
+    def __init__(self, trust: Reloader[tls.Context]) -> None:
+        self._trust = trust
+        self._context = trust.get_current()
+        self._known: dict[bytes, Caller] = {}
+        self._streams: dict[asyncio.Timeout, Caller] = {}
+
+    def identify(self, context: Context) -> Caller:
+        """Returns the caller of a call."""
+        presented = context.auth_context()
+        [certificate] = presented["x509_pem_cert"]
+        pem = certificate + b"".join(presented.get("x509_pem_cert_chain", ()))
+        caller = self._known.get(pem)
+        if caller is None:
+            if len(self._known) >= MAX_CACHED:
+                self._known.clear()
+            try:
+                caller = self._verify(principal(presented), pem)
+            except Unidentified as error:
+                caller = Caller("rpc", problem=error.message)
+            self._known[pem] = caller
+        return caller
+
+    @asynccontextmanager
+    async def while_valid(self, caller: Caller) -> AsyncIterator[None]:
+        """Ends the block quietly once the caller's certificate is no longer valid."""
+        left_s = caller.expires_s - time.time()
+        deadline = asyncio.timeout(left_s if 0 < left_s < inf else None)  # the pipeline refuses an expired caller
+        try:
+            async with deadline:
+                self._streams[deadline] = caller
+                yield
+        except TimeoutError:
+            if not deadline.expired():
+                raise
+        finally:
+            self._streams.pop(deadline, None)
+
+    async def watch_files(self) -> None:
+        """Runs forever, and ends the streams of callers whose CA was removed."""
+        while True:
+            await asyncio.sleep(CHECK_FILES_S)
+            if (context := self._trust.get_current()) is self._context:
+                continue
+            self._context = context
+            self._known.clear()
+            trusted: dict[Caller, bool] = {}
+            for deadline, caller in list(self._streams.items()):
+                if caller not in trusted:
+                    trusted[caller] = (
+                        not caller.principal or context.verify(_split(caller.certificate)) is not None
+                    )
+                if not trusted[caller] and deadline in self._streams and not deadline.expired():
+                    deadline.reschedule(0)
+
+    def _verify(self, name: str, pem: bytes) -> Caller:
+        chain = self._context.verify(_split(pem))
+        if chain is not None:
+            issuer = hashlib.sha256(chain.anchor).hexdigest()
+            return Caller("rpc", name, expires_s=chain.expires, issuer=issuer, certificate=pem)
+        try:
+            expires_s = validity(pem)[1].timestamp()
+        except UNREADABLE:
+            raise Unidentified("your certificate cannot be read") from None
+        if expires_s > time.time():
+            raise Unidentified("this node no longer trusts the CA of your certificate; get a new certificate")
+        return Caller("rpc", name, expires_s=expires_s)
+
+
+def _split(pem: bytes) -> list[bytes]:
+    """The certificates (DER) in what gRPC has encoded."""
+    return [ssl.PEM_cert_to_DER_cert((part + _END).decode().strip()) for part in pem.split(_END)[:-1]]

@@ -1,0 +1,192 @@
+"""Serves operations as gRPC methods.
+
+Every method is registered with a stream of requests, which is the same on the wire. grpcio would otherwise receive
+and parse a message before any code here could authenticate or limit its sender.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import aclosing
+from functools import partial
+from typing import Any
+from weakref import WeakValueDictionary
+
+import grpc
+import grpc.aio
+from google.protobuf.descriptor import ServiceDescriptor
+from google.protobuf.message_factory import GetMessageClass
+
+from qkms_node.api.call import Call
+from qkms_node.api.caller import Caller
+from qkms_node.api.errors import DETAILS_KEY, rich_status, status_code
+from qkms_node.api.limiter import Budget
+from qkms_node.api.operations import Operation
+from qkms_node.api.pipeline import AnyCall, Pipeline
+from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.frontends.grpc.callers import Callers, Context
+from qkms_node.frontends.messages import decode, decode_call
+
+STREAM_WINDOW = 32 * 1024
+"""What a client can send of a request before the node reads it."""
+CONCURRENT_READS = 32
+"""Requests of one principal that the node receives at once; further ones wait."""
+ARRIVAL_S = 10.0
+OPEN_STREAM_BYTES = 256 * 1024
+"""What a stream of requests counts, idle or not: grpcio does not tell how much of a message has arrived."""
+MAX_STANDARD_CALLS = 16_384
+"""Concurrent calls of health and reflection. Many clients keep one `Health/Watch` open."""
+
+Metadata = tuple[tuple[str, str], ...]
+
+
+class Methods:
+    """Adds services to one grpcio server."""
+
+    def __init__(self, server: grpc.aio.Server, pipeline: Pipeline, callers: Callers) -> None:
+        self._server = server
+        self._pipeline = pipeline
+        self._callers = callers
+        self._bytes = pipeline.limiter.bytes
+        self._reads: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._standard_calls = Budget(
+            MAX_STANDARD_CALLS, MAX_STANDARD_CALLS * 3 // 4, "health and reflection calls"
+        )
+
+    def add_service(
+        self, service: ServiceDescriptor, operations: Mapping[str, Operation[Any, Any]], trailers: Metadata = ()
+    ) -> None:
+        """Serves a service through the pipeline. `trailers`: metadata for its unary responses."""
+        handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
+        for method in service.methods:
+            operation, kind = operations[f"{service.name}/{method.name}"], GetMessageClass(method.input_type)
+            if method.server_streaming:
+                stream = self._bidirectional if method.client_streaming else self._stream
+                handlers[method.name] = grpc.stream_stream_rpc_method_handler(_bind(stream, operation, kind))
+            else:
+                unary = _bind(self._unary, operation, kind, trailers)
+                handlers[method.name] = grpc.stream_unary_rpc_method_handler(unary)
+        self._server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service.full_name, handlers)])
+
+    def add_standard_service(self, service: Any, servicer: object) -> None:
+        """Serves health or reflection: without policy or audit, and within a limit of their own."""
+        handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {
+            method.name: grpc.stream_stream_rpc_method_handler(
+                _bind(self._standard, method, getattr(servicer, method.name))
+            )
+            for method in service.methods
+        }
+        self._server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service.full_name, handlers)])
+
+    async def _unary(
+        self, operation: Operation[Any, Any], kind: Any, trailers: Metadata, context: Context
+    ) -> bytes:
+        call = await self._receive_call(operation, kind, context)
+        body = _serialize(await self._pipeline.run(call))
+        if trailers:
+            context.set_trailing_metadata(trailers)
+        if len(body) > STREAM_WINDOW:  # grpcio keeps it until the client has read it
+            self._bytes.add(call.caller.principal, len(body))
+            give_back = partial(self._bytes.add, call.caller.principal, -len(body))
+            context.add_done_callback(lambda _: give_back())  # type: ignore[arg-type]
+        return body
+
+    async def _stream(self, operation: Operation[Any, Any], kind: Any, context: Context) -> None:
+        call = await self._receive_call(operation, kind, context)
+        async with self._callers.while_valid(call.caller):
+            await self._pipeline.stream(call, partial(_write, context))
+
+    async def _bidirectional(self, operation: Operation[Any, Any], kind: Any, context: Context) -> None:
+        caller = self._callers.identify(context)
+        async with aclosing(self._receive_all(caller, kind, context)) as requests:
+            await self._pipeline.stream(Call(caller, operation, requests), partial(_write, context))
+
+    async def _standard(self, method: Any, handler: Callable[[Any, Any], Any], context: Context) -> None:
+        caller, kind = self._callers.identify(context), GetMessageClass(method.input_type)
+        self._standard_calls.take(caller.principal)
+        try:
+            if method.client_streaming:
+                async for response in handler(self._receive_all(caller, kind, context), context):
+                    await _write(context, response)
+                return
+            request = decode(kind, await self._receive(caller, context))
+            if (response := await handler(request, _Serializing(context))) is not None:
+                await _write(context, response)
+        finally:
+            self._standard_calls.add(caller.principal, -1)
+
+    async def _receive_call(self, operation: Operation[Any, Any], kind: Any, context: Context) -> AnyCall:
+        caller = self._callers.identify(context)
+        try:
+            body = await self._receive(caller, context, operation.urgent) if caller.principal else b""
+        except QkmsError as error:
+            raise await self._pipeline.refuse(caller, operation.name, error) from None
+        call = decode_call(caller, operation, kind, body)
+        for name, value in context.invocation_metadata() or ():
+            if name == "traceparent" and isinstance(value, str):
+                call.traceparent = value
+        return call
+
+    async def _receive(self, caller: Caller, context: Context, urgent: bool = False) -> bytes:
+        """Reads the one request of a call. Its size is unknown until then, so few are read at once."""
+        principal, budget, amount = caller.principal, self._bytes, STREAM_WINDOW
+        reads = self._reads.setdefault(principal, asyncio.Semaphore(CONCURRENT_READS))
+        try:
+            budget.take(principal, amount)
+        except QkmsError:
+            if not urgent:
+                raise
+            budget, amount, reads = self._pipeline.limiter.urgent_calls, 1, asyncio.Semaphore()
+            budget.take(principal)
+        try:
+            async with asyncio.timeout(ARRIVAL_S), reads:
+                body = await context.read()
+        except TimeoutError:
+            raise QkmsError("DEADLINE_EXCEEDED", f"the request did not arrive within {ARRIVAL_S:g} s") from None
+        finally:
+            budget.add(principal, -amount)
+        if not isinstance(body, bytes):
+            raise InvalidField("request", "is missing; a call begins with one message")
+        return body
+
+    async def _receive_all(self, caller: Caller, kind: Any, context: Context) -> AsyncGenerator[Any]:
+        """Yields the requests of a stream that arrive while the caller's certificate is valid."""
+        self._bytes.take(caller.principal, OPEN_STREAM_BYTES)
+        try:
+            while True:
+                body: object = None
+                async with self._callers.while_valid(caller):
+                    body = await context.read()
+                if not isinstance(body, bytes):
+                    return
+                yield decode(kind, body)
+        finally:
+            self._bytes.add(caller.principal, -OPEN_STREAM_BYTES)
+
+
+class _Serializing:
+    """The context for a servicer of grpcio's own, which writes messages to it."""
+
+    def __init__(self, context: Context) -> None:
+        self.write = partial(_write, context)
+        self.abort = context.abort
+
+
+def _bind(method: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
+    """Makes a grpcio handler, which sends a QkmsError as its status."""
+
+    async def handle(_: object, context: Context) -> Any:
+        try:
+            return await method(*arguments, context)
+        except QkmsError as error:
+            await context.abort(status_code(error), error.message, ((DETAILS_KEY, rich_status(error)),))
+
+    return handle
+
+
+def _serialize(response: Any) -> bytes:
+    """A response may be serialized already: watches share theirs."""
+    return response if isinstance(response, bytes) else response.SerializeToString()
+
+
+async def _write(context: Context, response: Any) -> None:
+    await context.write(_serialize(response))
