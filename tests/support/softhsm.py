@@ -24,12 +24,20 @@ def with_ivs_of_its_own(folder: Path, *, silent: bool) -> Path | None:
 
     `silent`: it does not return the IV.
     """
+    return _build_wrapper(folder, "own_iv_token", *(["-DSILENT"] if silent else []))
+
+
+def hanging(folder: Path) -> Path | None:
+    """Builds a wrapper that hangs while `folder`/hang exists (see hanging_token.c); None without a compiler."""
+    return _build_wrapper(folder, "hanging_token", f'-DHANG="{folder}/hang"', f'-DHUNG="{folder}/hung"')
+
+
+def _build_wrapper(folder: Path, name: str, *defines: str) -> Path | None:
     compiler, real = shutil.which("cc"), module()
     if compiler is None or real is None:
         return None
-    built = folder / "own_iv_token.so"
-    source = Path(__file__).with_name("own_iv_token.c")
-    options = ["-std=gnu11", "-shared", "-fPIC", f'-DREAL="{real}"', *(["-DSILENT"] if silent else [])]
+    built, source = folder / f"{name}.so", Path(__file__).with_name(f"{name}.c")
+    options = ["-std=gnu11", "-shared", "-fPIC", f'-DREAL="{real}"', *defines]
     subprocess.run([compiler, *options, "-o", str(built), str(source), "-ldl"], check=True)
     return built
 

@@ -36,7 +36,7 @@ ELSEWHERE = {
         ),
     },
     "key material, ciphertexts, signatures, MACs: test_schemes": {
-        *("qkms_node.keys.kem", "qkms_node.keys.rsa", "qkms_node.keys.signing"),
+        *("qkms_node.keys.kem", "qkms_node.keys.rsa", "qkms_node.keys.scheme", "qkms_node.keys.signing"),
     },
     "durations as options: test_durations": {"qkms_client.cli.parameters", "qkms_client.cli.periods"},
     "numbers of an already decoded key: test_rsa_soundness": {"qkms_node.keys.rsa_soundness"},
@@ -59,6 +59,7 @@ ELSEWHERE = {
     "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},
     "the member file: test_member_file": {"qkms_node.service.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.restore_rules"},
+    "between a node and its own worker processes": {"qkms_node.service.work_process"},
     "this KME's own database": {
         *("qkms_qkd.kme.fault_switches", "qkms_qkd.kme.link_store", "qkms_qkd.kme.network.shares"),
     },

@@ -66,6 +66,7 @@ class Audit:
         self._work = work
         self._folder = config.node.data_dir / FOLDER
         self._key: AuditKey | None = None
+        self._opening_key = asyncio.Lock()
         self._trouble = ""
         self._compared = False
 
@@ -163,8 +164,9 @@ class Audit:
                 self._spool.start()
 
     async def _register(self) -> None:
-        if self._key is None:
-            self._key = open_audit_key(self._folder, self._roots, self._config.cluster.id, self.node_id)
+        async with self._opening_key:  # two callers must not each create a key
+            if self._key is None:
+                self._key = await open_audit_key(self._folder, self._roots, self._config.cluster.id, self.node_id)
         public = self._key.public
         with self._store.view() as state:
             known = public.key_id in state.audit_keys

@@ -50,7 +50,7 @@ class AuditKey:
         )
 
 
-def open_audit_key(folder: Path, roots: RootStore, cluster_id: str, node_id: str) -> AuditKey:
+async def open_audit_key(folder: Path, roots: RootStore, cluster_id: str, node_id: str) -> AuditKey:
     """Opens the key in `folder`, or creates and durably stores one.
 
     Raises QkmsError AUDIT_KEY_UNKNOWN or SEALED, SealError, OSError.
@@ -60,10 +60,10 @@ def open_audit_key(folder: Path, roots: RootStore, cluster_id: str, node_id: str
         made = _Seeds(secrets.token_bytes(SEED_BYTES), secrets.token_bytes(SEED_BYTES))
         if not roots.stores:
             return AuditKey(made, cluster_id, node_id)
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        replace_durably(path, roots.seal_own(msgspec.msgpack.encode(made), "audit"))
+        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        replace_durably(path, await roots.seal_own(msgspec.msgpack.encode(made), "audit"))
     try:
-        seeds = msgspec.msgpack.decode(roots.open_own(path.read_bytes(), "audit"), type=_Seeds)
+        seeds = msgspec.msgpack.decode(await roots.open_own(path.read_bytes(), "audit"), type=_Seeds)
         return AuditKey(seeds, cluster_id, node_id)
     except (SealRejected, msgspec.MsgspecError, ValueError) as error:
         # Not chained: the text of the error might contain the seeds.

@@ -198,7 +198,7 @@ class Restore:
             part = incoming.pending[0]
             await self._proposer.effect(part)
             if part.part == 0:
-                self._roots.keep_all(incoming.coming)
+                await self._roots.keep_all(incoming.coming)
                 incoming.coming = {}
             incoming.pending.popleft()
 

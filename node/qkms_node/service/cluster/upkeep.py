@@ -32,7 +32,7 @@ from qkms_node.service.root_epochs.redistribution import Redistribution
 from qkms_node.service.root_epochs.rewrapper import Rewrapper
 from qkms_node.service.root_epochs.seeder import Seeder
 from qkms_node.service.root_epochs.voter import Voter
-from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.root_store.roots import RootStore, RootStoreError
 
 log = structlog.get_logger(__name__)
 
@@ -142,6 +142,9 @@ class Upkeep:
             await work
         except QkmsError:
             raise
+        except RootStoreError as error:
+            self._found = f"{step} failed: {error}"
+            log.error("upkeep.step_failed", step=step, reason=str(error), **fault(error))
         except Exception as error:
             self._found = f"{step} failed with an internal error; see the log of this node"
             log.error("upkeep.step_failed", step=step, **fault(error))
@@ -179,7 +182,7 @@ class Upkeep:
     async def _take_roots(self, status: ReplicaStatus) -> None:
         assert status.leader_id is not None
         if status.staleness_s is not None:
-            self._voter.erase_ended()
+            await self._attempt("erasing ended roots", self._voter.erase_ended())
         leader, connected = status.leader_id, status.connected
         await self._attempt("registering this node", self._voter.register())
         await self._attempt("opening root envelopes", self._voter.catch_up())

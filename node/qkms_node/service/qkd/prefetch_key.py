@@ -43,7 +43,7 @@ class PrefetchUnlocking:
             due = self._store.locked and not self._roots.sealed
             if due:
                 try:
-                    await self._store.unlock(self._key())
+                    await self._store.unlock(await self._key())
                 except (SealError, PrefetchError, QkmsError, OSError) as error:
                     log.warning("prefetch.locked", error=str(error))
                     pause_s = PAUSE_S
@@ -55,14 +55,14 @@ class PrefetchUnlocking:
         """Forgets the key, when the node is sealed."""
         self._store.lock()
 
-    def _key(self) -> bytes:
+    async def _key(self) -> bytes:
         """Opens the stored key, or creates a new one. Raises QkmsError SEALED, SealError, OSError."""
         if self._path.exists():
             try:
-                return self._roots.open_own(self._path.read_bytes(), PURPOSE)
+                return await self._roots.open_own(self._path.read_bytes(), PURPOSE)
             except SealRejected as error:
                 log.warning("prefetch.key_made_anew", file=str(self._path), reason=str(error))
         self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         key = secrets.token_bytes(KEY_BYTES)
-        replace_durably(self._path, self._roots.seal_own(key, PURPOSE))
+        replace_durably(self._path, await self._roots.seal_own(key, PURPOSE))
         return key

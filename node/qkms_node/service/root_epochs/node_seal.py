@@ -1,8 +1,8 @@
 """Sealing and unsealing this node.
 
-Sealing must work without a quorum, so it wipes memory first and informs the cluster afterwards. A node that keeps
-nothing on disk (mode `peers`) reports to the ledger that it no longer holds the roots. A leader transfers
-leadership.
+Sealing must work without a quorum or a token, so it wipes memory first and informs the cluster afterwards. A node
+that keeps nothing on disk (mode `peers`) reports to the ledger that it no longer holds the roots. A leader
+transfers leadership.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ class NodeSeal:
         self._store = store
         self._roots = roots
         self._voter = voter
-        self._one_at_a_time = asyncio.Lock()
+        self._sealing = asyncio.Lock()
 
     def view(self) -> SealView:
         """Returns the current seal state."""
@@ -68,11 +68,10 @@ class NodeSeal:
         Raises QkmsError LAST_HOLDER.
         """
         self._guard.require(principal, "seal.seal")
-        async with self._one_at_a_time:
+        async with self._sealing:
             if self._roots.mode == "peers" and not self._roots.sealed and not even_if_last:
                 self._require_another_holder()
-            changed = self._roots.seal()
-            if not changed:
+            if not self._roots.seal():
                 return False
             log.warning("node.sealed", principal=principal)
             with suppress(QkmsError):
@@ -92,17 +91,10 @@ class NodeSeal:
             self._guard.waive("seal.unseal", "own node")
         else:
             self._guard.require(principal, "seal.unseal")
-        # A caller that gives up while it waits here unseals nothing: a call to seal may come first.
-        await self._one_at_a_time.acquire()
-        # Nothing stops the thread if the caller gives up. Until it has ended, a repeated call must not open the
-        # store as well, and a call to seal must wait, or it would be undone.
-        return await asyncio.shield(asyncio.create_task(self._unseal(principal, secret)))
-
-    async def _unseal(self, principal: str, secret: bytes) -> bool:
-        """Releases the lock that `unseal` has taken."""
         try:
-            # Argon2id and tokens are slow: keep them off the event loop.
-            changed = await asyncio.to_thread(self._roots.unseal, secret)
+            async with self._sealing:  # waits until an earlier call to seal has informed the cluster
+                pass
+            return await self._roots.unseal(secret, lambda: self._unsealed(principal))
         except SecretNeeded as error:
             raise InvalidField("secret", str(error)) from error
         except SealRejected as error:
@@ -110,12 +102,10 @@ class NodeSeal:
             raise QkmsError("UNSEAL_REJECTED", f"node {self._node_id} stays sealed: {error}") from error
         except SealError as error:
             raise QkmsError("SEAL_UNUSABLE", f"node {self._node_id} stays sealed: {error}") from error
-        finally:
-            self._one_at_a_time.release()
-        if changed:
-            log.warning("node.unsealed", principal=principal)
-            self._store.wake()
-        return changed
+
+    def _unsealed(self, principal: str) -> None:
+        log.warning("node.unsealed", principal=principal)
+        self._store.wake()
 
     def _require_another_holder(self) -> None:
         with self._store.view() as state:

@@ -97,7 +97,7 @@ class Recovery:
             raise InvalidField("recovery.public_key", str(error)) from error
         return await self._proposer.effect(command)
 
-    def open(self, principal: str, set_id: str, sealed_roots: dict[int, bytes]) -> list[int]:
+    async def open(self, principal: str, set_id: str, sealed_roots: dict[int, bytes]) -> list[int]:
         """Imports roots opened with the recovery key, all or none. Returns the epochs this node then holds.
 
         Raises QkmsError SEALED, EPOCH_NOT_FOUND, RECOVERY_REJECTED.
@@ -121,7 +121,7 @@ class Recovery:
                     epoch=epoch,
                 ) from error
             taken[epoch, record.commitment] = root
-        self._roots.keep_all(taken)
+        await self._roots.keep_all(taken)
         log.warning("root.recovered", principal=principal, set=set_id, epochs=sorted(e for e, _ in taken))
         return self._roots.open_epochs()
 

@@ -185,7 +185,7 @@ class Seeder:
         shares = {
             peer: self._redistribution.seal(root, epoch, node, psks.get(peer)) for peer, node in peers.items()
         }
-        self._roots.keep(epoch, check, root)
+        await self._roots.keep(epoch, check, root)
         outcome = await self._proposer.effect(
             StageRoot(
                 epoch=epoch,

@@ -98,7 +98,7 @@ class Voter:
             envelope = root.shares.get(self._node_id)
             await self._reject(root, envelope.sealed if envelope is not None else b"", reason)
 
-    def erase_ended(self) -> None:
+    async def erase_ended(self) -> None:
         """Erases the roots of epochs that were aborted or destroyed, or that belong to another cluster.
 
         Call it only when the ledger has caught up: an outdated one does not know of a restore in progress.
@@ -112,8 +112,8 @@ class Voter:
             if (_has_ended(records[epoch], commitment) if epoch in records else epoch <= last)
             and (epoch, commitment) not in coming
         ]
+        await self._roots.erase(ended)
         if ended:
-            self._roots.erase(ended)
             log.info("root.erased", epochs=[epoch for epoch, _ in ended])
 
     async def _open(self, root: RootRecord) -> None:
@@ -156,7 +156,7 @@ class Voter:
             source = f" (QKD key {envelope.qkd_key_id} from {ends})" if envelope.qkd_key_id else ""
             await self._reject(root, envelope.sealed, f"{error}{source}")
             return
-        self._roots.keep(root.epoch, root.commitment, secret)
+        await self._roots.keep(root.epoch, root.commitment, secret)
         await self._confirm(root)
 
     def _should_retry(self, root: RootRecord, envelope: EnvelopeRecord) -> bool:

@@ -8,9 +8,15 @@ receives the roots again.
 While the store is sealed, none of this is in memory. A store is sealed until its secret is supplied, and when an
 operator seals it; the latter survives a restart, through the file `sealed` beside the store. The ledger determines
 the order of epochs and which nodes get their roots.
+
+A token may hang, so whatever needs one is awaited from a thread. State and file change only on the event loop, and
+only if the store was not sealed during the wait.
 """
 
+import asyncio
+import threading
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -50,6 +56,22 @@ class _Content(Redacted, msgspec.Struct, frozen=True):
     roots: list[_HeldRoot]
 
 
+@dataclass(frozen=True, repr=False)
+class _Opened:
+    """An opened store that is not in use yet. `new_file`: what to write first, if there was no file."""
+
+    seal: Seal | None
+    envelope_key: HybridPrivateKey
+    roots: dict[RootId, RootSecret]
+    new_file: bytes | None = None
+
+    def wipe(self) -> None:
+        for root in self.roots.values():
+            root.wipe()
+        if self.seal is not None:
+            self.seal.wipe()
+
+
 class RootStore:
     """Roots in wipeable memory. Raises RootStoreError if the store cannot be opened, unless it needs a secret."""
 
@@ -63,11 +85,15 @@ class RootStore:
         self._envelope_key: HybridPrivateKey | None = None
         self._roots: dict[RootId, RootSecret] = {}
         self._keks: dict[RootId, KeyEncryptionKey] = {}
+        self._next_wipe = threading.Event()
+        self._erased_in_memory = False
+        self._writing = asyncio.Lock()
+        self._opening = asyncio.Lock()
         self.on_seal: Callable[[], None] = lambda: None
         self.reason = BY_OPERATOR
         if not self._mark.exists():
             try:
-                self._open(b"")
+                self._adopt(self._open(b"", self._next_wipe))
             except SecretNeeded as needed:
                 self.reason = str(needed)
             except SealError as error:
@@ -126,19 +152,16 @@ class RootStore:
             kek = self._keks[record.epoch, record.commitment] = derive_kek(root, record.epoch)
         return kek
 
-    def keep(self, epoch: int, commitment: bytes, root: RootSecret) -> None:
+    async def keep(self, epoch: int, commitment: bytes, root: RootSecret) -> None:
         """Like `keep_all`, for one root."""
-        self.keep_all({(epoch, commitment): root})
+        await self.keep_all({(epoch, commitment): root})
 
-    def keep_all(self, roots: dict[RootId, RootSecret]) -> None:
+    async def keep_all(self, roots: dict[RootId, RootSecret]) -> None:
         """Stores roots. On return they are durable, except in mode peers.
 
-        Raises QkmsError SEALED.
+        Raises QkmsError SEALED, or RootStoreError; then the roots are not held, so that nobody confirms them.
         """
-        if self.sealed:
-            raise self._refusal()
-        self._roots |= roots
-        self._save()
+        await self._save(roots)
 
     def held(self) -> list[RootId]:
         """Ids of the held roots, ascending."""
@@ -148,50 +171,73 @@ class RootStore:
         """Epochs whose root is held, ascending."""
         return sorted({epoch for epoch, _ in self._roots})
 
-    def erase(self, ended: Iterable[RootId]) -> None:
-        """Wipes roots from memory and removes them from the file."""
+    async def erase(self, ended: Iterable[RootId]) -> None:
+        """Wipes roots from memory and removes them from the file, also those whose removal failed earlier."""
         for root_id in ended:
+            self._erased_in_memory = True
             self._roots.pop(root_id).wipe()
             kek = self._keks.pop(root_id, None)
             if kek is not None:
                 kek.wipe()
-        self._save()
+        if self._erased_in_memory:
+            await self._save({})
+            self._erased_in_memory = False
 
     def seal(self) -> bool:
         """Wipes all secrets until `unseal`, even across restarts; returns False if already sealed that way."""
+        self.wipe()  # also if it is sealed already: this ends an `unseal` in progress
+        self.reason = BY_OPERATOR
         if self._mark.exists():
             return False
         replace_durably(self._mark, b"")
-        self.wipe()
-        self.reason = BY_OPERATOR
         return True
 
-    def unseal(self, secret: bytes) -> bool:
-        """Opens the store; returns False if it was open. May take a while. Raises SealError.
+    async def unseal(self, secret: bytes, on_open: Callable[[], None] = lambda: None) -> bool:
+        """Opens the store; returns False if it was open. Raises SealError, also if `seal` is called meanwhile.
 
-        `secret`: the passphrase or PIN; if empty, the configured one is used.
+        `secret`: the passphrase or PIN; if empty, the configured one is used. `on_open` is called even if the
+        caller has given up by then.
         """
+        wiped = self._next_wipe
+        await self._opening.acquire()
+        # Nothing stops the thread if the caller gives up. Until it has ended, a retry must not start another.
+        unsealing = asyncio.create_task(self._unseal(secret, wiped, on_open))
+        unsealing.add_done_callback(lambda _: self._opening.release())
+        return await asyncio.shield(unsealing)
+
+    async def _unseal(self, secret: bytes, wiped: threading.Event, on_open: Callable[[], None]) -> bool:
         if not self.sealed:
             return False
-        self._open(secret)
-        remove_durably(self._mark)
-        return True
+        try:
+            if not wiped.is_set():
+                opened = await asyncio.to_thread(self._open, secret, wiped)
+                if not wiped.is_set():
+                    self._adopt(opened)
+                    remove_durably(self._mark)
+                    on_open()
+                    return True
+                opened.wipe()
+        except SealError:
+            if not wiped.is_set():
+                raise
+        raise SealError("it was sealed again while this call waited; unseal it once more if you want it open")
 
     @property
     def stores(self) -> bool:
         """Whether this node may keep sealed secrets on its disk; not in mode peers."""
         return self._maker.stores
 
-    def seal_own(self, payload: bytes, purpose: str) -> bytes:
+    async def seal_own(self, payload: bytes, purpose: str) -> bytes:
         """Seals another secret of this node like the roots. It can only be opened for the same purpose.
 
         Raises QkmsError SEALED, SealError.
         """
-        return self._opened().seal(msgspec.msgpack.encode((purpose, payload)))
+        return await self._use(self._opened().seal, msgspec.msgpack.encode((purpose, payload)))
 
-    def open_own(self, sealed: bytes, purpose: str) -> bytes:
+    async def open_own(self, sealed: bytes, purpose: str) -> bytes:
         """The inverse of `seal_own`. Raises QkmsError SEALED, SealRejected, another SealError."""
-        found, payload = msgspec.msgpack.decode(self._opened().open(sealed), type=tuple[str, bytes])
+        opened = await self._use(self._opened().open, sealed)
+        found, payload = msgspec.msgpack.decode(opened, type=tuple[str, bytes])
         if found != purpose:
             raise SealRejected(f"a secret sealed for {found} cannot be opened for {purpose}")
         return payload
@@ -203,6 +249,8 @@ class RootStore:
 
     def wipe(self) -> None:
         """Wipes every secret in memory, and calls `on_seal` for those held elsewhere."""
+        self._next_wipe.set()
+        self._next_wipe = threading.Event()
         for kek in self._keks.values():
             kek.wipe()
         for root in self._roots.values():
@@ -215,51 +263,56 @@ class RootStore:
         self._seal = None
         self.on_seal()
 
-    def _open(self, secret: bytes) -> None:
+    def _open(self, secret: bytes, wiped: threading.Event) -> _Opened:
+        """Changes nothing, so that it can run in a thread. Raises SealError."""
         if not self._maker.stores:
-            self._envelope_key = HybridPrivateKey.generate()
-            return
+            return _Opened(None, HybridPrivateKey.generate(), {})
         stored = self._path.read_bytes() if self._path.exists() else None
-        seal = self._maker.make(stored, secret)
+        seal = self._maker.make(stored, secret, wiped)
         try:
-            content = self._read(seal, stored)
-            self._roots = {(h.epoch, h.commitment): RootSecret(h.root) for h in content.roots}
-            envelope_key = HybridPrivateKey.from_bytes(content.share_key)
             if stored is None:
-                self._write(seal, envelope_key)
+                envelope_key = HybridPrivateKey.generate()
+                return _Opened(seal, envelope_key, {}, seal.seal(_encode(envelope_key, {})))
+            content = _decode(seal.open(stored))
+            roots = {(held.epoch, held.commitment): RootSecret(held.root) for held in content.roots}
+            return _Opened(seal, HybridPrivateKey.from_bytes(content.share_key), roots)
         except BaseException:
             seal.wipe()
             raise
-        self._seal = seal
-        # Set this last: it marks the store as open, and the event loop may then write the file. This may be a
-        # thread.
-        self._envelope_key = envelope_key
 
-    def _read(self, seal: Seal, stored: bytes | None) -> _Content:
-        if stored is None:
-            return _Content(HybridPrivateKey.generate().to_bytes(), [])
+    def _adopt(self, opened: _Opened) -> None:
         try:
-            return msgspec.msgpack.decode(seal.open(stored), type=_Content)
-        except msgspec.MsgspecError as error:
-            raise SealError(
-                f"the content has an unknown format ({error}); use the release that wrote it"
-            ) from error
+            if opened.new_file is not None:
+                replace_durably(self._path, opened.new_file)
+        except OSError:
+            opened.wipe()
+            raise
+        self._seal, self._roots, self._envelope_key = opened.seal, opened.roots, opened.envelope_key
 
-    def _save(self) -> None:
-        if self._seal is not None:
-            self._write(self._seal, self.envelope_key)
+    async def _save(self, added: dict[RootId, RootSecret]) -> None:
+        async with self._writing:
+            envelope_key = self.envelope_key
+            if self._seal is not None:
+                try:
+                    sealed = await self._use(self._seal.seal, _encode(envelope_key, self._roots | added))
+                except SealError as error:
+                    raise RootStoreError(f"{self._path}: {error}") from error
+                replace_durably(self._path, sealed)
+            self._roots |= added
 
-    def _write(self, seal: Seal, envelope_key: HybridPrivateKey) -> None:
-        content = _Content(
-            share_key=envelope_key.to_bytes(),
-            roots=[_HeldRoot(e, c, bytes(root.reveal())) for (e, c), root in self._roots.items()],
-        )
+    async def _use(self, method: Callable[[bytes], bytes], data: bytes) -> bytes:
+        """Calls a method of the seal. Raises SealError, or QkmsError SEALED if the store is sealed meanwhile."""
+        if self.mode != "pkcs11":
+            return method(data)
+        wiped = self._next_wipe
         try:
-            sealed = seal.seal(msgspec.msgpack.encode(content))
-        except SealError as error:
-            # A root must not be confirmed unless it is durable.
-            raise RootStoreError(f"{self._path}: {error}") from error
-        replace_durably(self._path, sealed)
+            result = await asyncio.to_thread(method, data)
+            if not wiped.is_set():
+                return result
+        except SealError:
+            if not wiped.is_set():
+                raise
+        raise self._refusal()
 
     def _refusal(self) -> QkmsError:
         return QkmsError(
@@ -268,3 +321,15 @@ class RootStore:
             retry_after_s=1.0,
             node=self._node_id,
         )
+
+
+def _encode(envelope_key: HybridPrivateKey, roots: dict[RootId, RootSecret]) -> bytes:
+    held = [_HeldRoot(epoch, commitment, bytes(root.reveal())) for (epoch, commitment), root in roots.items()]
+    return msgspec.msgpack.encode(_Content(envelope_key.to_bytes(), held))
+
+
+def _decode(content: bytes) -> _Content:
+    try:
+        return msgspec.msgpack.decode(content, type=_Content)
+    except msgspec.MsgspecError as error:
+        raise SealError(f"the content has an unknown format ({error}); use the release that wrote it") from error

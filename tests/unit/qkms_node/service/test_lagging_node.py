@@ -58,7 +58,6 @@ class Node:
             "test",
             name,
         )
-        self.roots.keep(1, CHECK, RootSecret(bytes(32)))
         freshness = Freshness(self.replica, self.store, 1.0)
         factory = VersionFactory(self.store, self.roots, WorkQueue())
         self.materials = Materials(self.store, self.roots, factory, Proposer(self.replica, 1.0), freshness)
@@ -94,6 +93,8 @@ class Pair:
 @pytest.fixture
 async def pair(tmp_path: Path) -> Pair:
     made = Pair(tmp_path)
+    for node in (made.ahead, made.behind):
+        await node.roots.keep(1, CHECK, RootSecret(bytes(32)))
     made.both(
         c.StageRoot(1, 0, Grade.PQC, "node-1", CHECK, (), NODES, {}),
         *(c.ConfirmRoot(1, n, CHECK) for n in NODES),

@@ -63,7 +63,6 @@ class Node:
         self.replica = Faulty(self.store)
         seal = SealSection(mode="keyfile", key_file=folder / "seal.key")
         self.roots = RootStore(folder, SealMaker(seal, "test", "node-1"), "test", "node-1")
-        self.roots.keep(1, CHECK, RootSecret(bytes(32)))
         self.rules = rules
         self.apply(c.StageRoot(1, 0, Grade.PQC, "node-1", CHECK, (), NODES, {}))
         for node in NODES:
@@ -88,13 +87,19 @@ class Node:
         return {each.key_id: each.key for each in await self.keys.collect(BOB, A, B, key_ids)}
 
 
+async def start(folder: Path, rules: list[Rule]) -> Node:
+    node = Node(folder, rules)
+    await node.roots.keep(1, CHECK, RootSecret(bytes(32)))
+    return node
+
+
 def allowing(*actions: str) -> list[Rule]:
     return [Rule(principals=(ALICE, BOB), actions=actions, keys=(pair_name(A, B),))]
 
 
 @pytest.fixture
 async def node(tmp_path: Path) -> Node:
-    return Node(tmp_path, allowing("northbound.*"))
+    return await start(tmp_path, allowing("northbound.*"))
 
 
 async def refused(work: Awaitable[object], code: str) -> None:
@@ -142,8 +147,8 @@ async def test_a_node_that_cannot_open_a_key_consumes_nothing(node: Node) -> Non
     node.roots.seal()
     await refused(node.collect(drawn.key_id), "SEALED")
     await refused(node.draw(), "SEALED")
-    assert node.roots.unseal(b"")
-    node.roots.keep(1, CHECK, RootSecret(bytes(32)))
+    assert await node.roots.unseal(b"")
+    await node.roots.keep(1, CHECK, RootSecret(bytes(32)))
     assert await node.collect(drawn.key_id) == {drawn.key_id: drawn.key}
 
 
@@ -165,7 +170,7 @@ async def test_a_right_revoked_between_attempts_stops_the_next_one(node: Node) -
 
 
 async def test_draw_and_collect_are_separate_rights(tmp_path: Path) -> None:
-    node = Node(tmp_path, allowing("northbound.draw"))
+    node = await start(tmp_path, allowing("northbound.draw"))
     [drawn] = await node.draw()
     await refused(node.collect(drawn.key_id), "PERMISSION_DENIED")
     await refused(node.keys.draw(ALICE, A, (B, "enc-c"), 1, 256), "PERMISSION_DENIED")
@@ -176,7 +181,7 @@ async def test_draw_and_collect_are_separate_rights(tmp_path: Path) -> None:
 
 async def test_a_draw_interrupted_by_a_new_epoch_is_repeated_under_it(node: Node) -> None:
     second = commitment(RootSecret(bytes([2] * 32)), "test", 2)
-    node.roots.keep(2, second, RootSecret(bytes([2] * 32)))
+    await node.roots.keep(2, second, RootSecret(bytes([2] * 32)))
 
     def next_epoch() -> None:
         node.replica.before = lambda: None

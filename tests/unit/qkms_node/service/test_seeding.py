@@ -24,6 +24,7 @@ from qkms_node.config_sections import (
     TlsSection,
 )
 from qkms_node.consensus.memory_replica import LocalReplica
+from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import FoundMembers, RegisterNode, RemoveMember, RequestRoot
 from qkms_node.ledger.records import EventType
@@ -217,7 +218,7 @@ class Cluster:
         """Runs one upkeep pass at each site and advances the clock."""
         for name in only:
             await self.sites[name].links.poll()
-            self.sites[name].voter.erase_ended()
+            await self.sites[name].voter.erase_ended()
             await self.sites[name].voter.register()
             await self.sites[name].voter.catch_up()
         self.now_ms += passing_ms
@@ -580,28 +581,28 @@ async def test_a_node_is_not_unsealed_after_the_caller_gave_up_and_sealed_it(
     config, guard = cluster.config("node-1"), Guard((ANYTHING,))
     node_seal = NodeSeal(config, guard, cluster.replica, cluster.store, site.roots, site.voter)
     assert await node_seal.seal("operator", even_if_last=False)
-    begun, go_on, unseal = threading.Event(), threading.Event(), site.roots.unseal
+    begun, go_on, open_store = threading.Event(), threading.Event(), site.roots._open
 
-    def slowly(secret: bytes) -> bool:
+    def slowly(*arguments):
+        opened = open_store(*arguments)
         begun.set()
         go_on.wait()
-        return unseal(secret)
+        return opened
 
-    monkeypatch.setattr(site.roots, "unseal", slowly)
+    monkeypatch.setattr(site.roots, "_open", slowly)
     unsealing = asyncio.create_task(node_seal.unseal("operator", b""))
     await asyncio.to_thread(begun.wait)
     unsealing.cancel()
+    queued = asyncio.create_task(node_seal.unseal("operator", b""))
     await asyncio.wait([unsealing])
-    sealing = asyncio.create_task(node_seal.seal("operator", even_if_last=False))
-    await asyncio.wait([sealing], timeout=0.01)
-    repeated = asyncio.create_task(node_seal.unseal("operator", b""))
-    await asyncio.wait([repeated], timeout=0.01)
-    repeated.cancel()
-    go_on.set()
-    assert await sealing, "it waits until the node is unsealed, and seals it again"
-    await asyncio.wait([repeated])
-    assert site.roots.sealed, "nobody waits for the repeated call any more"
-    assert not node_seal._one_at_a_time.locked()
+    try:
+        assert not await node_seal.seal("operator", even_if_last=False), "it does not wait for the thread"
+    finally:
+        go_on.set()
+    with pytest.raises(QkmsError, match="sealed again"):
+        await queued
+    assert site.roots.sealed
+    assert await node_seal.unseal("operator", b"")
 
 
 async def test_a_late_member_receives_the_root_without_a_new_epoch(tmp_path: Path) -> None:

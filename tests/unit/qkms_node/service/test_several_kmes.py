@@ -246,13 +246,13 @@ async def test_the_prefetch_store_is_unlocked_while_the_node_is_unsealed(tmp_pat
     key = (tmp_path / "prefetch" / "key.sealed").read_bytes()
     roots.seal()
     assert store.locked, "at once"
-    roots.unseal(b"")
+    await roots.unseal(b"")
     await settled(store, locked=False)
     assert (tmp_path / "prefetch" / "key.sealed").read_bytes() == key
     roots.seal()
     (tmp_path / "seal.key").unlink()
     (tmp_path / "roots.sealed").unlink()
-    roots.unseal(b"")
+    await roots.unseal(b"")
     await settled(store, locked=False)
     assert (tmp_path / "prefetch" / "key.sealed").read_bytes() != key, "another seal has another key"
     running.cancel()

@@ -94,7 +94,7 @@ class Cluster:
             await self.do(c.ConfirmRoot(epoch, node, check))
         await self.do(c.ActivateRoot(epoch))
         for node in holders:
-            self.sites[node].roots.keep(epoch, check, RootSecret(ROOT.reveal()))
+            await self.sites[node].roots.keep(epoch, check, RootSecret(ROOT.reveal()))
 
     async def create(
         self, rotation_period_ms: int = 0, *, key_id: str = "payments", prefer_qkd: bool = False
@@ -136,7 +136,7 @@ async def test_each_voter_with_the_root_supplies_its_evidence_once(cluster: Clus
     before = cluster.proposals
     await cluster.sites["node-3"].witness.step()
     assert cluster.proposals == before, "waiting writes nothing"
-    cluster.sites["node-3"].roots.keep(1, commitment(ROOT, "test", 1), RootSecret(ROOT.reveal()))
+    await cluster.sites["node-3"].roots.keep(1, commitment(ROOT, "test", 1), RootSecret(ROOT.reveal()))
     await cluster.sites["node-3"].witness.step()
     staging = cluster.version(2).staging
     assert staging is not None
@@ -169,7 +169,7 @@ async def test_a_voter_rejects_an_active_version_it_cannot_open_once(cluster: Cl
     await cluster.do(c.ActivateVersion(request(), "payments", 2, 1))
     # A root with the right epoch and wrong content, as after a disk error.
     third = cluster.sites["node-3"]
-    third.roots.keep(1, commitment(ROOT, "test", 1), RootSecret(bytes(32)))
+    await third.roots.keep(1, commitment(ROOT, "test", 1), RootSecret(bytes(32)))
     await third.witness.step()
     before = cluster.proposals
     await third.witness.step()
@@ -215,7 +215,7 @@ async def test_a_key_that_cannot_be_rotated_stays_due_and_is_retried_after_a_pau
     third = cluster.sites["node-3"].rotator
     await third.step()
     assert cluster.key().primary == 1, "node-3 does not hold the root"
-    cluster.sites["node-3"].roots.keep(1, commitment(ROOT, "test", 1), RootSecret(ROOT.reveal()))
+    await cluster.sites["node-3"].roots.keep(1, commitment(ROOT, "test", 1), RootSecret(ROOT.reveal()))
     await third.step()
     assert cluster.key().primary == 1, "it pauses before it tries again"
     cluster.now_ms += RETRY_MS

@@ -69,7 +69,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     roots = RootStore(tmp_path, SealMaker(section, "test", "node-1"), "test", "node-1")
     root = RootSecret(b"r" * 32)
     committed = commitment(root, "test", 1)
-    roots.keep(1, committed, root)
+    await roots.keep(1, committed, root)
     proposer, freshness = Proposer(replica, 5.0), Freshness(replica, store, 5.0)
     for command in (
         c.StageRoot(1, 0, Grade.PQC, "node-1", committed, (), ("node-1",), {}),

@@ -117,7 +117,7 @@ async def test_metrics_show_that_the_node_is_sealed(tmp_path: Path, metrics: Met
         assert (await scrape(metrics)).value("qkms_sealed", mode="keyfile") == 0
         node.roots().seal()
         assert (await scrape(metrics)).value("qkms_sealed", mode="keyfile") == 1
-        node.roots().unseal(b"")
+        await node.roots().unseal(b"")
         assert (await scrape(metrics)).value("qkms_sealed", mode="keyfile") == 0
 
 

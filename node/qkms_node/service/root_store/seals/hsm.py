@@ -4,33 +4,37 @@
     sealed = 0x03 || IV (12) || AES-256-GCM by the token(IV, k, AAD = LP(label, cluster, node)) (48) ||
              a node's own seal (`keys.local`) under k
 
-Uses envelope encryption, because tokens are slow and limit the size of their input. The key is found by its label.
-It is created, sensitive and not extractable, only while there is no store yet: a store whose key is missing must
-not get a new one silently. The PIN is used to log in and not kept. Needs the extra `pkcs11` of qkms-node.
-
-Some tokens, such as AWS CloudHSM, accept no IV for AES-GCM. They write their own IV into the given buffer, and
-refuse a buffer that is not zero. Before sealed data is returned, the token must open it once as a test.
+Uses envelope encryption, because tokens are slow and limit the size of their input. A call into a token's library
+cannot be interrupted, so the library runs in a worker process (`token_session`), which sees only the PIN and `k`.
+Needs the extra `pkcs11` of qkms-node.
 """
 
-import hmac
+import os
 import secrets
+import threading
+import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
-
-import pkcs11
 
 from qkms import labels
 from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
 from qkms_node.keys.secret import LocalSealKey
-from qkms_node.service.root_store.seals.seal import SealError, SealRejected
+from qkms_node.service.root_store.seals import token_session
+from qkms_node.service.root_store.seals.seal import SealError
+from qkms_node.service.work_process import Worker
 
 FORMAT = b"\x03"
-IV_BYTES, KEY_BYTES, TAG_BYTES = 12, 32, 16
-_KEY_END = 1 + IV_BYTES + KEY_BYTES + TAG_BYTES
+TIMEOUT_S = 20.0
+POLL_S = 0.05
+_KEY_END = 1 + token_session.WRAPPED_BYTES
 
 
 class TokenSeal:
-    """A logged-in session with the token. `may_make_key`: set if there is no store yet. Raises SealError."""
+    """A logged-in session with the token. `may_make_key`: set if there is no store yet. Raises SealError.
+
+    Calls block for up to TIMEOUT_S, or until another thread sets `abandoned` or calls `wipe`.
+    """
 
     def __init__(
         self,
@@ -42,28 +46,30 @@ class TokenSeal:
         node_id: str,
         *,
         may_make_key: bool,
+        abandoned: threading.Event | None = None,
     ) -> None:
         self._cluster_id = cluster_id
         self._node_id = node_id
-        self._where = f"token {token_label} of {module}"
+        self._where = token_session.describe(module, token_label)
+        self._abandoned = abandoned or threading.Event()
+        self._wiped = False
+        self._lock = threading.Lock()
+        self._overdue = False
+        aad = labels.lp(labels.HSM_SEAL, cluster_id, node_id)
         try:
-            token = pkcs11.lib(str(module)).get_token(token_label=token_label)
-            self._session = token.open(rw=True, user_pin=pin.decode())
-        except (pkcs11.PKCS11Error, UnicodeDecodeError, RuntimeError) as error:
-            # Report only the kind of error: the library's message might repeat the PIN.
-            raise _login_error(self._where, error) from None
+            self._worker = Worker(os.environ)  # libraries find their configuration through variables
+        except (OSError, EOFError) as error:
+            raise SealError(f"cannot start a process for {self._where}: {type(error).__name__}") from None
         try:
-            self._key = self._find(key_label, may_make_key)
-            self._wrap(secrets.token_bytes(KEY_BYTES))  # detects an unsuitable token now, not at the first root
+            self._call(token_session.log_in, module, token_label, key_label, pin, aad, may_make_key)
         except BaseException:
-            self._session.close()
+            self.wipe()
             raise
 
     def seal(self, payload: bytes) -> bytes:
         """See Seal.seal."""
-        fresh = secrets.token_bytes(KEY_BYTES)
-        wrapped = self._wrap(fresh)
-        with LocalSealKey(fresh) as key:
+        with LocalSealKey(secrets.token_bytes(token_session.KEY_BYTES)) as key:
+            wrapped: bytes = self._call(token_session.wrap, key)
             nonce = secrets.token_bytes(24)
             sealed = seal_local(key, payload, cluster_id=self._cluster_id, node_id=self._node_id, nonce=nonce)
         return FORMAT + wrapped + sealed
@@ -73,90 +79,47 @@ class TokenSeal:
         if data[:1] != FORMAT or len(data) < _KEY_END:
             raise SealError("the root store was not sealed in mode pkcs11; restore the previous [seal] mode")
         try:
-            with LocalSealKey(self._unwrap(data[1:_KEY_END])) as key:
+            with self._call(token_session.unwrap, data[1:_KEY_END]) as key:
                 return open_local(key, data[_KEY_END:], cluster_id=self._cluster_id, node_id=self._node_id)
-        except (pkcs11.PKCS11Error, LocalSealRejected) as error:
-            raise SealRejected(
-                f"the key of {self._where} does not open it: {type(error).__name__}; "
-                "it was sealed with another key or by another node, or it was altered"
-            ) from error
+        except LocalSealRejected as error:
+            raise token_session.rejection(self._where, error) from error
 
     def wipe(self) -> None:
-        """Closes the session; the token then requires the PIN again."""
-        self._session.close()
+        """Ends the session without waiting for the token, which then requires the PIN again."""
+        self._wiped = True
+        threading.Thread(target=self._close, name="qkms-reaper", daemon=True).start()
 
-    def _wrap(self, fresh: bytes) -> bytes:
-        """Returns the IV and the wrapped key, after a test that the token can open it. Raises SealError."""
-        try:
-            wrapped = self._encrypt(fresh)
-        except pkcs11.MechanismInvalid as error:
-            raise SealError(f"{self._where} lacks AES-GCM, which mode pkcs11 needs; use another token") from error
-        except pkcs11.PKCS11Error as error:
-            raise SealError(
-                f"{self._where} failed to encrypt: {type(error).__name__}; check that the token is present"
-            ) from error
-        try:
-            opens = len(wrapped) == _KEY_END - 1 and hmac.compare_digest(self._unwrap(wrapped), fresh)
-        except pkcs11.PKCS11Error:
-            opens = False
-        if not opens:
-            raise SealError(
-                f"{self._where} cannot open what it sealed: its AES-GCM is not standard; use another token or "
-                "another [seal] mode"
-            )
-        return wrapped
+    def _close(self) -> None:
+        with self._lock:
+            self._worker.close()
 
-    def _encrypt(self, fresh: bytes) -> bytes:
-        """Returns the IV and the wrapped key; empty if the token does not reveal its IV."""
-        try:
-            return self._encrypt_with(bytearray(secrets.token_bytes(IV_BYTES)), fresh)
-        except pkcs11.MechanismInvalid:
-            raise
-        except pkcs11.PKCS11Error:
-            wrapped = self._encrypt_with(bytearray(IV_BYTES), fresh)
-            # The IV is still zero: the token hides its IV or uses none, and reusing an IV would expose the keys.
-            return wrapped if any(wrapped[:IV_BYTES]) else b""
-
-    def _encrypt_with(self, iv: bytearray, fresh: bytes) -> bytes:
-        wrapped = self._key.encrypt(fresh, mechanism=pkcs11.Mechanism.AES_GCM, mechanism_param=self._gcm(iv))
-        return bytes(iv) + bytes(wrapped)
-
-    def _unwrap(self, wrapped: bytes) -> bytes:
-        gcm = self._gcm(bytearray(wrapped[:IV_BYTES]))
-        opened = self._key.decrypt(wrapped[IV_BYTES:], mechanism=pkcs11.Mechanism.AES_GCM, mechanism_param=gcm)
-        return bytes(opened)
-
-    def _gcm(self, iv: bytearray) -> pkcs11.GCMParams:
-        """`iv` must be the buffer passed to the token, which may write to it."""
-        aad = labels.lp(labels.HSM_SEAL, self._cluster_id, self._node_id)
-        return pkcs11.GCMParams(iv, aad, 128)  # type: ignore[arg-type]
-
-    def _find(self, label: str, may_make: bool) -> Any:  # the stubs lack a key type that encrypts
-        try:
-            return self._session.get_key(pkcs11.ObjectClass.SECRET_KEY, pkcs11.KeyType.AES, label=label)
-        except pkcs11.NoSuchKey:
-            if not may_make:
+    def _call(self, function: Callable[..., Any], *args: object) -> Any:
+        with self._lock:
+            try:
+                # After a timeout the session is kept, because the PIN is not, and the token may recover.
+                if self._overdue:
+                    self._wait(0.0)
+                    self._worker.receive()
+                self._worker.send(function, args)
+                self._overdue = True
+                self._wait(TIMEOUT_S)
+                value, error = self._worker.receive()
+                self._overdue = False
+            except (OSError, EOFError):
                 raise SealError(
-                    f"{self._where} has no AES key {label}, which sealed the root store; use the token that has "
-                    "the key, or remove the store to receive the roots from the cluster again"
+                    f"the library of {self._where} has crashed; seal and unseal this node, or restart it"
                 ) from None
-        except pkcs11.PKCS11Error as error:
-            raise SealError(f"{self._where}, key {label}: {type(error).__name__}") from error
-        try:
-            return self._session.generate_key(
-                pkcs11.KeyType.AES,
-                256,
-                label=label,
-                store=True,
-                capabilities=pkcs11.MechanismFlag.ENCRYPT | pkcs11.MechanismFlag.DECRYPT,
-                template={pkcs11.Attribute.SENSITIVE: True, pkcs11.Attribute.EXTRACTABLE: False},
-            )
-        except pkcs11.PKCS11Error as error:
-            raise SealError(f"{self._where} could not create AES key {label}: {type(error).__name__}") from error
+        if error is not None:
+            raise error
+        return value
 
-
-def _login_error(where: str, error: Exception) -> SealError:
-    kind = type(error).__name__
-    if kind in ("PinIncorrect", "PinInvalid", "PinLenRange", "UnicodeDecodeError"):
-        return SealRejected(f"{where} rejected the PIN; tokens lock after a few wrong attempts")
-    return SealError(f"{where} cannot be used: {kind}; check [seal] module and token_label, and the token itself")
+    def _wait(self, timeout_s: float) -> None:
+        deadline = time.monotonic() + timeout_s
+        while not (self._wiped or self._abandoned.is_set()):
+            if self._worker.responded(min(POLL_S, timeout_s)):
+                return
+            if time.monotonic() >= deadline:
+                raise SealError(
+                    f"{self._where} has not responded for {TIMEOUT_S:g} s; check the token and the way to it"
+                )
+        raise SealError(f"the session with {self._where} was closed")

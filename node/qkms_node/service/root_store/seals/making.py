@@ -1,6 +1,7 @@
 """Creates the seal configured in [seal], and reads its secret."""
 
 import os
+import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -44,16 +45,16 @@ class SealMaker:
         )
         return self.mode in ("passphrase", "pkcs11") and not at_hand
 
-    def make(self, stored: bytes | None, secret: bytes) -> Seal:
+    def make(self, stored: bytes | None, secret: bytes, abandoned: threading.Event | None = None) -> Seal:
         """Creates the seal. `stored`: the data to open, None for a new store; `secret`: empty: the configured one.
 
-        May take as long as Argon2id or the token needs. Raises SealError.
+        May take as long as Argon2id or the token needs; `abandoned` ends the wait for a token. Raises SealError.
         """
         if not secret and self.mode in ("passphrase", "pkcs11"):
             *earlier, secret = self._list_configured(stored)
             for attempt in earlier:
                 with suppress(SealRejected):
-                    return self.make(stored, attempt)
+                    return self.make(stored, attempt, abandoned)
         section, names = self._section, (self._cluster_id, self._node_id)
         match section.mode:
             case "keyfile":
@@ -74,11 +75,11 @@ class SealMaker:
                     lanes=section.argon2_lanes,
                 )
             case "pkcs11":
-                return self._token(secret, may_make_key=stored is None)
+                return self._token(secret, abandoned, may_make_key=stored is None)
             case "peers":
                 raise AssertionError("nothing is sealed in mode peers")
 
-    def _token(self, pin: bytes, *, may_make_key: bool) -> Seal:
+    def _token(self, pin: bytes, abandoned: threading.Event | None, *, may_make_key: bool) -> Seal:
         try:
             from qkms_node.service.root_store.seals.hsm import TokenSeal
         except ImportError as error:
@@ -93,6 +94,7 @@ class SealMaker:
             self._cluster_id,
             self._node_id,
             may_make_key=may_make_key,
+            abandoned=abandoned,
         )
 
     def _list_configured(self, stored: bytes | None) -> list[bytes]:

@@ -1,0 +1,47 @@
+/* A PKCS #11 library that passes all calls to the library at REAL. While the file HANG exists, the calls that reach a
+ * token do not return, and write their process id to the file HUNG. Built by softhsm.py. */
+#include <dlfcn.h>
+#include <stdio.h>
+#include <unistd.h>
+
+typedef unsigned long ulong_t;
+typedef ulong_t (*function)();
+struct list { unsigned char version[2]; function call[68]; };
+
+enum { FINALIZE = 1, GET_FUNCTION_LIST = 3, CLOSE_SESSION = 13, LOGIN = 18, LOGOUT = 19, ENCRYPT = 30, DECRYPT = 34 };
+enum { ARGUMENTS_BAD = 7 };
+
+static struct list *real, ours;
+
+static void hang(void) {
+    if (access(HANG, F_OK))
+        return;
+    FILE *hung = fopen(HUNG ".new", "w");
+    fprintf(hung, "%d", getpid());
+    fclose(hung);
+    rename(HUNG ".new", HUNG);
+    while (!access(HANG, F_OK))
+        usleep(10000);
+}
+
+#define HANGING(NUMBER) \
+    static ulong_t hanging_##NUMBER(ulong_t a, ulong_t b, ulong_t c, ulong_t d, ulong_t e) { \
+        hang(); \
+        return real->call[NUMBER](a, b, c, d, e); \
+    }
+#define EACH(DO) DO(FINALIZE) DO(CLOSE_SESSION) DO(LOGIN) DO(LOGOUT) DO(ENCRYPT) DO(DECRYPT)
+#define INSTALL(NUMBER) ours.call[NUMBER] = (function)hanging_##NUMBER;
+
+EACH(HANGING)
+
+ulong_t C_GetFunctionList(struct list **result) {
+    void *library = dlopen(REAL, RTLD_NOW);
+    function get = library ? (function)dlsym(library, "C_GetFunctionList") : NULL;
+    if (!get || get(&real))
+        return ARGUMENTS_BAD;
+    ours = *real;
+    ours.call[GET_FUNCTION_LIST] = (function)C_GetFunctionList;
+    EACH(INSTALL)
+    *result = &ours;
+    return 0;
+}
