@@ -12,6 +12,7 @@ from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.logins import LoginHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
 from qkms_node.api.handlers.sessions import SessionHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
@@ -51,6 +52,7 @@ class Api:
     enrolment: EnrolHandlers
     transit: TransitHandlers
     kmip: KmipHandlers
+    logins: LoginHandlers
 
     def list_groups(self) -> Iterator[Handlers]:
         """Yields the groups of handlers."""

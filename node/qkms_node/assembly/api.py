@@ -1,5 +1,6 @@
 """Builds the pipeline, the use cases, and the handlers between them."""
 
+from qkms_node.access.trusted_cas import TrustedCas
 from qkms_node.api.catalog import Api
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.handlers.audit import AuditHandlers
@@ -9,6 +10,7 @@ from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.logins import LoginHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
 from qkms_node.api.handlers.sessions import SessionHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
@@ -39,9 +41,7 @@ from qkms_node.service.sessions import Sessions
 from qkms_node.service.tokens import Tokens
 
 
-def build_api(
-    base: Foundation, background: Background, archiving: Archiving, watch: Watch, tokens: Tokens, roster: Roster
-) -> Api:
+def build_api(base: Foundation, background: Background, archiving: Archiving, watch: Watch, roster: Roster) -> Api:
     """Builds everything between the frontends and the ledger."""
     config, guard, store, roots = base.config, base.guard, base.store, base.roots
     replica, proposer, freshness = base.replica, base.proposer, base.freshness
@@ -78,6 +78,10 @@ def build_api(
     backup = Backup(config, guard, store, roots, freshness, now_ms)
     restore = Restore(config, guard, store, roots, proposer)
 
+    vault = config.integrations.vault
+    client_cas = TrustedCas(vault.client_ca) if vault and vault.client_ca else frozenset[str]()
+    tokens = Tokens(guard, store, proposer, freshness, now_ms, TrustedCas(config.tls.ca), client_cas)
+
     return Api(
         pipeline,
         keys=key_handlers,
@@ -91,4 +95,5 @@ def build_api(
         enrolment=EnrolHandlers(background.enrolment, headers, config.tls.trust_domain),
         transit=TransitHandlers(encryption, macs, signing, exportable),
         kmip=KmipHandlers(key_handlers, keys, ObjectNames(guard, store, freshness), exportable),
+        logins=LoginHandlers(tokens),
     )

@@ -8,7 +8,6 @@ from qkms_node.assembly.foundation import Foundation
 from qkms_node.assembly.own_listeners import OwnListeners
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.crypto.message_keys import MessageKeys
-from qkms_node.service.tokens import Tokens
 
 MAX_REQUEST_BYTES = 4 << 20
 
@@ -16,10 +15,9 @@ MAX_REQUEST_BYTES = 4 << 20
 class IntegrationMaker:
     """Creates what is configured. The HTTP server and the protocols are loaded only where they are used."""
 
-    def __init__(self, base: Foundation, api: Api, tokens: Tokens, keys: MessageKeys, roster: Roster) -> None:
+    def __init__(self, base: Foundation, api: Api, keys: MessageKeys, roster: Roster) -> None:
         self._base = base
         self._api = api
-        self._tokens = tokens
         self._keys = keys
         self._roster = roster
 
@@ -53,7 +51,7 @@ class IntegrationMaker:
                 ready = base.holds_root(state)
             return Standing(base.config.cluster.id, version("qkms"), base.roots.sealed, ready)
 
-        api = VaultApi(self._api, self._tokens, standing)
+        api = VaultApi(self._api, standing)
         listeners.add("vault", partial(HttpConnection, api, MAX_REQUEST_BYTES))
 
     def _xks(self, listeners: OwnListeners) -> None:

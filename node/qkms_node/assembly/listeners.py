@@ -24,7 +24,6 @@ from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.crypto.message_keys import MessageKeys
 from qkms_node.service.keys.watch import Watch
 from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys
-from qkms_node.service.tokens import Tokens
 from qkms_node.telemetry.audit import ArchiveState
 from qkms_node.telemetry.files import FileState
 
@@ -44,7 +43,6 @@ class Listeners:
         self._archiving = Archiving(base.config, self._ledger_s)
         self._archive_loop: asyncio.Task[None] | None = None
         guard, store, proposer, freshness = base.guard, base.store, base.proposer, base.freshness
-        tokens = Tokens(guard, store, proposer, freshness, now_ms)
         self._watch = Watch(guard, store, freshness)
         roster = Roster(
             base.config.node.id,
@@ -56,12 +54,12 @@ class Listeners:
             proposer,
             freshness,
         )
-        self.api = build_api(base, background, self._archiving, self._watch, tokens, roster)
+        self.api = build_api(base, background, self._archiving, self._watch, roster)
         self._grpc = GrpcListeners(base.config, self.api, health_servicer)
         self._northbound = make_northbound(base)
         message_keys = MessageKeys(guard, background.versions, base.work)
         self.own = OwnListeners(base.config, base.metrics)
-        IntegrationMaker(base, self.api, tokens, message_keys, roster).add_to(self.own)
+        IntegrationMaker(base, self.api, message_keys, roster).add_to(self.own)
         base.metrics.collect_from(FileState(base.config))
         base.metrics.collect_from(ArchiveState(self._archiving.figures))
         self._metrics = remote_metrics(base)

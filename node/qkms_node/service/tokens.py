@@ -7,7 +7,7 @@ whose request has `forget` set comes from a protocol without request ids, so it 
 import asyncio
 import hashlib
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from heapq import nsmallest
 from math import inf
 from typing import TypeVar
@@ -16,12 +16,14 @@ from uuid import uuid4
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from qkms.access_patterns import EXTERNAL
 from qkms_node.access.guard import Guard
+from qkms_node.access.trail import trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.access_records import TokenRecord
 from qkms_node.ledger.cluster_version import cluster_version
 from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
-from qkms_node.ledger.token_rules import expiry_after
+from qkms_node.ledger.token_rules import expiry_after, found
 from qkms_node.service.authorization import admit
 from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
 from qkms_node.service.ledger_store import LedgerStore
@@ -63,21 +65,26 @@ class Tokens:
         proposer: Proposer,
         freshness: Freshness,
         now_ms: Callable[[], int],
+        cluster_cas: Container[str],
+        client_cas: Container[str],
     ) -> None:
+        """The last two hold the fingerprints in `tls.ca`, and in the `client_ca` of the listener for tokens."""
         self._guard = guard
         self._store = store
         self._proposer = proposer
         self._freshness = freshness
         self._now_ms = now_ms
+        self._cluster_cas = cluster_cas
+        self._client_cas = client_cas
         self._evicting: set[str] = set()
         self._next_barrier: asyncio.Task[bool] | None = None
         self._one_barrier = asyncio.Lock()
 
-    async def create(
-        self, command: CreateToken, credential: str = "", expires_s: float = inf, ca: str = ""
-    ) -> Outcome:
+    async def create(self, command: CreateToken, credential: str, expires_s: float, ca: str) -> Outcome:
         """Creates a token. The other arguments describe the caller's own credential. Raises QkmsError."""
         principal = command.request.principal
+        if (call := trail.get()) is not None:
+            call.resource, call.subject = f"tokens/{command.token_id}", command.principal
         if command.principal == principal:
             self._guard.require(principal, "auth.login")
         else:
@@ -99,10 +106,6 @@ class Tokens:
             outcome = await self._proposer.submit(self._fit(command))
             if outcome.code != "QUOTA_EXCEEDED" or not await self._evict_login(principal):
                 return accepted(outcome)
-
-    async def change(self, command: RenewToken | RevokeToken) -> Outcome:
-        """Renews or revokes a token."""
-        return await (self.renew(command) if isinstance(command, RenewToken) else self.revoke(command))
 
     async def renew(self, command: RenewToken) -> Outcome:
         """Renews a token for at most the TTL that it was issued with. Raises QkmsError."""
@@ -127,7 +130,9 @@ class Tokens:
     async def revoke(self, command: RevokeToken) -> Outcome:
         """Revokes a token; its principal always may. Raises QkmsError."""
         _, is_own = await self._look_up(command)
-        if not is_own:
+        if is_own:
+            self._guard.waive("tokens.revoke", "own token")
+        else:
             self._guard.require(command.request.principal, "tokens.revoke")
         return await self._proposer.effect(self._fit(command))
 
@@ -139,11 +144,15 @@ class Tokens:
                 state.tokens[name] for name in nsmallest(limit, (name for name in state.tokens if name > after))
             ]
 
-    async def find(self, token: str) -> TokenRecord | None:
-        """Like `known`, but also finds a token that another node has just created or renewed."""
-        record = self.known(token)
-        if record is not None or not token.startswith(PREFIX):
-            return record
+    def get(self, name: str) -> TokenRecord:
+        """Returns the token with this id, for the caller that has authenticated with it. Raises QkmsError."""
+        with self._store.view() as state:
+            return found(state, name)
+
+    async def find_recent(self, token: str) -> TokenRecord | None:
+        """Like `known`, for a token that another node may have just created or renewed."""
+        if not token.startswith(PREFIX):
+            return None
         self._next_barrier = self._next_barrier or asyncio.create_task(self._catch_up())
         return self.known(token) if await asyncio.shield(self._next_barrier) else None
 
@@ -158,7 +167,10 @@ class Tokens:
             )
         with self._store.view() as state:
             record = state.tokens.get(token_id(hashed(token)))
-        return record if record is not None and record.expire_ms > self._now_ms() else None
+        if record is None or record.expire_ms <= self._now_ms():
+            return None
+        trusted = self._client_cas if record.principal.startswith(EXTERNAL) else self._cluster_cas
+        return record if not record.ca or record.ca in trusted else None
 
     async def _catch_up(self) -> bool:
         """Runs one read barrier for all lookups that arrive before it starts."""

@@ -1,5 +1,7 @@
 """The methods of PolicyService for access tokens: messages to use cases and back."""
 
+from msgspec import UNSET
+
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import access_fields as own
@@ -13,6 +15,7 @@ from qkms_node.service.tokens import Tokens, token_id
 
 MIN_TTL_MS = 1_000
 MAX_TTL_MS = 30 * 24 * 3600 * 1000
+MAX_LIFETIME_MS = 3650 * 24 * 3600 * 1000
 
 
 class TokenMethods(Handlers):
@@ -22,34 +25,36 @@ class TokenMethods(Handlers):
         self._tokens = tokens
         self._headers = headers
 
-    @write()
+    @write("auth.login", "tokens.create")
     async def CreateToken(self, caller: Caller, request: pb.CreateTokenRequest) -> pb.CreateTokenResponse:
+        is_limited = request.HasField("max_ttl")
         command = c.CreateToken(
             mutation_request(caller.principal, request),
             token_id(fields.sized("token_hash", request.token_hash, 32)),
             own.principal("principal", request.principal, caller.principal),
             fields.milliseconds("ttl", request.ttl, MIN_TTL_MS, MAX_TTL_MS),
+            fields.milliseconds("max_ttl", request.max_ttl, MIN_TTL_MS, MAX_LIFETIME_MS) if is_limited else UNSET,
         )
-        outcome = await self._tokens.create(command)
+        outcome = await self._tokens.create(command, caller.credential, caller.expires_s, caller.issuer)
         assert outcome.token is not None
         return pb.CreateTokenResponse(
             header=self._headers.make(), token=messages.token(outcome.token), replayed=outcome.replayed
         )
 
-    @write()
+    @write("auth.renew", "tokens.create")
     async def RenewToken(self, caller: Caller, request: pb.RenewTokenRequest) -> pb.RenewTokenResponse:
         ttl_ms = fields.milliseconds("ttl", request.ttl, MIN_TTL_MS, MAX_TTL_MS) if request.HasField("ttl") else 0
         identity = mutation_request(caller.principal, request)
-        outcome = await self._tokens.change(c.RenewToken(identity, own.token_name("name", request.name), ttl_ms))
+        outcome = await self._tokens.renew(c.RenewToken(identity, own.token_name("name", request.name), ttl_ms))
         assert outcome.token is not None
         return pb.RenewTokenResponse(
             header=self._headers.make(), token=messages.token(outcome.token), replayed=outcome.replayed
         )
 
-    @write(urgent=True)
+    @write("tokens.revoke", urgent=True)
     async def RevokeToken(self, caller: Caller, request: pb.RevokeTokenRequest) -> pb.RevokeTokenResponse:
         identity = mutation_request(caller.principal, request)
-        outcome = await self._tokens.change(c.RevokeToken(identity, own.token_name("name", request.name)))
+        outcome = await self._tokens.revoke(c.RevokeToken(identity, own.token_name("name", request.name)))
         return pb.RevokeTokenResponse(header=self._headers.make(), replayed=outcome.replayed)
 
     @read("tokens.list", cost=fields.estimate_page)

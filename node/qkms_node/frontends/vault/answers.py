@@ -32,6 +32,7 @@ class Answer:
     data: dict[str, Any] | None = None
     status: int = 200
     auth: dict[str, Any] | None = None
+    warnings: list[str] | None = None
 
 
 def respond(answer: Answer) -> Response:
@@ -45,7 +46,7 @@ def respond(answer: Answer) -> Response:
         "lease_duration": 0,
         "data": answer.data,
         "wrap_info": None,
-        "warnings": None,
+        "warnings": answer.warnings,
         "auth": answer.auth,
     }
     return said(envelope, answer.status)

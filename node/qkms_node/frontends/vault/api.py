@@ -3,19 +3,17 @@
 import re
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
-from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.errors import InvalidField, QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
-from qkms_node.frontends.vault import answers, encryption, hashes, keys, signing
+from qkms_node.frontends.vault import answers, auth, encryption, hashes, keys, signing
 from qkms_node.frontends.vault.answers import Answer
-from qkms_node.frontends.vault.auth import Auth, Unauthenticated
-from qkms_node.service.tokens import Tokens
 
 MAX_VALUES = 32_768
 """JSON values in a request. Each takes twenty times the memory of its text."""
@@ -62,19 +60,14 @@ class Standing:
 class VaultApi:
     """Serves requests below `/v1`."""
 
-    def __init__(self, api: Api, tokens: Tokens, standing: Callable[[], Standing]) -> None:
+    def __init__(self, api: Api, standing: Callable[[], Standing]) -> None:
         self._api = api
-        self._auth = Auth(tokens, api)
         self._standing = standing
 
     async def authenticate(self, request: Request) -> Caller:
         """See http.Frontend."""
-        if request.path.removeprefix("/v1/").rstrip("/") in _OPEN:
-            return Caller("vault")
-        try:
-            return await self._auth.authenticate(request)
-        except Unauthenticated as error:
-            return replace(request.caller, principal="", problem=error.message)
+        path = request.path.removeprefix("/v1/").rstrip("/")
+        return Caller("vault") if path in _OPEN else await auth.authenticate(self._api, request, path)
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
         """See http.Frontend."""
@@ -96,17 +89,15 @@ class VaultApi:
             open_answer = self._open(request, path)
             if open_answer is not None:
                 return open_answer
-            if path.startswith("auth/") and (answer := await self._own(request, method, path)) is not None:
-                return answers.respond(answer)
             if not caller.principal:
-                raise Unauthenticated(caller.problem)
+                refusal = Unidentified(caller.problem)
+                raise await self._api.pipeline.refuse(caller, "PolicyService/Authenticate", refusal)
+            if (own := auth.ROUTES.get(path)) is not None and (method in WRITES or own is auth.look_up):
+                return answers.respond(await own(self._api, caller, request, _body(request.body)))
             for methods, pattern, serve in ROUTES:
                 if method in methods and (found := pattern.fullmatch(path)) is not None:
                     return answers.respond(await serve(self._api, caller, _body(request.body), *found.groups("")))
             return answers.errors(404, f"there is no {method} {path}: this is the transit engine alone")
-        except Unauthenticated as error:
-            stranger = replace(caller, principal="", problem=error.message)
-            return answers.refused(await self._api.pipeline.refuse(stranger, "PolicyService/Authenticate", error))
         except QkmsError as error:
             return answers.refused(error)
 
@@ -119,19 +110,6 @@ class VaultApi:
         if path == "sys/leader":
             # Every node serves every request, so clients need not look for another.
             return answers.said({"ha_enabled": False, "is_self": True, "leader_address": ""})
-        return None
-
-    async def _own(self, request: Request, method: str, path: str) -> Answer | None:
-        """What concerns the caller's own token."""
-        match path, method in WRITES:
-            case "auth/cert/login", True:
-                return await self._auth.log_in(request)
-            case "auth/token/lookup-self", _:
-                return await self._auth.look_up(request)
-            case "auth/token/renew-self", True:
-                return await self._auth.renew(request, lambda: _body(request.body))
-            case "auth/token/revoke-self", True:
-                return await self._auth.revoke(request)
         return None
 
 

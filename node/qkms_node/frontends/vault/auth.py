@@ -1,137 +1,110 @@
 """`auth/cert/login` and `auth/token/…-self`: who calls, and the life of access tokens.
 
 A caller is known by its token, or else by its certificate. So a client that insists on a token may send any text
-together with a certificate.
+together with a certificate. A login always goes by the certificate.
 """
 
 import time
-from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from datetime import UTC
 from typing import Any
 
 from qkms.v1 import policy_pb2 as pb
-from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
-from qkms_node.errors import QkmsError, Unidentified
 from qkms_node.frontends.http import Request
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.ledger.access_records import TokenRecord
-from qkms_node.service.tokens import Tokens, drawn, hashed
 
-LOGIN_TTL, MAX_TTL = timedelta(hours=1), timedelta(days=30)
+LOGIN = "auth/cert/login"
 
 
-class Unauthenticated(Unidentified):
-    """The request has no valid credential, and so has not reached the pipeline."""
+async def authenticate(api: Api, request: Request, path: str) -> Caller:
+    """Returns the caller; without a principal if it has no valid credential. Raises QkmsError TOO_STALE."""
+    peer, secret = request.caller, _read_token(request)
+    if path == LOGIN:
+        problem = "a login needs a client certificate of a CA that this listener trusts"
+    elif not secret:
+        problem = "there is neither a token nor a client certificate"
+    elif (caller := await api.logins.authenticate(peer, secret)) is not None:
+        return caller
+    else:
+        problem = "the token is unknown, has expired or was revoked, or its CA is no longer trusted; log in again"
+    return peer if peer.issuer else replace(peer, principal="", problem=problem)
 
 
-class Auth:
-    """Identifies callers, and serves the token methods."""
-
-    def __init__(self, tokens: Tokens, api: Api) -> None:
-        self._tokens = tokens
-        self._call, self._policies = api.pipeline.call, api.policies
-
-    async def authenticate(self, request: Request) -> Caller:
-        """The caller. Raises Unauthenticated."""
-        token = sent_token(request)
-        record = await self._tokens.find(token) if token else None
-        if record is not None:
-            return _caller(record)
-        if request.caller.issuer:
-            return request.caller
-        raise Unauthenticated(
-            "the token is unknown, has expired, or was revoked; log in again"
-            if token
-            else "there is neither a token nor a client certificate"
-        )
-
-    async def log_in(self, request: Request) -> Answer:
-        """Exchanges a client certificate for a token with the same rights."""
-        if not request.caller.issuer:
-            raise Unauthenticated("a login needs a client certificate of this cluster's CA")
-        caller, token = request.caller, drawn()
-        creation = pb.CreateTokenRequest(
-            request_id=new_id(),
-            token_hash=hashed(token),
-            principal=caller.principal,
-            ttl=fields.message(LOGIN_TTL),
-        )
-        made = await self._call(caller, self._policies.CreateToken, creation)
-        return Answer(auth=_auth(made.token, token))
-
-    async def look_up(self, request: Request) -> Answer:
-        """Describes the caller's token."""
-        token = await self._own(request)
-        return Answer(
-            {
-                "id": sent_token(request),
-                "accessor": token.token_id,
-                "display_name": token.principal,
-                "creation_time": token.create_ms // 1000,
-                "creation_ttl": token.ttl_ms // 1000,
-                "issue_time": _iso(token.create_ms),
-                "expire_time": _iso(token.expire_ms),
-                "ttl": _left_s(token.expire_ms),
-                "explicit_max_ttl": 0,
-                "num_uses": 0,
-                "orphan": True,
-                "path": "auth/cert/login",
-                "policies": ["default"],
-                "renewable": True,
-                "type": "service",
-            }
-        )
-
-    async def renew(self, request: Request, read_body: Callable[[], Body]) -> Answer:
-        """Lets the caller's token live on, for `increment` or as long as it was first given."""
-        token, ttl = await self._own(request), fields.duration(read_body(), "increment")
-        renewal = pb.RenewTokenRequest(
-            request_id=new_id(),
-            name=f"tokens/{token.token_id}",
-            ttl=fields.message(min(ttl, MAX_TTL)) if ttl else None,
-        )
-        renewed = await self._call(_caller(token), self._policies.RenewToken, renewal)
-        return Answer(auth=_auth(renewed.token, sent_token(request)))
-
-    async def revoke(self, request: Request) -> Answer:
-        """Ends the caller's token."""
-        token = await self._own(request)
-        revocation = pb.RevokeTokenRequest(request_id=new_id(), name=f"tokens/{token.token_id}")
-        await self._call(_caller(token), self._policies.RevokeToken, revocation)
-        return Answer()
-
-    async def _own(self, request: Request) -> TokenRecord:
-        record = await self._tokens.find(sent_token(request))
-        if record is None:
-            raise QkmsError("PERMISSION_DENIED", "this request has no valid token")
-        return record
+async def log_in(api: Api, caller: Caller, _request: Request, _body: Body) -> Answer:
+    """Exchanges a client certificate for a token with the same permissions."""
+    return Answer(auth=_encode_auth(*await api.pipeline.call(caller, api.logins.log_in, None)))
 
 
-def _caller(token: TokenRecord) -> Caller:
-    return Caller(
-        "vault", token.principal, credential=f"tokens/{token.token_id}", expires_s=token.expire_ms / 1000
+async def look_up(api: Api, caller: Caller, request: Request, _body: Body) -> Answer:
+    """Describes the caller's token."""
+    token = await api.pipeline.call(caller, api.logins.look_up, None)
+    lifetime_ms = token.max_expire_time.ToMilliseconds() - token.create_time.ToMilliseconds()
+    return Answer(
+        {
+            "id": _read_token(request),
+            "accessor": token.name.removeprefix("tokens/"),
+            "display_name": token.principal,
+            "creation_time": token.create_time.seconds,
+            "creation_ttl": token.ttl.seconds,
+            "issue_time": token.create_time.ToDatetime(UTC).isoformat(),
+            "expire_time": token.expire_time.ToDatetime(UTC).isoformat(),
+            "ttl": _seconds_left(token),
+            "explicit_max_ttl": max(1, lifetime_ms // 1000) if token.HasField("max_expire_time") else 0,
+            "num_uses": 0,
+            "orphan": True,
+            "path": LOGIN,
+            "policies": ["default"],
+            "renewable": True,
+            "type": "service",
+        }
     )
 
 
-def sent_token(request: Request) -> str:
-    """The token in a request; empty if there is none."""
-    return request.headers.get("x-vault-token", "") or request.headers.get("authorization", "").removeprefix(
-        "Bearer "
-    )
+async def renew(api: Api, caller: Caller, request: Request, body: Body) -> Answer:
+    """Renews the caller's token for `increment`, or for its TTL; warns if it gets less."""
+    increment = fields.duration(body, "increment")
+    token = await api.pipeline.call(caller, api.logins.renew, increment)
+    warnings = None
+    if token.expire_time == token.max_expire_time:
+        warnings = ["the TTL is capped at the token's maximum lifetime; get a new token before it ends"]
+    elif increment and increment > token.ttl.ToTimedelta():
+        warnings = [f"the TTL is capped at {token.ttl.seconds}s, which the token was issued with"]
+    return Answer(auth=_encode_auth(token, _read_token(request)), warnings=warnings)
 
 
-def _auth(token: pb.AccessToken, secret: str) -> dict[str, Any]:
+async def revoke(api: Api, caller: Caller, _request: Request, _body: Body) -> Answer:
+    """Ends the caller's token."""
+    await api.pipeline.call(caller, api.logins.revoke, None)
+    return Answer()
+
+
+ROUTES: dict[str, Callable[[Api, Caller, Request, Body], Awaitable[Answer]]] = {
+    LOGIN: log_in,
+    "auth/token/lookup-self": look_up,
+    "auth/token/renew-self": renew,
+    "auth/token/revoke-self": revoke,
+}
+"""All but `look_up` need a method that writes."""
+
+
+def _read_token(request: Request) -> str:
+    headers = request.headers
+    return headers.get("x-vault-token", "") or headers.get("authorization", "").removeprefix("Bearer ")
+
+
+def _encode_auth(token: pb.AccessToken, secret: str) -> dict[str, Any]:
     return {
         "client_token": secret,
         "accessor": token.name.removeprefix("tokens/"),
         "policies": ["default"],
         "token_policies": ["default"],
         "metadata": {"principal": token.principal},
-        "lease_duration": _left_s(token.expire_time.ToMilliseconds()),
+        "lease_duration": _seconds_left(token),
         "renewable": True,
         "entity_id": "",
         "token_type": "service",
@@ -140,9 +113,5 @@ def _auth(token: pb.AccessToken, secret: str) -> dict[str, Any]:
     }
 
 
-def _left_s(expire_ms: int) -> int:
-    return max(1, round(expire_ms / 1000 - time.time()))
-
-
-def _iso(time_ms: int) -> str:
-    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat()
+def _seconds_left(token: pb.AccessToken) -> int:
+    return max(1, round(token.expire_time.ToMilliseconds() / 1000 - time.time()))

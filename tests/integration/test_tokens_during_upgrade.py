@@ -1,0 +1,97 @@
+"""Tokens and KMIP's Revoke while nodes of a0bb15a and of this release share a cluster, and after the upgrade."""
+
+import tomllib
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+
+import hvac
+import pytest
+from tests.integration.conftest import MakeWorld
+
+import released
+from pykmip import KmipOperationFailure, ProxyKmipClient, enums
+from qkms_chaos.cluster.driver import Cluster
+from qkms_chaos.cluster.faces import write_faces
+from qkms_chaos.cluster.waits import NotYet, patient, wait_for
+from qkms_client import Client, VersionState, errors, load_profile
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
+
+MINUTE = timedelta(minutes=1)
+SERVICE = "spiffe://qkms.dev/service/payments"
+
+
+def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp_path: Path) -> None:
+    python = released.install(tmp_path, "a0bb15a")
+    commands = {}
+
+    def with_one_old_node(cluster: Cluster) -> None:
+        process = cluster.nodes["node-3"]
+        commands["new"], process.command = process.command, released.command_of(python, process)
+
+    with make_world(prepared=with_one_old_node) as world:
+        cluster, observer = world.cluster, world.observer
+
+        def wait_version(wanted: int) -> None:
+            def check() -> None:
+                versions = [status.cluster_version for status in observer.statuses().values()]
+                if versions != [wanted] * 3:
+                    raise NotYet(str(versions))
+
+            wait_for(f"cluster version {wanted}", check, 30)
+
+        observer.wait_root(1)
+        wait_version(5)
+        path = write_faces(cluster.layout, cluster.network, cluster.authority, world.operator)
+        vault, kmip = (tomllib.loads(path.read_text())[name] for name in ("vault", "kmip"))
+        new, _, old = vault["addresses"]
+
+        def connect(address: str, token: str = "") -> hvac.Client:
+            files = None if token else (vault["certificate"], vault["private_key"])
+            return hvac.Client(address, token, verify=vault["ca"], cert=files)
+
+        def log_in(address: str) -> str:
+            return connect(address).adapter.post("/v1/auth/cert/login")["auth"]["client_token"]
+
+        def revoke_over_kmip() -> VersionState:
+            (empty := tmp_path / "pykmip.conf").touch()
+            host, _, port = kmip["address"].rpartition(":")
+            files = {"ca": kmip["ca"], "cert": kmip["certificate"], "key": kmip["private_key"]}
+            with ProxyKmipClient(host, int(port), config_file=str(empty), **files) as client:
+                uid = client.create(enums.CryptographicAlgorithm.AES, 256)
+                client.activate(uid)
+                client.revoke(enums.RevocationReasonCode.SUPERSEDED, uid)
+                with pytest.raises(KmipOperationFailure):
+                    client.activate(uid)
+            return next(iter(world.payments.list_versions(uid))).state
+
+        periodic = world.operator.create_token(SERVICE, ttl=10 * MINUTE).token
+        logins = [log_in(new), log_in(old)]
+        for token in (periodic, *logins):
+            assert connect(old, token).auth.token.renew_self()["auth"]["lease_duration"] > 500
+            assert (
+                500
+                < connect(new, token).auth.token.renew_self(increment="720h")["auth"]["lease_duration"]
+                <= 3_600
+            )
+        connect(new, logins.pop()).auth.token.revoke_self()
+        assert revoke_over_kmip() is VersionState.ACTIVE, "only the label is set"
+        profile = load_profile(cluster.layout.profile)
+        for node, problem in (("node-1", "needs cluster version 6"), ("node-3", "ignored max_ttl")):
+            only = replace(profile, endpoints={node: profile.endpoints[node]})
+            with Client(only) as client, pytest.raises(errors.NotCommitted, match=problem):
+                client.create_token(SERVICE, ttl=MINUTE, max_ttl=MINUTE, timeout=patient(2))
+        assert not [token for token in world.operator.list_tokens() if token.ttl == MINUTE]
+        observer.wait_agreement()
+
+        cluster.nodes["node-3"].terminate()
+        cluster.nodes["node-3"].command = commands["new"]
+        cluster.start_members(["node-3"])
+        wait_version(6)
+        for token in (periodic, *logins):
+            assert connect(old, token).auth.token.renew_self()["auth"]["lease_duration"] > 500
+            assert connect(old, token).auth.token.lookup_self()["data"]["explicit_max_ttl"] == 0
+        assert connect(new, log_in(old)).auth.token.lookup_self()["data"]["explicit_max_ttl"] > 0
+        assert revoke_over_kmip() is VersionState.DEACTIVATED
+        observer.wait_agreement()
