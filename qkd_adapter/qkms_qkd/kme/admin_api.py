@@ -22,8 +22,7 @@ from qkms_qkd.kme.faults import Faults, KmeFaults
 from qkms_qkd.kme.quantum_link import QuantumLink
 from qkms_qkd.kme.settings import Settings
 from qkms_qkd.serving.bodies import BodyUnreadable, decoded
-from qkms_qkd.serving.request_guard import Handler
-from qkms_qkd.serving.web import bounded_body, json_answer, peer_certificate, refusal
+from qkms_qkd.serving.web import Handler, bounded_body, json_answer, peer_certificate, refusal
 
 log = structlog.get_logger(__name__)
 

@@ -75,17 +75,17 @@ class Delivery:
         )
 
     def caller(self, certificate: PeerCertificate) -> Caller | None:
-        """As Supply.caller; the SAE must belong to this KME."""
+        """The SAE of this KME that a certificate identifies; None for anybody else."""
         sae = sae_id(certificate, self._settings.kme.sae_identity)
         if sae is None or self._settings.kme_of(sae) != self._settings.kme.id:
             return None
         return Caller(sae, principal(certificate) or sae)
 
-    def remotes(self, caller: Caller) -> list[str]:
+    async def remotes(self, caller: Caller) -> list[str]:
         """The SAEs of all linked KMEs."""
         return [sae.id for sae in self._settings.saes if sae.kme in self._links]
 
-    def entropy(self, caller: Caller, size_bytes: int) -> bytes:
+    async def entropy(self, caller: Caller, size_bytes: int) -> bytes:
         """Random bytes from the operating system."""
         return os.urandom(size_bytes)
 

@@ -13,7 +13,6 @@ from dataclasses import replace
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
-from qkms_qkd.identity import PeerCertificate
 from qkms_qkd.kme.fault_switches import FaultSwitches
 from qkms_qkd.kme.faults import KmeFaults
 from qkms_qkd.link import QkdKey
@@ -36,17 +35,13 @@ class FaultySupply:
         """The same for every pair."""
         return self._sound.terms
 
-    def caller(self, certificate: PeerCertificate) -> Caller | None:
-        """The caller; no fault changes it."""
-        return self._sound.caller(certificate)
-
-    def remotes(self, caller: Caller) -> list[str]:
+    async def remotes(self, caller: Caller) -> list[str]:
         """The SAEs that may share keys with the caller."""
-        return self._sound.remotes(caller)
+        return await self._sound.remotes(caller)
 
-    def entropy(self, caller: Caller, size_bytes: int) -> bytes:
+    async def entropy(self, caller: Caller, size_bytes: int) -> bytes:
         """This many random bytes; no fault changes them."""
-        return self._sound.entropy(caller, size_bytes)
+        return await self._sound.entropy(caller, size_bytes)
 
     async def standing(self, caller: Caller, slave: str) -> Standing:
         """The state of the pair, with an empty store if exhausted."""

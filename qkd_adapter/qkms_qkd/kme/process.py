@@ -37,9 +37,9 @@ from qkms_qkd.kme.sharing import Sharing
 from qkms_qkd.kme.uncollected_keys import UncollectedKeys
 from qkms_qkd.kme.worker import Worker
 from qkms_qkd.seal import load_seal
-from qkms_qkd.serving.sae_api import SaeApi
-from qkms_qkd.serving.skip_api import SkipApi
-from qkms_qkd.serving.web import listen, plain_errors
+from qkms_qkd.serving.sae_api import ETSI014
+from qkms_qkd.serving.skip_api import SKIP
+from qkms_qkd.serving.web import add_routes, listen, plain_errors
 from qkms_qkd.tls import build_client_context, require_identity
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
         delivery = Delivery(settings, worker, links, direct, relaying, UncollectedKeys(database, pool, shares))
         supply, slow = FaultySupply(delivery, switches), slow_answers(switches)
         sae_app = _application(MAX_REQUEST_BYTES, slow)
-        SaeApi(supply).add_routes(sae_app.router)
+        add_routes(sae_app.router, ETSI014, supply, delivery.caller)
         AdminApi(settings, direct, links, switches).add_routes(sae_app.router)
         link_app = _application(MAX_MESSAGE_BYTES)
         LinkApi(settings, delivery, direct, carrier, links).add_routes(link_app.router)
@@ -106,7 +106,7 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
         await _listen(incoming, "kme.listen", settings.kme.listen, sae_app, stack)
         if settings.skip is not None:
             skip_app = _application(MAX_REQUEST_BYTES, slow)
-            SkipApi(supply).add_routes(skip_app.router)
+            add_routes(skip_app.router, SKIP, supply, delivery.caller)
             await _listen(incoming, "skip.listen", settings.skip.listen, skip_app, stack)
         log.info(
             "kme.ready",

@@ -1,24 +1,28 @@
 """Query parameters of the SAE APIs. Functions raise RefusedError for invalid ones."""
 
-from aiohttp import web
+from collections.abc import Mapping
 
+from qkms_qkd.serving.messages import Request
 from qkms_qkd.serving.supply import RefusedError
 
 _MAX_QUOTED_CHARACTERS = 64
 
 
-def only(request: web.Request, names: frozenset[str], hint: str = "") -> None:
-    """Raises RefusedError unless the query has only these parameters, each at most once."""
-    for name in request.query:
+def read_query(request: Request, *names: str, hint: str = "") -> dict[str, str]:
+    """Returns the query. Raises RefusedError unless it has only these parameters, each at most once."""
+    query: dict[str, str] = {}
+    for name, value in request.query:
         if name not in names:
             raise RefusedError(f"query parameter {name[:_MAX_QUOTED_CHARACTERS]} is not defined here{hint}")
-        if len(request.query.getall(name)) > 1:
+        if name in query:
             raise RefusedError(f"query parameter {name} is given twice")
+        query[name] = value
+    return query
 
 
-def integer(request: web.Request, name: str) -> int | None:
+def integer(query: Mapping[str, str], name: str) -> int | None:
     """A parameter of up to 9 decimal digits; None when absent. Raises RefusedError."""
-    text = request.query.get(name)
+    text = query.get(name)
     if text is None:
         return None
     if not (text.isascii() and text.isdigit() and len(text) <= 9):

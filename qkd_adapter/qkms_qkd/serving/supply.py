@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from qkms_qkd.etsi014.messages import EXTENSION_NOT_MET, KEYS_NOT_FOUND, SIZE_NOT_MULTIPLE_OF_8
-from qkms_qkd.identity import PeerCertificate
 from qkms_qkd.link import QkdKey
 
 
@@ -142,11 +141,7 @@ class Supply(Protocol):
         """The limits, which are the same for every pair."""
         ...
 
-    def caller(self, certificate: PeerCertificate) -> Caller | None:
-        """The SAE of this supply that a certificate identifies; None for anybody else."""
-        ...
-
-    def remotes(self, caller: Caller) -> list[str]:
+    async def remotes(self, caller: Caller) -> list[str]:
         """The SAEs that may share keys with the caller."""
         ...
 
@@ -162,6 +157,6 @@ class Supply(Protocol):
         """Collects the keys of these ids (UUIDs, lower case) that `master` drew for the caller; all or none."""
         ...
 
-    def entropy(self, caller: Caller, size_bytes: int) -> bytes:
+    async def entropy(self, caller: Caller, size_bytes: int) -> bytes:
         """This many random bytes."""
         ...

@@ -1,14 +1,14 @@
-"""HTTP helpers of the APIs: JSON answers, bounded bodies, the caller's certificate, listeners.
+"""The simulated KME's HTTP server, on aiohttp: JSON answers, bounded bodies, the caller's certificate, listeners.
 
 Nothing here makes decisions, and no answer holds a stack trace.
 """
 
 import asyncio
-import math
 import ssl
 import traceback
 import uuid
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,31 +16,28 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from qkms_qkd.identity import PeerCertificate
-from qkms_qkd.serving.supply import UnavailableError
+from qkms_qkd.identity import PeerCertificate, principal
+from qkms_qkd.serving import messages
+from qkms_qkd.serving.api import Api
+from qkms_qkd.serving.messages import Request, Response, Route
+from qkms_qkd.serving.supply import Caller, Supply
 
 log = structlog.get_logger(__name__)
 
 BODY_TIMEOUT_S = 10.0
-CODE = web.ResponseKey("code", str)
-"""Key under which an answer has its stable code, which is not sent."""
+Handler = Callable[[web.Request], Awaitable[web.Response]]
 _SHUTDOWN_S = 1.0
 _Respond = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 def json_answer(value: object, status: int = 200) -> web.Response:
-    """A JSON answer. It may hold a key, so it must not be cached."""
-    return web.Response(
-        body=msgspec.json.encode(value),
-        status=status,
-        content_type="application/json",
-        headers={"Cache-Control": "no-store"},
-    )
+    """A JSON answer."""
+    return _as_aiohttp(Response(status, msgspec.json.encode(value)))
 
 
 def refusal(status: int, message: str, details: list[dict[str, Any]] | None = None) -> web.Response:
     """The error form of ETSI GS QKD 014 clause 6.5."""
-    return json_answer({"message": message, "details": details or []}, status)
+    return _as_aiohttp(messages.refusal(status, message, details=details or ()))
 
 
 def no_body(status: int) -> web.Response:
@@ -48,19 +45,32 @@ def no_body(status: int) -> web.Response:
     return web.Response(status=status)
 
 
-def unavailable(status: int, error: UnavailableError) -> web.Response:
-    """The error form with the stable code in details, and Retry-After (whole seconds) when a time is known."""
-    answer = refusal(status, str(error), [{"code": error.code}])
-    if error.retry_after_s is not None:
-        answer.headers["Retry-After"] = str(max(1, math.ceil(error.retry_after_s)))
-    return answer
+def add_routes(
+    router: web.UrlDispatcher, api: Api, supply: Supply, identify: Callable[[PeerCertificate], Caller | None]
+) -> None:
+    """Serves `api` with the keys of `supply`. `identify` returns the SAE of a certificate, if it is one."""
+
+    async def handle(route: Route, request: web.Request) -> web.Response:
+        certificate = peer_certificate(request)
+        caller = identify(certificate)
+        if caller is None:
+            return _as_aiohttp(api.refuse_stranger(principal(certificate), request.path))
+        name, query = request.match_info.get("name", ""), list(request.query.items())
+        asked = Request(request.method, request.path, name, query, await bounded_body(request))
+        return _as_aiohttp(await api.answer(route, supply, caller, asked))
+
+    for route in api.routes:
+        for method in route.methods:
+            router.add_route(method, route.path, partial(handle, route))
 
 
-def answered(answer: web.Response, code: str = "OK") -> web.Response:
-    """Adds the stable code to an answer that has none, for the metrics and audit around an API."""
-    if CODE not in answer:
-        answer[CODE] = code
-    return answer
+def _as_aiohttp(response: Response) -> web.Response:
+    if not response.body:
+        return no_body(response.status)
+    headers = {"Cache-Control": "no-store", **response.headers}  # it may hold a key
+    return web.Response(
+        body=response.body, status=response.status, content_type="application/json", headers=headers
+    )
 
 
 def peer_certificate(request: web.Request) -> PeerCertificate:
@@ -98,7 +108,7 @@ async def plain_errors(request: web.Request, handler: _Respond) -> web.StreamRes
             error=type(error).__name__,
             where=f"{Path(last.filename).name}:{last.lineno}",
         )
-        return answered(refusal(503, f"internal error; the log has incident {incident}"), "INTERNAL")
+        return refusal(503, f"internal error; the log has incident {incident}")
 
 
 async def listen(
