@@ -262,6 +262,11 @@ def check_northbound(path: Path, northbound: NorthboundSection) -> None:
     if not northbound.min_size_bits <= northbound.size_bits <= northbound.max_size_bits:
         raise ConfigError(f"{path}: northbound.size_bits: must be between min_size_bits and max_size_bits")
     for name, section in (("etsi014", northbound.etsi014), ("skip", northbound.skip)):
+        if section is not None and section.client_ca is not None and section.client_names is None:
+            raise ConfigError(
+                f"{path}: northbound.{name}.client_names: is required with client_ca; list the SAE ids that this "
+                "CA may issue, so that it cannot name other encryptors"
+            )
         if section is not None and section.client_identity not in (None, northbound.sae_identity):
             raise ConfigError(
                 f"{path}: northbound.{name}.client_identity: must equal northbound.sae_identity, so that the "

@@ -22,7 +22,7 @@ class ListenerTls(Section, frozen=True, kw_only=True):
     client_identity: Literal["cn", "san_uri", "san_dns", "serial"] | None = None
     """Field of the certificate that holds NAME; default: `cn`, and for encryptors `northbound.sae_identity`."""
     client_names: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=1_000)] | None = None
-    """Patterns of the names that `client_ca` may issue; default: all."""
+    """Patterns of the names that `client_ca` may issue; required for encryptors, otherwise all by default."""
     legacy_ciphers: bool = False
     """Whether TLS 1.2 also has RSA key exchange, CBC with SHA-1, and RSA keys of 1,024 bits."""
     require_hybrid: bool = False

@@ -1,6 +1,6 @@
 """Assembles a node, starts its parts in order, and shuts them down.
 
-Start: audit files, replica (binds its listener, loads journal and snapshot), gRPC, metrics, background loops.
+Start: audit files, replica (binds its listener, loads journal and snapshot), listeners, background loops.
 Shutdown is the reverse: health reports NOT_SERVING, calls in progress finish, the loops end, the replica stops,
 and secrets are wiped.
 """
@@ -16,7 +16,6 @@ from qkms_node.assembly.health import Health
 from qkms_node.assembly.listeners import Listeners
 from qkms_node.config import Config
 from qkms_node.consensus.model.replica import Replica, StateMachine
-from qkms_node.frontends.metrics.endpoint import Endpoint
 from qkms_node.service.qkd.links import Links
 
 log = structlog.get_logger(__name__)
@@ -36,13 +35,8 @@ class Node:
         self._background = Background(self.base)
         self._health = Health(self.base, self._background)
         self._listeners = Listeners(self.base, self._background, self._health.servicer)
-        self.listeners = self._listeners.own.by_name
+        self.listeners = self._listeners.own
         """The listeners that `frontends.listener` serves, by name."""
-        self._endpoint: Endpoint | None = None
-        if config.metrics is not None:
-            self._endpoint = Endpoint(
-                config.metrics.listen, self.base.metrics.registry, lambda: self._health.serving
-            )
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
@@ -51,8 +45,6 @@ class Node:
         self.base.calls.start()
         await self.base.replica.start()
         await self._listeners.start()
-        if self._endpoint is not None:
-            log.info("node.metrics", port=self._endpoint.start())
         loops = self._background.loops() | {"health": self._health.run(), "rejoining": self.base.rejoining.run()}
         self._tasks = [asyncio.create_task(loop, name=name) for name, loop in loops.items()]
         log.info("node.ready", node=self._config.node.id, rpc=self._config.rpc.listen)
@@ -82,8 +74,7 @@ class Node:
         await self._end_loops()
         await self.base.links.close()
         await self.base.replica.stop()
-        if self._endpoint is not None:
-            self._endpoint.stop()
+        await self._listeners.stop_monitoring()
         self.base.close()
         log.info("node.stopped", node=self._config.node.id)
 

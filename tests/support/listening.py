@@ -10,6 +10,7 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry
 
+from eventually import eventually
 from qkms_node.config_listeners import ListenerSettings, TlsSettings
 from qkms_node.frontends.connection import Served
 from qkms_node.frontends.connection_limit import ConnectionLimit
@@ -69,6 +70,15 @@ async def listening(
             writer.transport.abort()
         await listener.stop(1.0)
         await asyncio.sleep(0)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Waits until the condition is true."""
+
+    async def check() -> object:
+        return condition()
+
+    await eventually(check)
 
 
 async def is_closed(reader: asyncio.StreamReader) -> bool:

@@ -13,9 +13,12 @@ from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip import KmipHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
+from qkms_node.api.handlers.metrics import MetricsHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
+from qkms_node.api.handlers.sae import SaeHandlers
 from qkms_node.api.handlers.sessions import SessionHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
+from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.operations import Handlers, Operation
 from qkms_node.api.pipeline import Pipeline
 
@@ -53,6 +56,10 @@ class Api:
     transit: TransitHandlers
     kmip: KmipHandlers
     logins: LoginHandlers
+    xks: XksHandlers
+    metrics: MetricsHandlers
+    sae: SaeHandlers | None
+    """None without [northbound]."""
 
     def list_groups(self) -> Iterator[Handlers]:
         """Yields the groups of handlers."""

@@ -11,9 +11,12 @@ from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip import KmipHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
+from qkms_node.api.handlers.metrics import MetricsHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
+from qkms_node.api.handlers.sae import SaeHandlers
 from qkms_node.api.handlers.sessions import SessionHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
+from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.pipeline import Pipeline
 from qkms_node.api.reporting import Reporter
@@ -30,6 +33,7 @@ from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.kem import Encapsulation
 from qkms_node.service.crypto.leasing import Leasing
 from qkms_node.service.crypto.macs import Macs
+from qkms_node.service.crypto.message_keys import MessageKeys
 from qkms_node.service.crypto.signing import Signing
 from qkms_node.service.keys.import_export import ImportExport
 from qkms_node.service.keys.lifecycle import Keys
@@ -37,6 +41,7 @@ from qkms_node.service.keys.object_names import ObjectNames
 from qkms_node.service.keys.staging import Staging
 from qkms_node.service.keys.watch import Watch
 from qkms_node.service.root_epochs.node_seal import NodeSeal
+from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys
 from qkms_node.service.sessions import Sessions
 from qkms_node.service.tokens import Tokens
 
@@ -96,4 +101,21 @@ def build_api(base: Foundation, background: Background, archiving: Archiving, wa
         transit=TransitHandlers(encryption, macs, signing, exportable),
         kmip=KmipHandlers(key_handlers, keys, ObjectNames(guard, store, freshness), exportable),
         logins=LoginHandlers(tokens),
+        xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), roster.seen),
+        metrics=MetricsHandlers(guard),
+        sae=_build_sae_handlers(base),
     )
+
+
+def _build_sae_handlers(base: Foundation) -> SaeHandlers | None:
+    section = base.config.northbound
+    if section is None:
+        return None
+
+    def list_node_names() -> set[str]:
+        with base.store.view() as state:
+            return {name for member in base.members.of(state).values() for name in (member.node_id, member.sae_id)}
+
+    limits = SaeKeyLimits(section.max_waiting, section.max_uncollected_ms)
+    keys = SaeKeys(base.guard, base.store, base.roots, base.proposer, base.freshness, limits)
+    return SaeHandlers(base.config, section, keys, list_node_names)

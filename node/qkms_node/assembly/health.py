@@ -1,7 +1,6 @@
 """Reports a node's health over gRPC and HTTP, separately for reads, writes, audit, disk and certificate."""
 
 import asyncio
-from collections.abc import Mapping
 
 from grpc_health.v1 import health, health_pb2
 
@@ -14,18 +13,13 @@ PERIOD_S = 0.5
 
 
 class Health:
-    """Updates the health twice a second. `servicer` is for grpc.health.v1, `serving` for HTTP."""
+    """Updates the health twice a second. `servicer` is for grpc.health.v1; HTTP reads the metrics."""
 
     def __init__(self, base: Foundation, background: Background) -> None:
         self._base = base
         self._background = background
         self.servicer = health.aio.HealthServicer()
         base.metrics.health_checked(dict.fromkeys(("read", "write", "certificate", "disk", "clock"), False))
-
-    @property
-    def serving(self) -> Mapping[str, bool]:
-        """Result of each check, for HTTP."""
-        return self._base.metrics.health
 
     async def run(self) -> None:
         """Runs forever."""

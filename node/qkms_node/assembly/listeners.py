@@ -1,40 +1,52 @@
-"""Creates a node's listeners: gRPC with all its services, the northbound protocols, and metrics over TLS.
+"""Creates a node's listeners, and gives each the frontend of its protocol.
 
 `node` decides when they start and stop. The audit archive runs as long as they do.
 """
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from functools import partial
+from importlib.metadata import version
 
 import structlog
 from grpc_health.v1 import health
 
 from qkms_node.assembly.api import build_api
 from qkms_node.assembly.background import Background
-from qkms_node.assembly.foundation import Foundation, now_ms
-from qkms_node.assembly.integrations import IntegrationMaker
-from qkms_node.assembly.own_listeners import OwnListeners
-from qkms_node.assembly.remote_metrics import remote_metrics
+from qkms_node.assembly.foundation import Foundation
+from qkms_node.config_listeners import list_own_listeners
+from qkms_node.descriptors import METRICS_CONNECTIONS, shared_connections
+from qkms_node.frontends.connection import Connection, Served
+from qkms_node.frontends.connection_limit import ConnectionLimit
 from qkms_node.frontends.grpc.server import GrpcListeners
+from qkms_node.frontends.http import Frontend, HttpConnection
+from qkms_node.frontends.http2 import connection as http2
 from qkms_node.frontends.http2.calls import CryptoCalls
-from qkms_node.frontends.http2.connection import Connection
+from qkms_node.frontends.kmip.api import KmipApi
+from qkms_node.frontends.kmip.objects import Objects
+from qkms_node.frontends.kmip.server import KmipConnection
+from qkms_node.frontends.listener import Listener
+from qkms_node.frontends.metrics.endpoint import Endpoint
+from qkms_node.frontends.sae.api import SaeFrontend
+from qkms_node.frontends.vault.api import Standing, VaultApi
+from qkms_node.frontends.xks.api import XksApi
+from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.service.audit.archiving import Archiving
 from qkms_node.service.background_loop import lasting
 from qkms_node.service.cluster.roster import Roster
-from qkms_node.service.crypto.message_keys import MessageKeys
 from qkms_node.service.keys.watch import Watch
-from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys
 from qkms_node.telemetry.audit import ArchiveState
+from qkms_node.telemetry.connections import ConnectionMetrics
 from qkms_node.telemetry.files import FileState
-
-if TYPE_CHECKING:
-    from qkms_node.frontends.sae.listeners import Northbound
 
 log = structlog.get_logger(__name__)
 
+_METRICS = {"metrics_local": "node.metrics", "metrics": "node.metrics_over_tls"}
+_READY = {"crypto": "crypto.ready", "etsi014": "northbound.ready", "skip": "northbound.ready"}
+
 
 class Listeners:
-    """The node's listeners. They are bound when created, and serve once started."""
+    """The node's listeners. Raises QkmsError and TlsFilesError for unusable files, OSError for grpcio's ports."""
 
     def __init__(
         self, base: Foundation, background: Background, health_servicer: health.aio.HealthServicer
@@ -56,54 +68,68 @@ class Listeners:
         )
         self.api = build_api(base, background, self._archiving, self._watch, roster)
         self._grpc = GrpcListeners(base.config, self.api, health_servicer)
-        self._northbound = make_northbound(base)
-        message_keys = MessageKeys(guard, background.versions, base.work)
-        self.own = OwnListeners(base.config, base.metrics)
-        IntegrationMaker(base, self.api, message_keys, roster).add_to(self.own)
         base.metrics.collect_from(FileState(base.config))
         base.metrics.collect_from(ArchiveState(self._archiving.figures))
-        self._metrics = remote_metrics(base)
-        crypto = CryptoCalls(self.api)
-        self.own.add("crypto", lambda: Connection(crypto))
+        shared: ConnectionLimit[Connection] = ConnectionLimit(shared_connections())
+        # A scrape ends soon and an idle client does not, so here the oldest connection always makes room.
+        scrapes: ConnectionLimit[Connection] = ConnectionLimit(METRICS_CONNECTIONS, keeps_authenticated=False)
+        metrics = ConnectionMetrics(base.metrics.registry)
+        self.own = {
+            name: Listener(settings, self._build_protocol(name), scrapes if name in _METRICS else shared, metrics)
+            for name, settings in list_own_listeners(base.config).items()
+        }
+        """All but those of grpcio, by name."""
 
     async def start(self) -> None:
-        """Returns when every listener accepts calls."""
-        if self._northbound is not None:
-            await self._northbound.start()
-        await self.own.start()
+        """Returns when every listener accepts calls. Raises OSError."""
+        for name, listener in self.own.items():
+            port = await listener.start()
+            if name in _METRICS:
+                log.info(_METRICS[name], port=port)
+            else:
+                log.info(_READY.get(name, "integration.ready"), protocol=name, listen=listener.settings.address)
         await self._grpc.start()
-        if self._metrics is not None:
-            log.info("node.metrics_over_tls", port=self._metrics.start())
         self._archive_loop = asyncio.create_task(lasting("archive", self._archiving.run), name="archive")
 
     async def stop(self, drain_s: float) -> None:
-        """Ends streams immediately; gives other calls in progress `drain_s` to finish."""
+        """Ends streams immediately; gives other calls in progress `drain_s` to finish. See `stop_monitoring`."""
         self._watch.close()
         self.api.batches.close()
-        if self._northbound is not None:
-            await self._northbound.stop()
-        await self.own.stop(drain_s)
-        await self._grpc.stop(drain_s)
-        if self._metrics is not None:
-            self._metrics.stop()
+        own = (listener for name, listener in self.own.items() if name != "metrics_local")
+        await asyncio.gather(self._grpc.stop(drain_s), *(listener.stop(drain_s) for listener in own))
         if self._archive_loop is not None:
             self._archive_loop.cancel()
+
+    async def stop_monitoring(self) -> None:
+        """Stops `metrics.listen`, which answers process monitors while the rest of the node stops."""
+        if "metrics_local" in self.own:
+            await self.own["metrics_local"].stop(0)
+
+    def _build_protocol(self, name: str) -> Callable[[], Served]:
+        if name == "crypto":
+            return partial(http2.Connection, CryptoCalls(self.api))
+        budget = self.api.pipeline.limiter.bytes
+        if name == "kmip":
+            return partial(KmipConnection, KmipApi(Objects(self.api), version("qkms")), budget)
+        return partial(HttpConnection, self._build_http_frontend(name), budget)
+
+    def _build_http_frontend(self, name: str) -> Frontend:
+        api, metrics, xks = self.api, self._base.metrics, self._base.config.integrations.xks
+        if name == "vault":
+            return VaultApi(api, partial(self._read_standing, version("qkms")))
+        if name == "xks" and xks is not None:
+            return XksApi(api, Credentials(xks.credentials_file), xks.prefix, version("qkms"), xks.check_callers)
+        if name in _METRICS:
+            return Endpoint(metrics, api if name == "metrics" else None)
+        assert api.sae is not None
+        return SaeFrontend(name, api.pipeline, api.sae, metrics)
+
+    def _read_standing(self, release: str) -> Standing:
+        base = self._base
+        with base.store.view() as state:
+            ready = base.holds_root(state)
+        return Standing(base.config.cluster.id, release, base.roots.sealed, ready)
 
     def _ledger_s(self) -> float:
         with self._base.store.view() as state:
             return state.time_ms / 1000
-
-
-def make_northbound(base: Foundation) -> "Northbound | None":
-    """Creates the northbound listeners, if configured."""
-    section = base.config.northbound
-    if section is None:
-        return None
-    # The HTTP server is loaded only where it is used.
-    from qkms_node.frontends.sae.listeners import Northbound
-    from qkms_node.frontends.sae.supply import ClusterSupply
-
-    limits = SaeKeyLimits(section.max_waiting, section.max_uncollected_ms)
-    keys = SaeKeys(base.guard, base.store, base.roots, base.proposer, base.freshness, limits)
-    supply = ClusterSupply(section, base.config.cluster.id, base.config.node.id, keys, base.refusals)
-    return Northbound(base.config, section, supply, base.calls, base.metrics, base.spans, now_ms)

@@ -8,6 +8,7 @@ from typing import cast
 import structlog
 
 from qkms_node.api.caller import Caller
+from qkms_node.api.limiter import Budget
 from qkms_node.errors import fault
 from qkms_node.frontends.connection import Connection, Served
 
@@ -17,18 +18,26 @@ ARRIVAL_S = 10.0
 """How long a request may take to arrive, from the moment that it is first found incomplete."""
 UNAUTHENTICATED_BYTES = 4 << 10
 """Largest body or message that is received from an unauthenticated peer."""
+UNCHARGED_BYTES = 32 << 10
+"""Smaller requests are not charged while they arrive: the limit of connections bounds them."""
 
 _tasks: set[asyncio.Task[None]] = set()  # the event loop holds only weak references
 
 
 class Conversation(Served, ABC):
-    """One connection, served by one task. Reads on only while that task waits for input."""
+    """One connection, served by one task. Reads on only while that task waits for input.
+
+    Unfinished requests and unread responses are charged to the `budget` of `payer`, a principal.
+    """
 
     transport: Connection
     caller: Caller
     """The owner of the client certificate."""
 
-    def __init__(self) -> None:
+    def __init__(self, budget: Budget) -> None:
+        self.payer = ""
+        self._budget = budget
+        self._charged = 0
         self.buffer = bytearray()
         self.draining = False
         self._loop = asyncio.get_running_loop()
@@ -47,18 +56,36 @@ class Conversation(Served, ABC):
             await self._expect_input()
 
     async def read(self, size: int) -> bytes:
-        """Takes the next `size` bytes. Raises like `receive`."""
+        """Takes the next `size` bytes. Raises like `receive` and `charge`."""
         buffer = self.buffer
-        while len(buffer) < size:
-            await self.receive()
+        if len(buffer) < size:
+            try:
+                self.charge(size)
+                while len(buffer) < size:
+                    await self.receive()
+            finally:
+                self.refund()
         data = bytes(buffer) if len(buffer) == size else bytes(buffer[:size])
         del buffer[:size]
         return data
+
+    def charge(self, size: int) -> None:
+        """Reserves `size` bytes in all for the request that is arriving. Raises QkmsError RESOURCE_EXHAUSTED."""
+        if size > max(UNCHARGED_BYTES, self._charged):
+            self._budget.take(self.payer, size - self._charged)
+            self._charged = size
+
+    def refund(self) -> None:
+        """Gives back what was charged. The pipeline charges a complete request itself."""
+        if self._charged:
+            self._budget.add(self.payer, -self._charged)
+            self._charged = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Starts the task."""
         self.transport = cast(Connection, transport)
         self.caller = transport.get_extra_info("caller")
+        self.payer = self.caller.principal
         self._task = self._loop.create_task(self._run())
         _tasks.add(self._task)
         self._task.add_done_callback(_tasks.discard)
@@ -106,10 +133,11 @@ class Conversation(Served, ABC):
                 while not self.buffer:
                     await self._expect_input()
                 self._idle = False
-                if not await self.exchange():
+                goes_on = await self.exchange()
+                if self._blocked:
+                    await self._await_reader()
+                if not goes_on:
                     break
-                while self._blocked:
-                    await self._expect_event()
         except (EOFError, TimeoutError):
             pass  # the peer is gone, or too slow
         except Exception as error:
@@ -117,6 +145,16 @@ class Conversation(Served, ABC):
         finally:
             self.buffer.clear()
             self.transport.close()
+
+    async def _await_reader(self) -> None:
+        """Waits until the peer has taken the response, which counts against its next requests meanwhile."""
+        self._charged = self.transport.get_write_buffer_size()
+        self._budget.add(self.payer, self._charged)
+        try:
+            while self._blocked:
+                await self._expect_event()
+        finally:
+            self.refund()
 
     def _expect_input(self) -> asyncio.Future[None]:
         if self._ended:

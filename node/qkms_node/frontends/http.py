@@ -18,6 +18,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from qkms.tls import Chain
 from qkms_node.api.caller import Caller
+from qkms_node.api.limiter import Budget
 from qkms_node.errors import QkmsError, fault
 from qkms_node.frontends.conversation import ARRIVAL_S, UNAUTHENTICATED_BYTES, Conversation
 
@@ -78,6 +79,9 @@ class HttpError(QkmsError):
 class Frontend(Protocol):
     """A protocol on top of HTTP."""
 
+    max_body: int
+    """Maximum size of a request's body in bytes."""
+
     async def authenticate(self, request: Request) -> Caller:
         """Returns the caller of a request whose body has not been read. May raise QkmsError."""
 
@@ -85,16 +89,15 @@ class Frontend(Protocol):
         """Answers a request. If `caller` has no principal, the body is withheld. May raise QkmsError."""
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
-        """Answers an error of the server or of the other methods. `request` is empty without a valid head."""
+        """Answers and audits an error of the server or the other methods. `request` is empty without a head."""
 
 
 class HttpConnection(Conversation):
-    """Serves requests of any method. `max_body`: maximum size of a request's body in bytes."""
+    """Serves requests of any method."""
 
-    def __init__(self, frontend: Frontend, max_body: int) -> None:
-        super().__init__()
+    def __init__(self, frontend: Frontend, budget: Budget) -> None:
+        super().__init__(budget)
         self._frontend = frontend
-        self._max_body = max_body
         self._length: int | None = 0  # of the current body; None: it is chunked
         self._body: bytes | None = None
         self._keep_alive = self._expects_continue = False
@@ -122,6 +125,7 @@ class HttpConnection(Conversation):
         return goes_on
 
     def _claim_connection(self, principal: str) -> None:
+        self.payer = principal
         if not self.transport.authenticate(principal):
             self._keep_alive = False
             raise QkmsError(
@@ -175,8 +179,12 @@ class HttpConnection(Conversation):
         if self._body is None:
             self._check_size(self._length or 0)
             if self._expects_continue and not self.buffer:
+                self.charge(self._length or 0)
                 self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-            self._body = await (self._read_chunks() if self._length is None else self.read(self._length))
+            try:
+                self._body = await (self._read_chunks() if self._length is None else self.read(self._length))
+            finally:
+                self.refund()
         return self._body
 
     async def _read_chunks(self) -> bytes:
@@ -188,6 +196,7 @@ class HttpConnection(Conversation):
             found = buffer.find(_BLANK_LINE)
             size = found + len(_BLANK_LINE) if found >= 0 else len(buffer) - len(_BLANK_LINE) + 1
             if size <= 0:
+                self.charge(len(chunks.body))
                 await self.receive()
                 continue
             try:
@@ -204,8 +213,8 @@ class HttpConnection(Conversation):
         return bytes(chunks.body)
 
     def _check_size(self, size: int) -> None:
-        if size > self._max_body:
-            raise HttpError(413, f"the body is larger than {self._max_body} bytes")
+        if size > self._frontend.max_body:
+            raise HttpError(413, f"the body is larger than {self._frontend.max_body} bytes")
 
 
 class _Head:

@@ -4,7 +4,7 @@ Each key is random and created for one draw, so that no second draw can get it. 
 records which SAE has received it. A node opens a key before it proposes the collection, so that a node that cannot
 open the key consumes nothing. It returns the key only after the collection is committed, so that of two nodes
 asked at once, only one does. If the outcome of a proposal is unknown, it is repeated with its request id; if it
-stays unknown, no key is returned. `northbound` handles HTTP, and maps certificates to SAEs.
+stays unknown, no key is returned. `frontends.sae` handles HTTP, and maps certificates to SAEs.
 """
 
 import asyncio

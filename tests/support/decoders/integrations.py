@@ -13,7 +13,8 @@ from qkms_node.frontends.kmip import labels, ttlv
 from qkms_node.frontends.vault import api as vault_api
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.xks import api as xks_api
-from qkms_node.frontends.xks import cipher, credentials, signature
+from qkms_node.frontends.xks import credentials, signature
+from qkms_node.service.crypto import xks_cipher as cipher
 
 SIGNATURE = (
     f"AWS4-HMAC-SHA256 Credential={'A' * 20}/20260101/eu-west-1/kms-xks-proxy/aws4_request, "
@@ -77,7 +78,7 @@ DECODERS = (
     ),
     Decoder(
         "metadata of a ciphertext in AWS",
-        ("qkms_node.frontends.xks.cipher",),
+        ("qkms_node.service.crypto.xks_cipher",),
         cipher.version_and_salt,
         cipher.metadata(1, bytes(cipher.SALT_BYTES)),
         (cipher.Altered,),

@@ -111,7 +111,7 @@ credentials_file = "aws.toml"
 [access]""",
         )
         (home / "other.key").write_text("no key")
-        (home / "aws.toml").write_text("credentials = []")
+        (home / "aws.toml").write_text("credentials = 1")
         (home / "aws.toml").chmod(0o600)
         wrong = list(errors(config))
         assert [problem.partition(":")[0] for problem in wrong] == [

@@ -19,7 +19,7 @@ from qkms.tls_reload import Reloader
 from qkms.v1 import enrol_pb2
 from qkms_node.api.catalog import SERVICES, Api
 from qkms_node.config import Config
-from qkms_node.descriptors import most_connections
+from qkms_node.descriptors import ENROL_CONNECTIONS, most_connections
 from qkms_node.frontends.grpc.callers import Callers, CertifiedCallers
 from qkms_node.frontends.grpc.credentials import RenewedCertificates
 from qkms_node.frontends.grpc.methods import STREAM_WINDOW, Methods
@@ -33,7 +33,6 @@ MIN_STREAMS = 4_096
 
 ENROL_MESSAGE_BYTES = 16 * 1024
 ENROL_CALLS = 16
-ENROL_CONNECTIONS = 64
 
 
 class GrpcListeners:

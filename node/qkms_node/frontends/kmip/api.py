@@ -100,6 +100,11 @@ class KmipApi:
             return _message(major, minor, [_failed(None, Reason.INVALID_MESSAGE, str(error))])
         return _message(major, minor, await self._each(caller, items, (major, minor), option == CONTINUE))
 
+    async def refuse(self, caller: Caller, error: QkmsError) -> bytes:
+        """The response to a message that was not read. The refusal is audited."""
+        await self._objects.pipeline.refuse(caller, "kmip/none", error)
+        return _message(1, 0, [_failed(None, Reason.GENERAL_FAILURE, f"{error.message} ({error.code})")])
+
     async def _each(self, caller: Caller, items: list[Item], version: Version, goes_on: bool) -> list[Item]:
         """The answers up to the first failure, or to all operations if the batch goes on after one.
 

@@ -57,6 +57,7 @@ class Objects:
     """Creates, finds and ends objects for one caller at a time. Methods raise QkmsError."""
 
     def __init__(self, api: Api) -> None:
+        self.pipeline = api.pipeline
         self._call = api.pipeline.call
         self._keys, self._kmip, self._export = api.keys, api.kmip, api.transit.export
 

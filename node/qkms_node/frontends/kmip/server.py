@@ -1,26 +1,25 @@
 """Reads KMIP messages from a connection, and writes the responses."""
 
 import time
-from collections.abc import Awaitable, Callable
 
 import structlog
 
-from qkms_node.api.caller import Caller
+from qkms_node.api.limiter import Budget
+from qkms_node.errors import QkmsError
 from qkms_node.frontends.conversation import UNAUTHENTICATED_BYTES, Conversation
+from qkms_node.frontends.kmip.api import KmipApi
 
 log = structlog.get_logger(__name__)
 
 HEAD_BYTES, MAX_BYTES = 8, 1 << 20
 
-Answer = Callable[[Caller, bytes], Awaitable[bytes]]
-
 
 class KmipConnection(Conversation):
     """One connection carries any number of messages, one after the other."""
 
-    def __init__(self, answer: Answer) -> None:
-        super().__init__()
-        self._answer = answer
+    def __init__(self, api: KmipApi, budget: Budget) -> None:
+        super().__init__(budget)
+        self._api = api
 
     async def exchange(self) -> bool:
         """Answers one message. A caller without a valid certificate gets one response, if its message is small."""
@@ -32,5 +31,10 @@ class KmipConnection(Conversation):
             log.info("integration.stranger", protocol="kmip", reason=caller.problem or "the certificate expired")
         if size > (MAX_BYTES if authenticated else UNAUTHENTICATED_BYTES):
             return False
-        self.transport.write(await self._answer(caller, head + await self.read(size)))
+        try:
+            message = head + await self.read(size)
+        except QkmsError as error:
+            self.transport.write(await self._api.refuse(caller, error))
+            return False
+        self.transport.write(await self._api.answer(caller, message))
         return authenticated

@@ -5,98 +5,82 @@
     /health/read    200 while bounded reads are served, else 503
     /health/write   200 while writes are accepted, else 503
 
-It serves nothing secret and changes nothing. Without a `Door` it has neither TLS nor authentication, so the
+It serves nothing secret and changes nothing. `metrics.listen` has neither TLS nor authentication, so the
 configuration allows it on loopback addresses only.
 """
 
+import asyncio
 import json
-import ssl
-import threading
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
 
-from prometheus_client import CollectorRegistry
+import structlog
 from prometheus_client.exposition import make_wsgi_app
 
+from qkms_node.api.caller import Caller
+from qkms_node.api.catalog import Api
 from qkms_node.errors import QkmsError
-from qkms_node.frontends.metrics.bounded_server import PEER, BoundedServer
-from qkms_qkd.identity import PeerCertificate
+from qkms_node.frontends.http import HttpError, Request, Response
+from qkms_node.telemetry.metrics import Metrics
 
-Health = Callable[[], Mapping[str, bool]]
+log = structlog.get_logger(__name__)
 
-
-@dataclass(frozen=True)
-class Door:
-    """Protects an endpoint that other machines can reach. Both functions are called on threads of the endpoint.
-
-    `context`: the current TLS context, which requires a client certificate. `refusal`: why the owner of a
-    certificate may not read; None if it may.
-    """
-
-    context: Callable[[], ssl.SSLContext]
-    refusal: Callable[[PeerCertificate], QkmsError | None]
+# A scrape takes tens of milliseconds, which calls must not wait for. One thread bounds what many scrapes cost.
+_renderer = ThreadPoolExecutor(1, thread_name_prefix="qkms-metrics")
 
 
 class Endpoint:
-    """Serves on its own threads from `start` to `stop`. `health`: current health by name."""
+    """See http.Frontend. With `api`, callers need the permission `metrics.read`."""
 
-    def __init__(
-        self,
-        listen: str,
-        registry: CollectorRegistry,
-        health: Health,
-        door: Door | None = None,
-        field: str = "metrics.listen",
-    ) -> None:
-        self._listen = listen
-        self._metrics = make_wsgi_app(registry)
-        self._health = health
-        self._door = door
-        self._field = field
-        self._server: BoundedServer | None = None
+    max_body = 4 << 10
 
-    def start(self) -> int:
-        """Binds, serves, and returns the port. Raises OSError."""
-        host, _, port = self._listen.rpartition(":")
-        context = self._door.context if self._door is not None else None
-        try:
-            server = self._server = BoundedServer(host.strip("[]"), int(port), context)
-        except OSError as error:
-            raise OSError(f"{self._field}: {self._listen} cannot be bound: {error.strerror or error}") from error
-        server.set_app(self._answer)
-        threading.Thread(target=server.serve_forever, name="qkms-metrics", daemon=True).start()
-        return server.server_port
+    def __init__(self, metrics: Metrics, api: Api | None) -> None:
+        self._metrics = metrics
+        self._exposition = make_wsgi_app(metrics.registry)
+        self._api = api
 
-    def stop(self) -> None:
-        """Stops listening; does not wait for scrapes in progress."""
-        if self._server is not None:
-            self._server.shutdown()
-            self._server.server_close()
-            self._server = None
+    async def authenticate(self, request: Request) -> Caller:
+        """The client certificate is the only credential."""
+        return request.caller
 
-    def _answer(self, environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
-        path = environ["PATH_INFO"]
-        if environ["REQUEST_METHOD"] not in ("GET", "HEAD"):
-            return _plain(start_response, "405 Method Not Allowed", {"error": "only GET and HEAD are supported"})
-        if self._door is not None and (refusal := self._door.refusal(environ[PEER])):
-            status = "403 Forbidden" if refusal.retry_after_s is None else "503 Service Unavailable"
-            return _plain(start_response, status, {"error": refusal.message})
+    async def serve(self, caller: Caller, request: Request) -> Response:
+        """Answers a scrape or a health check."""
+        if request.method not in ("GET", "HEAD"):
+            return _json(405, {"error": "only GET and HEAD are supported"})
+        if self._api is not None:
+            await self._api.pipeline.call(caller, self._api.metrics.admit, None)
+        path, health = request.path, self._metrics.health
         if path == "/metrics":
-            found: Iterable[bytes] = self._metrics(environ, start_response)
-            return found
+            return await asyncio.get_running_loop().run_in_executor(_renderer, self._render, request)
         if path == "/health/live":
-            return _plain(start_response, "200 OK", {"live": True})
-        served = self._health()
+            return _json(200, {"live": True})
         name = path.removeprefix("/health/")
-        if path.startswith("/health/") and name in served:
-            status = "200 OK" if served[name] else "503 Service Unavailable"
-            return _plain(start_response, status, served)
-        known = "/metrics, /health/live, " + ", ".join(f"/health/{known}" for known in served)
-        return _plain(start_response, "404 Not Found", {"error": f"not found; available: {known}"})
+        if path.startswith("/health/") and name in health:
+            return _json(200 if health[name] else 503, health)
+        known = "/metrics, /health/live, " + ", ".join(f"/health/{known}" for known in health)
+        return _json(404, {"error": f"not found; available: {known}"})
+
+    async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
+        """Answers with 403, or with 503 if a retry may succeed."""
+        if isinstance(error, HttpError):
+            log.debug("metrics.connection_failed", kind=f"HTTP_{error.status}")
+            return _json(error.status, {"error": error.message})
+        return _json(403 if error.retry_after_s is None else 503, {"error": error.message})
+
+    def _render(self, request: Request) -> Response:
+        """The library chooses format and compression, and filters by `name[]`."""
+        environ = {
+            "REQUEST_METHOD": "GET",
+            "PATH_INFO": request.path,
+            "QUERY_STRING": urlsplit(request.target).query,
+            "HTTP_ACCEPT": request.headers.get("accept"),
+            "HTTP_ACCEPT_ENCODING": request.headers.get("accept-encoding"),
+        }
+        headers: dict[str, str] = {}
+        body = b"".join(self._exposition(environ, lambda _, given: headers.update(given)))
+        return Response(200, body, headers, headers.pop("Content-Type"))
 
 
-def _plain(start_response: Any, status: str, body: Mapping[str, object]) -> list[bytes]:
-    data = json.dumps(dict(body)).encode() + b"\n"
-    start_response(status, [("Content-Type", "application/json"), ("Content-Length", str(len(data)))])
-    return [data]
+def _json(status: int, content: Mapping[str, object]) -> Response:
+    return Response(status, json.dumps(dict(content)).encode() + b"\n")

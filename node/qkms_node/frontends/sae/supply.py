@@ -1,28 +1,18 @@
-"""Implements `Supply` for SAE keys of the cluster: translates between the protocols and `service.sae_keys`.
+"""Implements `Supply`, the source of keys of the shared SAE APIs, with calls in the pipeline."""
 
-Every node serves every SAE. The certificate, the patterns in [northbound] `saes` and the policy decide who is
-served. Vendor extensions: a request may make `qkms_grade` mandatory. Grade and root epoch are returned in each
-`key_extension`, and in `key_container_extension` if all keys agree. `status_extension` has the grade that a key
-drawn now would have.
-"""
+from collections.abc import Sequence
+from typing import Any, TypeVar
 
-import re
-import ssl
-import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+import structlog
 
-from qkms_node.access.identity import principal as principal_of
-from qkms_node.config_quantum import NorthboundSection
-from qkms_node.errors import QkmsError, Unidentified
-from qkms_node.keys.grade import Grade
-from qkms_node.ledger.patterns import any_matches
-from qkms_node.service.refusals import RefusalCheck
-from qkms_node.service.sae_keys import SaeKey, SaeKeys
-from qkms_qkd.identity import PeerCertificate, common_name, sae_id
-from qkms_qkd.link import QkdKey
+from qkms_node.api.call import Call
+from qkms_node.api.caller import Caller
+from qkms_node.api.handlers.sae import Collect, Draw, Pair, SaeHandlers
+from qkms_node.api.operations import Operation
+from qkms_node.api.pipeline import Pipeline
+from qkms_node.errors import QkmsError
+from qkms_qkd.serving.supply import Caller as Sae
 from qkms_qkd.serving.supply import (
-    Caller,
     Delivered,
     Demand,
     ExtensionNotMetError,
@@ -30,154 +20,73 @@ from qkms_qkd.serving.supply import (
     RefusedError,
     Standing,
     StrangerError,
-    Supplied,
-    Terms,
     UnavailableError,
 )
 
-GRADE = "qkms_grade"
-ALGORITHM = "QKMS"
-"""Algorithm name in SKIP's capabilities. The grade tells how a key was generated, but SKIP has no field for it."""
-GRADE_NAMES = {Grade.PQC: "PQC", Grade.QKD: "QKD", Grade.QKD_PQC: "QKD+PQC"}
-_GRADES = {name: grade for grade, name in GRADE_NAMES.items()}
-_SAE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}")
-
-_STRANGER = frozenset({"PERMISSION_DENIED", "SAE_KEY_NOT_NAMED"})
+T = TypeVar("T")
 
 
-class ClusterSupply:
-    """Serves, at this node, every SAE that matches `saes`."""
+class PipelineSupply:
+    """The supply of one request. `called`: whether the pipeline has seen, and so audited, the request."""
 
-    def __init__(
-        self, section: NorthboundSection, cluster_id: str, node_id: str, keys: SaeKeys, refusals: RefusalCheck
-    ) -> None:
-        self._refusals = refusals
-        self._section = section
-        self._cluster_id = cluster_id
-        self._node_id = node_id
-        self._keys = keys
-        self.terms = Terms(
-            section.size_bits,
-            section.min_size_bits,
-            section.max_size_bits,
-            section.max_waiting,
-            section.max_per_request,
-            section.max_additional_slaves,
-            frozenset({GRADE}),
-            ALGORITHM,
-        )
+    def __init__(self, pipeline: Pipeline, handlers: SaeHandlers, caller: Caller, traceparent: str) -> None:
+        self._pipeline = pipeline
+        self._handlers = handlers
+        self._caller = caller
+        self._traceparent = traceparent
+        self._is_skip = caller.listener == "skip"
+        self.terms = handlers.terms
+        self.called = False
 
-    def caller(self, certificate: PeerCertificate) -> Caller | None:
-        """See Supply.caller."""
-        sae = sae_id(certificate, self._section.sae_identity)
-        if sae is None or not self._serves(sae):
-            return None
-        try:
-            return Caller(sae, caller_principal(certificate))
-        except QkmsError:
-            return None
+    async def remotes(self, caller: Sae) -> list[str]:
+        """See Supply.remotes."""
+        return await self._call(self._handlers.skip_capabilities, caller.sae)
 
-    def remotes(self, caller: Caller) -> list[str]:
-        """Ids of the SAEs that policy lets the caller share keys with, and all patterns, which SKIP supports."""
-        return [
-            sae
-            for sae in self._section.saes
-            if "*" in sae or (sae != caller.sae and self._keys.may_share(caller.principal, caller.sae, sae))
-        ]
+    async def standing(self, caller: Sae, slave: str) -> Standing:
+        """See Supply.standing."""
+        return await self._call(self._handlers.etsi014_status, Pair(caller.sae, slave))
 
-    async def standing(self, caller: Caller, slave: str) -> Standing:
-        """Returns as `stored` how many keys the pair may still draw: keys are created when they are drawn."""
-        self._require_other(caller, slave)
-
-        async def read() -> tuple[int, Grade | None]:
-            return self._keys.room(caller.principal, caller.sae, slave)
-
-        with _told():
-            room, grade = await self._refusals.run(read)
-        return Standing(
-            self._node_id, self._cluster_id, room, {"grade": GRADE_NAMES.get(grade) if grade else None}
-        )
-
-    async def draw(self, caller: Caller, demand: Demand) -> Delivered:
+    async def draw(self, caller: Sae, demand: Demand) -> Delivered:
         """See Supply.draw."""
-        for slave in demand.slaves:
-            self._require_other(caller, slave)
-        if len(set(demand.slaves)) != len(demand.slaves):
-            raise RefusedError("a slave SAE is named twice")
-        required = _required(demand)
-        with _told():
-            keys = await self._refusals.run(
-                lambda: self._keys.draw(
-                    caller.principal, caller.sae, demand.slaves, demand.number, demand.size_bits, required
-                )
-            )
-        return _delivered(keys)
+        operation = self._handlers.skip_draw if self._is_skip else self._handlers.etsi014_draw
+        return await self._call(operation, Draw(caller.sae, demand))
 
-    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> Delivered:
+    async def collect(self, caller: Sae, master: str, key_ids: Sequence[str]) -> Delivered:
         """See Supply.collect."""
-        self._require_other(caller, master)
-        with _told():
-            keys = await self._refusals.run(
-                lambda: self._keys.collect(caller.principal, master, caller.sae, key_ids)
-            )
-        return _delivered(keys)
+        operation = self._handlers.skip_collect if self._is_skip else self._handlers.etsi014_collect
+        return await self._call(operation, Collect(master, caller.sae, key_ids))
 
-    def entropy(self, caller: Caller, size_bytes: int) -> bytes:
+    async def entropy(self, caller: Sae, size_bytes: int) -> bytes:
         """See Supply.entropy."""
-        with _told():
-            try:
-                return self._keys.entropy(caller.principal, size_bytes)
-            except QkmsError as refusal:
-                raise self._refusals.bound(refusal) from None
+        return await self._call(self._handlers.skip_entropy, size_bytes)
 
-    def _serves(self, sae: str) -> bool:
-        return _SAE_ID.fullmatch(sae) is not None and any_matches(self._section.saes, sae)
-
-    def _require_other(self, caller: Caller, other: str) -> None:
-        if other == caller.sae:
-            raise RefusedError("master and slave SAE shall differ")
-        if not self._serves(other):
-            raise RefusedError(f"SAE {other[:128]} is not known to cluster {self._cluster_id}")
+    async def _call(self, operation: Operation[Any, T], request: object) -> T:
+        call = Call(self._caller, operation, request)
+        call.traceparent, self.called = self._traceparent, True
+        try:
+            return await self._pipeline.run(call)
+        except QkmsError as error:
+            raise _translate(error) from error
+        finally:
+            if call.trace_id:
+                structlog.contextvars.bind_contextvars(trace_id=call.trace_id)
 
 
-def caller_principal(certificate: PeerCertificate) -> str:
-    """Returns the principal of a certificate, as for gRPC. Raises QkmsError if it names none or has expired."""
-    end = certificate.get("notAfter")
-    if isinstance(end, str) and ssl.cert_time_to_seconds(end) <= time.time():
-        raise Unidentified(f"your certificate expired on {end}; renew it, and connect again")
-    name = common_name(certificate)
-    uris = [str(value).encode() for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
-    return principal_of({"peer_uri": uris, "x509_common_name": [name.encode()] if name else []})
+def as_unavailable(error: QkmsError) -> UnavailableError:
+    """An error for which the standards have only "try again later"."""
+    code = "OVERLOADED" if error.code == "RESOURCE_EXHAUSTED" else error.code
+    return UnavailableError(code, error.message, error.retry_after_s)
 
 
-def _required(demand: Demand) -> Grade | None:
-    if GRADE not in demand.mandatory:
-        return None
-    name = demand.mandatory[GRADE]
-    if not isinstance(name, str) or name not in _GRADES:
-        raise RefusedError(f"{GRADE} shall be one of {', '.join(sorted(_GRADES))}")
-    return _GRADES[name]
-
-
-def _delivered(keys: list[SaeKey]) -> Delivered:
-    about = [{"grade": GRADE_NAMES[key.grade], "root_epoch": key.epoch} for key in keys]
-    agree = all(each == about[0] for each in about)
-    return Delivered(
-        [Supplied(QkdKey(key.key_id, key.key), each) for key, each in zip(keys, about, strict=True)],
-        dict(about[0]) if agree else None,
-    )
-
-
-@contextmanager
-def _told() -> Iterator[None]:
-    """Translates errors of the service to those that the standards define."""
-    try:
-        yield
-    except QkmsError as error:
-        if error.code in _STRANGER:
-            raise StrangerError from error
-        if error.code == "SAE_KEY_NOT_FOUND":
-            raise KeysNotFoundError from error
-        if error.code == "GRADE_NOT_MET":
-            raise ExtensionNotMetError from error
-        raise UnavailableError(error.code, error.message, error.retry_after_s) from error
+def _translate(error: QkmsError) -> Exception:
+    """The error that the standards define for one of the pipeline."""
+    match error.code:
+        case StrangerError.code:
+            return StrangerError()
+        case KeysNotFoundError.code:
+            return KeysNotFoundError()
+        case ExtensionNotMetError.code:
+            return ExtensionNotMetError()
+        case RefusedError.code:
+            return RefusedError(error.message)
+    return as_unavailable(error)

@@ -60,6 +60,8 @@ class Standing:
 class VaultApi:
     """Serves requests below `/v1`."""
 
+    max_body = 4 << 20
+
     def __init__(self, api: Api, standing: Callable[[], Standing]) -> None:
         self._api = api
         self._standing = standing
@@ -71,6 +73,8 @@ class VaultApi:
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
         """See http.Frontend."""
+        if caller.principal:
+            await self._api.pipeline.refuse(caller, "vault/none", error)
         return (
             answers.errors(error.status, error.message) if isinstance(error, HttpError) else answers.refused(error)
         )

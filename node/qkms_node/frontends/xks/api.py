@@ -1,41 +1,33 @@
 """The four methods of the XKS Proxy API, below `{prefix}/kms/xks/v1`."""
 
 import re
-import secrets
 import time
 from base64 import b64decode, b64encode
 from binascii import Error as NotBase64
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
-from functools import partial
+from dataclasses import replace
 from typing import Any
 
 import grpc
 import msgspec
 
-from qkms.v1 import key_pb2
-from qkms_node.access.guard import Guard
+from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
 from qkms_node.api.errors import status_code
+from qkms_node.api.handlers.xks import DecryptRequest, Encrypted, EncryptRequest, KeyRequest
 from qkms_node.api.operations import Operation
 from qkms_node.errors import QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
-from qkms_node.frontends.xks import cipher
 from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.frontends.xks.signature import NO_MATCH, SignatureRefused, Signed, read_claim, verify
-from qkms_node.service.crypto.message_keys import MessageKeys
 
 VENDOR = "qkms"
-CONTEXT = {"purpose": "aws-xks"}
 MAX_PLAINTEXT, MAX_AAD, MAX_FLEET = 65_536, 32_768, 10
-MAX_BODY = 160 << 10
-"""The largest plaintext and authenticated data in base64 (128 KiB), and metadata."""
 _PATH = re.compile(
     r"(?P<prefix>.*)/kms/xks/v1/(?:keys/(?P<key>[^/]{1,128})/(?P<method>[a-zA-Z]+)|(?P<health>health))"
 )
 
-_ACTIONS = {"metadata": "keys.get", "encrypt": "crypto.encrypt", "decrypt": "crypto.decrypt"}
 _INVALID = frozenset({"CIPHERTEXT_REJECTED", "CIPHERTEXT_MALFORMED", "VERSION_NOT_FOUND", "VERSION_DESTROYED"})
 _ERRORS = {
     "PERMISSION_DENIED": (403, "AccessDeniedException"),
@@ -52,64 +44,37 @@ _BY_STATUS = {
 }
 """For all other codes. What remains is the key's own state, for which AWS services take their data offline."""
 
+Decode = Callable[[KeyRequest, dict[str, Any]], KeyRequest]
+
 
 class XksError(QkmsError):
-    """An error of the API: its status and name, with a message for the owner's log in AWS.
+    """A request that the API refuses by itself: status and name, with a message for the owner's log in AWS."""
 
-    `code`: that in this node's log, audit and metrics.
-    """
-
-    def __init__(self, status: int, name: str, message: str, code: str = "INVALID_FIELD") -> None:
-        super().__init__(code, message)
+    def __init__(self, status: int, name: str, message: str) -> None:
+        super().__init__("INVALID_FIELD", message)
         self.status = status
         self.name = name
 
 
-def _altered() -> XksError:
-    return XksError(
-        *(400, "InvalidCiphertextException", "the ciphertext or its authenticated data was altered"),
-        code="CIPHERTEXT_REJECTED",
-    )
-
-
-@dataclass(frozen=True)
-class Member:
-    """A node, as the health report shows it."""
-
-    name: str
-    healthy: bool
-
-
-@dataclass(frozen=True)
-class About:
-    """What the audit records of a request."""
-
-    name: str
-    request_id: str
-
-
 class XksApi:
-    """Serves AWS KMS. `check_callers`: fields of requestMetadata with ARNs that policy must allow too."""
+    """See http.Frontend. `check_callers`: fields of requestMetadata with ARNs that policy must allow too."""
+
+    max_body = 160 << 10
+    """The largest plaintext and authenticated data in base64 (128 KiB), and metadata."""
 
     def __init__(
-        self,
-        api: Api,
-        guard: Guard,
-        keys: MessageKeys,
-        credentials: Credentials,
-        members: Callable[[], Sequence[Member]],
-        prefix: str,
-        version: str,
-        check_callers: Sequence[str],
+        self, api: Api, credentials: Credentials, prefix: str, version: str, check_callers: Sequence[str]
     ) -> None:
-        self._api = api
-        self._guard = guard
-        self._keys = keys
+        self._pipeline, self._handlers = api.pipeline, api.xks
         self._credentials = credentials
-        self._members = members
         self._prefix = f"/{prefix.strip('/')}" if prefix.strip("/") else ""
         self._version = version
         self._check_callers = check_callers
+        self._methods: dict[str, tuple[Operation[Any, Any], Decode, Callable[[Any], object]]] = {
+            "metadata": (api.xks.metadata, lambda target, _: target, _encode_metadata),
+            "encrypt": (api.xks.encrypt, _decode_encrypt, _encode_ciphertext),
+            "decrypt": (api.xks.decrypt, _decode_decrypt, lambda plaintext: {"plaintext": _text(plaintext)}),
+        }
 
     async def authenticate(self, request: Request) -> Caller:
         """Verifies the signature. The body is read only for a known access key id and a current date."""
@@ -129,126 +94,111 @@ class XksApi:
         return replace(peer, principal=credential.principal, problem="", credential=name)
 
     async def serve(self, caller: Caller, request: Request) -> Response:
-        """Handles one request. Raises QkmsError."""
+        """Handles one request. Raises XksError if it names no operation."""
         found = _PATH.fullmatch(request.path)
         if found is None or found["prefix"] != self._prefix:
             raise XksError(404, "InvalidUriPathException", "there is nothing at this path")
         if request.method != "POST":
             raise XksError(405, "InvalidUriPathException", "requests must be POSTs")
         if not caller.principal:
-            await self._api.pipeline.refuse(caller, "CryptoService/Authenticate", Unidentified(""))
-            raise XksError(401, "AuthenticationFailedException", caller.problem)
-        body = _body(request.body)
+            await self._pipeline.refuse(caller, "CryptoService/Authenticate", Unidentified(caller.problem))
+            return _refused(401, "AuthenticationFailedException", caller.problem)
         if found["health"]:
-            return said(self._health())
-        return said(await self._used(caller.principal, found["key"], found["method"], body))
+            _body(request.body)
+            return await self._run(Call(caller, self._handlers.health, None), self._encode_health)
+        if found["method"] not in self._methods:
+            raise XksError(404, "InvalidUriPathException", f"there is no method {found['method']}")
+        operation, decode, encode = self._methods[found["method"]]
+        call = Call(caller, operation, KeyRequest(found["key"], "", ()), len(request.body))
+        call.traceparent = request.headers.get("traceparent", "")
+        try:
+            body = _body(request.body)
+            call.request = self._decode_target(found["key"], found["method"], body)
+            call.request = decode(call.request, body)
+        except XksError as error:
+            call.error = error
+        return await self._run(call, encode)
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
-        """See http.Frontend."""
-        if isinstance(error, XksError):
-            return refused(error.status, error.name, error.message)
-        if isinstance(error, HttpError):
-            return malformed(error.status, error.message)
-        return refused(*_shown(error), f"{error.message} ({error.code})")
+        """Audits the refusal if the caller is known."""
+        if caller.principal:
+            await self._pipeline.refuse(caller, "xks/none", error)
+        return _encode_error(error)
 
-    async def _used(self, principal: str, key_id: str, method: str, body: dict[str, Any]) -> dict[str, Any]:
+    async def _run(self, call: Call[Any, Any], encode: Callable[[Any], object]) -> Response:
+        try:
+            return Response(200, msgspec.json.encode(encode(await self._pipeline.run(call))))
+        except QkmsError as error:
+            return _encode_error(error)
+
+    def _decode_target(self, key_id: str, method: str, body: dict[str, Any]) -> KeyRequest:
         about = body.get("requestMetadata")
         if not isinstance(about, dict):
             raise XksError(400, "ValidationException", "requestMetadata is missing")
-        if method not in _ACTIONS:
-            raise XksError(404, "InvalidUriPathException", f"there is no method {method}")
-        described = About(f"keys/{key_id}", str(about.get("kmsRequestId", "")))
-        if method == "metadata":
-            if self._check_callers:
-                checked = partial(self._require_callers, about, method, key_id)
-                await self._run(principal, "KeyService/GetKey", described, checked)
-            return await self._metadata(principal, key_id)
-
-        def work() -> dict[str, Any]:
-            self._require_callers(about, method, key_id)
-            return (self._encrypt if method == "encrypt" else self._decrypt)(principal, key_id, body)
-
-        answer: dict[str, Any] = await self._run(principal, f"CryptoService/{method.title()}", described, work)
-        return answer
-
-    async def _run(self, principal: str, method: str, about: About, work: Callable[[], Any]) -> Any:
-        operation: Operation[About, Any] = Operation(lambda *_: work(), (), False, False, method)
-        return await self._api.pipeline.call(Caller("xks", principal), operation, about)
-
-    def _require_callers(self, about: dict[str, Any], method: str, key_id: str) -> None:
-        """Checks the rights of the callers in AWS. Within a recorded call, so that the audit has the decisions."""
-        for field in self._check_callers:
-            if method == "metadata" and field == "kmsKeyArn":
-                continue  # AWS asks before it creates its key
-            caller = about.get(field)
-            if not isinstance(caller, str) or not caller:
+        # AWS asks for metadata before it creates its key.
+        fields = [field for field in self._check_callers if (method, field) != ("metadata", "kmsKeyArn")]
+        for field in fields:
+            if not isinstance(about.get(field), str) or not about[field]:
                 raise XksError(400, "ValidationException", f"requestMetadata.{field} is missing")
-            self._guard.require(caller, _ACTIONS[method], key_id)
+        return KeyRequest(key_id, str(about.get("kmsRequestId", "")), [about[field] for field in fields])
 
-    async def _metadata(self, principal: str, key_id: str) -> dict[str, Any]:
-        request = key_pb2.GetKeyRequest(name=f"keys/{key_id}")
-        key = (await self._api.pipeline.call(Caller("xks", principal), self._api.keys.GetKey, request)).key
-        if key.algorithm != key_pb2.AES_256_GCM:
-            raise XksError(400, "InvalidKeyUsageException", f"keys/{key_id} is no key for AES-256-GCM")
-        enabled = key.state == key_pb2.KEY_STATE_ENABLED and key.primary_version
-        return {
-            "keySpec": "AES_256",
-            "keyUsage": ["ENCRYPT", "DECRYPT"],
-            "keyStatus": "ENABLED" if enabled else "DISABLED",
-        }
-
-    def _encrypt(self, principal: str, key_id: str, body: dict[str, Any]) -> dict[str, Any]:
-        plaintext, aad = _input(body, "plaintext")
-        wants_integrity = body.get("ciphertextDataIntegrityValueAlgorithm")
-        if wants_integrity not in (None, "SHA_256"):
-            raise XksError(400, "ValidationException", "ciphertextDataIntegrityValueAlgorithm must be SHA_256")
-        salt, nonce = secrets.token_bytes(cipher.SALT_BYTES), secrets.token_bytes(cipher.NONCE_BYTES)
-        key, version = self._keys.to_encrypt(principal, key_id, CONTEXT, salt)
-        parts = cipher.seal(key, plaintext, aad, cipher.metadata(version.version, salt), nonce)
-        answer = {
-            "ciphertext": _text(parts.ciphertext),
-            "ciphertextMetadata": _text(parts.metadata),
-            "initializationVector": _text(parts.nonce),
-            "authenticationTag": _text(parts.tag),
-        }
-        if wants_integrity:
-            # Computed before the trial: damage in between then shows, because AWS computes the value again.
-            value = cipher.integrity(parts, aad)
-            if cipher.open_sealed(key, parts, aad) != plaintext:
-                raise XksError(500, "InternalException", "the new ciphertext does not decrypt", "INTERNAL")
-            answer["ciphertextDataIntegrityValue"] = _text(value)
-        return answer
-
-    def _decrypt(self, principal: str, key_id: str, body: dict[str, Any]) -> dict[str, Any]:
-        ciphertext, aad = _input(body, "ciphertext")
-        about, nonce, tag = (
-            _octets(body, name) for name in ("ciphertextMetadata", "initializationVector", "authenticationTag")
-        )
-        if len(nonce) != cipher.NONCE_BYTES or len(tag) != cipher.TAG_BYTES:
-            raise _altered()
-        try:
-            number, salt = cipher.version_and_salt(about)
-            key = self._keys.to_decrypt(principal, key_id, number, CONTEXT, salt)
-            return {"plaintext": _text(cipher.open_sealed(key, cipher.Parts(ciphertext, about, nonce, tag), aad))}
-        except cipher.Altered:
-            raise _altered() from None
-
-    def _health(self) -> dict[str, Any]:
-        members = self._members()
+    def _encode_health(self, members: dict[str, bool]) -> dict[str, Any]:
+        model = f"qkms {self._version}"
         return {
             "xksProxyFleetSize": len(members),
             "xksProxyVendor": VENDOR,
-            "xksProxyModel": f"qkms {self._version}",
+            "xksProxyModel": model,
             "ekmVendor": VENDOR,
             "ekmFleetDetails": [
-                {
-                    "id": member.name,
-                    "model": f"qkms {self._version}",
-                    "healthStatus": "ACTIVE" if member.healthy else "UNAVAILABLE",
-                }
-                for member in members[:MAX_FLEET]
+                {"id": name, "model": model, "healthStatus": "ACTIVE" if healthy else "UNAVAILABLE"}
+                for name, healthy in list(members.items())[:MAX_FLEET]
             ],
         }
+
+
+def _decode_encrypt(target: KeyRequest, body: dict[str, Any]) -> EncryptRequest:
+    plaintext, aad = _input(body, "plaintext")
+    algorithm = body.get("ciphertextDataIntegrityValueAlgorithm")
+    if algorithm not in (None, "SHA_256"):
+        raise XksError(400, "ValidationException", "ciphertextDataIntegrityValueAlgorithm must be SHA_256")
+    return EncryptRequest(target.key_id, target.request_id, target.on_behalf_of, plaintext, aad, bool(algorithm))
+
+
+def _decode_decrypt(target: KeyRequest, body: dict[str, Any]) -> DecryptRequest:
+    parts = [_octets(body, name) for name in ("ciphertextMetadata", "initializationVector", "authenticationTag")]
+    return DecryptRequest(
+        target.key_id, target.request_id, target.on_behalf_of, *_input(body, "ciphertext"), *parts
+    )
+
+
+def _encode_metadata(enabled: bool) -> dict[str, Any]:
+    return {
+        "keySpec": "AES_256",
+        "keyUsage": ["ENCRYPT", "DECRYPT"],
+        "keyStatus": "ENABLED" if enabled else "DISABLED",
+    }
+
+
+def _encode_ciphertext(encrypted: Encrypted) -> dict[str, str]:
+    parts = encrypted.parts
+    answer = {
+        "ciphertext": _text(parts.ciphertext),
+        "ciphertextMetadata": _text(parts.metadata),
+        "initializationVector": _text(parts.nonce),
+        "authenticationTag": _text(parts.tag),
+    }
+    if encrypted.integrity is not None:
+        answer["ciphertextDataIntegrityValue"] = _text(encrypted.integrity)
+    return answer
+
+
+def _encode_error(error: QkmsError) -> Response:
+    if isinstance(error, XksError):
+        return _refused(error.status, error.name, error.message)
+    if isinstance(error, HttpError):
+        name = "InternalException" if error.status >= 500 else "ValidationException"
+        return _refused(error.status, name, error.message)
+    return _refused(*_shown(error), f"{error.message} ({error.code})")
 
 
 def _shown(error: QkmsError) -> tuple[int, str]:
@@ -258,20 +208,10 @@ def _shown(error: QkmsError) -> tuple[int, str]:
     return _ERRORS.get(error.code) or _BY_STATUS.get(status_code(error), (400, "InvalidStateException"))
 
 
-def said(content: object, status: int = 200) -> Response:
-    """A response in JSON."""
-    return Response(status, msgspec.json.encode(content))
-
-
-def refused(status: int, name: str, message: str) -> Response:
+def _refused(status: int, name: str, message: str) -> Response:
     """An error; AWS accepts up to 511 printable characters."""
-    printable = "".join(character if " " <= character <= "~" else "?" for character in message)
-    return said({"errorName": name, "errorMessage": printable[:500]}, status)
-
-
-def malformed(status: int, message: str) -> Response:
-    """The answer to a request that is no valid HTTP, or whose handling failed."""
-    return refused(status, "InternalException" if status >= 500 else "ValidationException", message)
+    printable = "".join(character if " " <= character <= "~" else "?" for character in message[:500])
+    return Response(status, msgspec.json.encode({"errorName": name, "errorMessage": printable}))
 
 
 def _body(content: bytes) -> dict[str, Any]:

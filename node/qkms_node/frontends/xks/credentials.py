@@ -5,7 +5,8 @@
     secret_access_key = "…"    # 43 to 64 characters of base64
     principal = "aws"          # whom policies allow to use keys
 
-To rotate without a gap, add the new pair, enter it in AWS, and remove the old one.
+To rotate without a gap, add the new pair, enter it in AWS, and remove the old one. Emptying or removing the file
+withdraws all credentials.
 """
 
 from pathlib import Path
@@ -14,7 +15,7 @@ from typing import Annotated
 import msgspec
 import structlog
 
-from qkms.programs.files import Stamp, stamp
+from qkms.programs.files import stamp
 from qkms.programs.saved_text import plain
 from qkms_node.errors import QkmsError
 
@@ -34,39 +35,49 @@ class Credential(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    credentials: Annotated[tuple[Credential, ...], msgspec.Meta(min_length=1, max_length=100)]
+    credentials: Annotated[tuple[Credential, ...], msgspec.Meta(max_length=100)] = ()
 
 
 class Credentials:
-    """Reads the file again when it changes. An unusable new version leaves the previous one in force."""
+    """Reads the file again when it changes. A damaged new version leaves the previous one in force."""
 
     def __init__(self, path: Path) -> None:
         """Raises QkmsError CONFIG_INVALID if the file cannot be used."""
         self._path = path
-        self._seen: Stamp = ()
-        self._known: dict[str, Credential] = {}
-        self._read()
+        self._seen = stamp(path)
+        self._known = self._read()
+
+    def __len__(self) -> int:
+        return len(self._known)
 
     def find(self, access_key_id: str) -> Credential | None:
         """The credential with this id."""
-        try:
-            if stamp(self._path) != self._seen:
-                self._read()
-        except (OSError, QkmsError) as error:
-            log.warning("integration.credentials_unusable", file=str(self._path), problem=str(error))
+        if (seen := stamp(self._path)) != self._seen:
+            self._seen = seen
+            self._reload()
         return self._known.get(access_key_id)
 
-    def _read(self) -> None:
+    def _reload(self) -> None:
         try:
-            self._seen = stamp(self._path)
-            if self._path.stat().st_mode & 0o077:
-                raise QkmsError("CONFIG_INVALID", f"{self._path} is readable by others; set its mode to 0600")
-            # The text of a decoding error could quote a secret.
+            self._known = self._read()
+        except QkmsError as error:
+            if not isinstance(error.__cause__, FileNotFoundError):
+                log.warning("integration.credentials_unusable", file=str(self._path), problem=str(error))
+                return
+            self._known = {}
+        if not self._known:
+            log.warning("integration.credentials_withdrawn", file=str(self._path))
+
+    def _read(self) -> dict[str, Credential]:
+        try:
+            exposed = self._path.stat().st_mode & 0o077
             read = msgspec.toml.decode(plain(self._path.read_bytes()), type=_File)
-        except (ValueError, RecursionError):
+        except (ValueError, RecursionError):  # the text of a decoding error could quote a secret
             raise QkmsError(
                 "CONFIG_INVALID", f"{self._path} is not a list of [[credentials]] with valid ids and secrets"
             ) from None
         except OSError as error:
             raise QkmsError("CONFIG_INVALID", f"{self._path} cannot be read: {error.strerror}") from error
-        self._known = {each.access_key_id: each for each in read.credentials}
+        if exposed and read.credentials:
+            raise QkmsError("CONFIG_INVALID", f"{self._path} is readable by others; set its mode to 0600")
+        return {each.access_key_id: each for each in read.credentials}

@@ -8,9 +8,9 @@ from dataclasses import replace
 import httpx
 import pytest
 
-from eventually import eventually
-from listening import is_closed, listening
+from listening import is_closed, listening, until
 from qkms_chaos.cluster.waits import patient
+from qkms_node.api.limiter import Budget
 from qkms_node.frontends import conversation, http
 from qkms_node.frontends.http import HttpConnection, Response
 
@@ -22,7 +22,10 @@ CHUNKED = HEAD + b"Transfer-Encoding: chunked\r\n\r\n"
 class Echo:
     """Everybody is alice, unless the header `User` says otherwise."""
 
+    max_body = MAX_BODY
+
     def __init__(self):
+        self.budget = Budget(8 << 20, 250_000, "bytes")
         self.begun, self.go_on = asyncio.Event(), asyncio.Event()
         self.served = 0
 
@@ -54,7 +57,7 @@ def echo():
 @pytest.fixture
 async def served(tmp_path, echo):
     async with listening(
-        tmp_path, lambda: HttpConnection(echo, MAX_BODY), 8, client_certificates="none"
+        tmp_path, lambda: HttpConnection(echo, echo.budget), 8, client_certificates="none"
     ) as running:
         yield running
 
@@ -184,18 +187,30 @@ async def test_unread_responses_hold_back_further_requests(served, echo):
         for _ in range(100):
             await client.get("/")
     assert echo.served < 100 + 30
+    assert echo.budget.used > 0
     for _ in range(60):
         assert await response(reader) == (200, bytes(1 << 20))
+    assert echo.budget.used == 0
+
+
+@pytest.mark.parametrize(
+    "begun", [HEAD + b"Content-Length: 100000\r\n\r\n", CHUNKED + b"186a0\r\n" + bytes(99_000)], ids=len
+)
+async def test_unfinished_bodies_are_charged_to_their_principal(served, echo, begun):
+    writers = [(await sent(served, begun))[1] for _ in range(2)]
+    await until(lambda: echo.budget.used > 190_000)
+    assert (await response((await sent(served, begun))[0]))[0] == 429
+    other = HEAD + b"User: bob\r\nContent-Length: 100000\r\n\r\n" + bytes(100_000)
+    assert (await response((await sent(served, other))[0]))[0] == 200
+    for writer in writers:
+        writer.transport.abort()
+    await until(lambda: echo.budget.used == 0)
 
 
 async def test_peer_that_reads_nothing_is_dropped(served, monkeypatch):
     monkeypatch.setattr("qkms_node.frontends.connection.WRITE_S", 0.05)
     await sent(served, b"GET /large HTTP/1.1\r\nHost: h\r\n\r\n" * 60)
-
-    async def dropped():
-        return served.metric("qkms_connections_dropped_total", reason="timeout")
-
-    await eventually(dropped)
+    await until(lambda: served.metric("qkms_connections_dropped_total", reason="timeout"))
 
 
 async def test_a_stop_lets_requests_finish(served, echo):

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from listening import listening
+from qkms_node.api.limiter import Budget
 from qkms_node.frontends.kmip.api import KmipApi
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.server import KmipConnection
@@ -50,10 +51,7 @@ async def test_any_message_is_answered(api):
 
 
 async def test_a_connection_carries_many_messages_until_one_is_too_long(api, tmp_path):
-    async def answer(caller, message):
-        return await api.answer(caller.principal, message)
-
-    async with listening(tmp_path, lambda: KmipConnection(answer)) as served:
+    async with listening(tmp_path, lambda: KmipConnection(api, Budget(1, 1, "bytes"))) as served:
         await converse(*await served.connect(served.client("disks")))
 
 

@@ -1,84 +1,116 @@
-"""What AWS KMS is told when a request fails, and what the audit has of it."""
+"""What AWS KMS is told when a request fails, what the audit has of it, and which credentials count."""
 
 import json
+import ssl
 import time
+from asyncio import to_thread
+from contextlib import asynccontextmanager
 
-from botocore.auth import SigV4Auth
-from botocore.awsrequest import AWSRequest
-from botocore.credentials import Credentials as AwsCredentials
+import pytest
+from structlog.testing import capture_logs
 
-from qkms_node.api.caller import Caller
-from qkms_node.errors import QkmsError
-from qkms_node.frontends.http import Request
-from qkms_node.frontends.xks.api import XksApi
+from local_node import ALICE, create_key, local_node
+from qkms_chaos.cluster.ports import free_ports
+from qkms_client import AsyncClient
+from qkms_node.config_integrations import IntegrationsSection, XksSection
+from qkms_node.config_sections import Rule
 from qkms_node.frontends.xks.credentials import Credentials
-from signed_by_aws import CALLER
+from signed_by_aws import CALLER, ask
 
 KEY = "A" * 20, "s" * 43
 FILE = f'[[credentials]]\naccess_key_id = "{KEY[0]}"\nsecret_access_key = "{KEY[1]}"\nprincipal = "aws"\n'
+RULES = (Rule(principals=(ALICE.uri, "aws"), actions=("*",)),)
 
 
-class Node:
-    """Records calls, allows nothing to callers in AWS, and has no keys while it is sealed."""
-
-    def __init__(self):
-        self.recorded = []
-
-    def require(self, principal, action, key_id):
-        raise QkmsError("PERMISSION_DENIED", principal)
-
-    async def run(self, principal, method, about, work):
-        try:
-            return await work()
-        except QkmsError as error:
-            self.recorded.append((method, about.name, about.request_id, error.code))
-            raise
-
-    async def to_encrypt(self, *_):
-        raise QkmsError("SEALED", "this node is sealed")
+@pytest.fixture
+def file(tmp_path):
+    path = tmp_path / "aws.toml"
+    path.touch(0o600)
+    path.write_text(FILE)
+    return path
 
 
-async def ask(folder, node, method, *check_callers):
-    """The status and error of a signed request."""
-    file = folder / "aws.toml"
-    file.touch(0o600)
-    file.write_text(FILE)
-    api = XksApi(node, node, Credentials(file), list, "", "1", check_callers)
-    path = f"/kms/xks/v1/keys/archive/{method}"
-    body = json.dumps({"requestMetadata": CALLER, "encryptionAlgorithm": "AES_GCM", "plaintext": ""})
-    signed = AWSRequest("POST", f"https://node{path}", {"Host": "node"}, body)
-    SigV4Auth(AwsCredentials(*KEY), "kms-xks-proxy", "eu-west-1").add_auth(signed)
-    headers = {name.lower(): value for name, value in signed.headers.items()}
+@asynccontextmanager
+async def serving(file, *check_callers):
+    """A node, and a function that returns status and error name of a signed request."""
+    [port] = free_ports(1)
+    xks = XksSection(listen=f"127.0.0.1:{port}", credentials_file=file, check_callers=check_callers)
+    async with local_node(file.parent, RULES, integrations=IntegrationsSection(xks=xks)) as node:
+        async with node.channel() as channel:
+            await create_key(channel, "archive")
+        trusted = ssl.create_default_context(cafile=node.authority.certificate_path)
 
-    async def receive():
-        return body.encode()
+        async def send(method, key=KEY, plaintext=""):
+            url = f"https://127.0.0.1:{port}/kms/xks/v1/keys/archive/{method}"
+            status, answer = await to_thread(
+                ask, url, key, trusted, encryptionAlgorithm="AES_GCM", plaintext=plaintext
+            )
+            return status, answer.get("errorName")
 
-    request = Request("POST", path, {}, headers, body.encode(), Caller("xks"), path, None, receive)
-    caller = await api.authenticate(request)
-    try:
-        answer = await api.serve(caller, request)
-    except QkmsError as error:
-        answer = await api.refuse(caller, request, error)
-    return answer.status, json.loads(answer.body)["errorName"]
+        yield node, send
 
 
-async def test_a_caller_in_aws_without_rights_is_in_the_audit(tmp_path):
-    for method, call in (("encrypt", "CryptoService/Encrypt"), ("metadata", "KeyService/GetKey")):
-        node = Node()
-        assert await ask(tmp_path, node, method, "awsPrincipalArn") == (403, "AccessDeniedException")
-        assert node.recorded == [(call, "keys/archive", CALLER["kmsRequestId"], "PERMISSION_DENIED")]
+def audited(folder, *fields):
+    lines = (line for path in sorted(folder.glob("data/audit/calls-*")) for line in path.read_bytes().splitlines())
+    records = (record for record in map(json.loads, lines) if record.get("listener") == "xks")
+    return [tuple(record.get(field, "") for field in fields) for record in records]
 
 
-async def test_a_node_that_cannot_serve_does_not_look_like_a_disabled_key(tmp_path):
-    assert await ask(tmp_path, Node(), "encrypt") == (503, "DependencyTimeoutException")
+async def test_a_caller_in_aws_without_rights_is_in_the_audit(file):
+    async with serving(file, "awsPrincipalArn") as (_, send):
+        for method in ("encrypt", "metadata"):
+            assert await send(method) == (403, "AccessDeniedException")
+    rest = "keys/archive", CALLER["kmsRequestId"], "PERMISSION_DENIED", f"accessKeys/{KEY[0]}"
+    assert audited(file.parent, "method", "resource", "request_id", "code", "credential") == [
+        ("CryptoService/Encrypt", *rest),
+        ("KeyService/GetKey", *rest),
+    ]
 
 
-def test_credentials_count_once_their_mode_is_corrected(tmp_path):
-    file = tmp_path / "aws.toml"
-    file.touch(0o600)
-    file.write_text(FILE)
+async def test_malformed_requests_are_audited(file):
+    async with serving(file) as (_, send):
+        assert await send("encrypt", plaintext="?") == (400, "ValidationException")
+        assert await send("other") == (404, "InvalidUriPathException")
+        assert await send("encrypt", plaintext="A" * 200_000) == (413, "ValidationException")
+        # The body of an unknown access key is not read, so its size does not matter.
+        assert await send("encrypt", ("B" * 20, KEY[1]), "A" * 200_000) == (401, "AuthenticationFailedException")
+    assert audited(file.parent, "method", "principal", "code") == [
+        ("CryptoService/Encrypt", "aws", "INVALID_FIELD"),
+        ("xks/none", "aws", "INVALID_FIELD"),
+        ("CryptoService/Authenticate", "", "PERMISSION_DENIED"),
+    ]
+
+
+async def test_a_node_that_cannot_serve_does_not_look_like_a_disabled_key(file):
+    async with serving(file) as (node, send), AsyncClient(node.profile()) as kms:
+        assert await send("encrypt") == (200, None)
+        await kms.seal("node-1")
+        assert await send("encrypt") == (503, "DependencyTimeoutException")
+
+
+async def test_emptying_the_file_withdraws_access(file):
+    async with serving(file) as (_, send):
+        assert await send("encrypt") == (200, None)
+        file.write_text("")
+        assert await send("encrypt") == (401, "AuthenticationFailedException")
+
+
+@pytest.mark.parametrize(
+    ("content", "kept"), [(None, False), ("# none\n", False), ("credentials = []", False), (FILE[:-5], True)]
+)
+def test_only_a_damaged_file_keeps_the_previous_credentials(file, content, kept):
     credentials = Credentials(file)
-    renewed = tmp_path / "new.toml"
+    new = file.with_name("new.toml")
+    new.write_text(content or "")
+    new.rename(file) if content else file.unlink()
+    with capture_logs() as logged:
+        assert [credentials.find(KEY[0]) is not None for _ in range(2)] == [kept] * 2
+    assert [line["event"] for line in logged] == [f"integration.credentials_{'unusable' if kept else 'withdrawn'}"]
+
+
+def test_credentials_count_once_their_mode_is_corrected(file):
+    credentials = Credentials(file)
+    renewed = file.with_name("new.toml")
     renewed.write_text(FILE.replace(KEY[0], "B" * 20))
     renewed.chmod(0o644)
     renewed.rename(file)

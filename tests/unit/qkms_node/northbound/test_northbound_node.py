@@ -144,7 +144,7 @@ async def test_unknown_callers_get_401_without_a_body(tmp_path: Path) -> None:
         other = Authority(tmp_path / "other").issue(Identity("sae", "a"))
         pretender = client_context(TlsFiles(served.a.files.ca, other.certificate, other.private_key))
         async with httpx.AsyncClient(verify=pretender, trust_env=False, timeout=patient(5)) as stranger:
-            with pytest.raises(httpx.HTTPError):
+            with pytest.raises(ssl.SSLError, match="unknown ca"):
                 await stranger.get(f"{served.url}/api/v1/keys/{B}/enc_keys")
 
 

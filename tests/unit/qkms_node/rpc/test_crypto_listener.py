@@ -154,7 +154,7 @@ async def test_the_sdk_works_with_it_alone(node: LocalNode) -> None:
 async def test_further_connections_are_refused_until_one_is_closed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("qkms_node.assembly.own_listeners.shared_connections", lambda: 1)
+    monkeypatch.setattr("qkms_node.assembly.listeners.shared_connections", lambda: 1)
 
     async def served(channel: grpc.aio.Channel) -> bool:
         stub = crypto_pb2_grpc.CryptoServiceStub(channel)

@@ -2,24 +2,23 @@
 
 import asyncio
 import json
+import os
 import socket
 import ssl
-import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import httpx
 import pytest
 
 from eventually import eventually
+from listening import is_closed, until
 from local_node import ALICE, BOB, LocalNode, local_node
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.waits import patient
-from qkms_client import AsyncClient
+from qkms_client import AsyncClient, QkmsError
 from qkms_client.access_types import AuditChain, AuditRecord
 from qkms_node.config_sections import MetricsSection, Rule
-from qkms_node.frontends.metrics import bounded_server
-from qkms_node.frontends.metrics.bounded_server import MAX_OPEN, BoundedServer
+from qkms_node.descriptors import METRICS_CONNECTIONS
 from qkms_node.pki import Authority, Identity
 
 RULES = (
@@ -98,49 +97,35 @@ async def test_a_renewed_certificate_is_used_without_a_restart(tmp_path: Path, m
     assert before != after
 
 
-@pytest.fixture
-def server() -> Iterator[BoundedServer]:
-    """A server that answers every request with `served`."""
-    server = BoundedServer("127.0.0.1", 0, None)
-
-    def answer(environ: object, start_response: object) -> list[bytes]:
-        assert callable(start_response)
-        start_response("200 OK", [])
-        return [b"served"]
-
-    server.set_app(answer)
-    thread = threading.Thread(target=server.serve_forever)
-    thread.start()
-    yield server
-    server.shutdown()
-    server.server_close()
-    thread.join()
+async def test_idle_connections_do_not_keep_out_a_scrape(tmp_path: Path, metrics: MetricsSection) -> None:
+    async with local_node(tmp_path, rules=RULES, metrics=metrics) as node:
+        host, _, port = str(metrics.tls_listen).rpartition(":")
+        bob = trusting(node, BOB)
+        idle = [await asyncio.open_connection(host, int(port), ssl=bob) for _ in range(METRICS_CONNECTIONS + 1)]
+        assert (await get(node, "/metrics", trusting(node, ALICE))).status_code == 200
+        assert await is_closed(idle[0][0]), "the oldest is cut"
+        for _, writer in idle:
+            writer.transport.abort()
 
 
-def connected(server: BoundedServer) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", server.server_port), patient(10))
+async def test_scrapes_need_no_audit_and_leave_no_record(
+    tmp_path: Path, metrics: MetricsSection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(descriptor: int) -> None:
+        raise OSError(28, "No space left on device")
 
-
-def test_idle_connections_do_not_keep_out_a_scrape(server: BoundedServer) -> None:
-    idle = [connected(server) for _ in range(2 * MAX_OPEN)]
-    assert httpx.get(f"http://127.0.0.1:{server.server_port}/", timeout=patient(10)).text == "served"
-    assert idle[0].recv(1) == b"", "the oldest is cut"
-    for connection in idle:
-        connection.close()
-
-
-async def test_a_client_that_sends_slowly_is_cut(server: BoundedServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounded_server, "DEADLINE_S", 0.2)
-    with connected(server) as slow:
-        slow.setblocking(False)
-
-        async def cut() -> bool:
-            try:
-                slow.send(b"G")
-                return slow.recv(1) == b""
-            except BlockingIOError:
-                return False
-            except OSError:
-                return True
-
-        await eventually(cut)
+    async with local_node(tmp_path, rules=RULES, metrics=metrics) as node:
+        alice = trusting(node, ALICE)
+        answer = await get(node, "/metrics?name[]=qkms_connections&name[]=qkms_raft_term", alice)
+        assert answer.headers["content-encoding"] == "gzip"
+        assert 'qkms_connections{listener="metrics"} 1.0' in answer.text
+        assert "qkms_health" not in answer.text
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "fdatasync", full)
+            async with AsyncClient(node.profile(BOB)) as kms:
+                with pytest.raises(QkmsError):
+                    await kms.random_bytes(1, timeout=1)
+            await until(lambda: node.node.base.calls.failure)
+            assert "qkms_raft_term" in (await get(node, "/metrics", alice)).text
+            assert (await get(node, "/health/live", alice)).status_code == 200
+    assert not any(b"metrics/read" in file.read_bytes() for file in (tmp_path / "data/audit").glob("calls-*"))

@@ -1,0 +1,212 @@
+"""Operations for encryptors (SAEs), which call over ETSI GS QKD 014 or SKIP.
+
+Every node serves every SAE. The certificate, the patterns in [northbound] `saes` and the policy decide who is
+served. Vendor extensions: a request may make `qkms_grade` mandatory. Grade and root epoch are returned in each
+`key_extension`, and in `key_container_extension` if all keys agree. `status_extension` has the grade that a key
+drawn now would have.
+"""
+
+import re
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from qkms.access_patterns import EXTERNAL
+from qkms_node.access.trail import trail
+from qkms_node.api.caller import Caller
+from qkms_node.api.operations import Handlers, read, write
+from qkms_node.config import Config
+from qkms_node.config_quantum import NorthboundSection
+from qkms_node.errors import QkmsError
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger.patterns import any_matches
+from qkms_node.service.sae_keys import COLLECT, DRAW, ENTROPY, SaeKey, SaeKeys, pair_name
+from qkms_qkd.link import QkdKey
+from qkms_qkd.serving.supply import (
+    Delivered,
+    Demand,
+    ExtensionNotMetError,
+    RefusedError,
+    Standing,
+    StrangerError,
+    Supplied,
+    Terms,
+)
+
+GRADE = "qkms_grade"
+ALGORITHM = "QKMS"
+"""Algorithm name in SKIP's capabilities. The grade tells how a key was generated, but SKIP has no field for it."""
+GRADE_NAMES = {Grade.PQC: "PQC", Grade.QKD: "QKD", Grade.QKD_PQC: "QKD+PQC"}
+_GRADES = {name: grade for grade, name in GRADE_NAMES.items()}
+_SAE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}")
+
+
+@dataclass(frozen=True)
+class Pair:
+    """Asks for the status of two SAEs; the caller is the master."""
+
+    master: str
+    slave: str
+
+
+@dataclass(frozen=True)
+class Draw:
+    """Asks for new keys; the caller is the master."""
+
+    master: str
+    demand: Demand
+
+
+@dataclass(frozen=True)
+class Collect:
+    """Asks for drawn keys; the caller is the slave."""
+
+    master: str
+    slave: str
+    key_ids: Sequence[str]
+
+
+class SaeHandlers(Handlers):
+    """`node_names` returns the node ids and SAE ids of the members."""
+
+    def __init__(
+        self, config: Config, section: NorthboundSection, keys: SaeKeys, node_names: Callable[[], Collection[str]]
+    ) -> None:
+        self._config = config
+        self._section = section
+        self._keys = keys
+        self._node_names = node_names
+        self.identity = section.sae_identity
+        """The field of a certificate that holds the SAE id."""
+        self.terms = Terms(
+            section.size_bits,
+            section.min_size_bits,
+            section.max_size_bits,
+            section.max_waiting,
+            section.max_per_request,
+            section.max_additional_slaves,
+            frozenset({GRADE}),
+            ALGORITHM,
+        )
+
+    def accepts(self, caller: Caller, sae: str) -> bool:
+        """Whether the caller may act as the SAE that its certificate names.
+
+        Another CA cannot name a node, or anything in the cluster's trust domain.
+        """
+        if caller.principal.startswith(EXTERNAL) and (
+            sae in self._node_names() or sae.lower().startswith(f"spiffe://{self._config.tls.trust_domain}/")
+        ):
+            return False
+        return bool(caller.principal) and self._serves(sae)
+
+    @read(DRAW, name="northbound/etsi014.status")
+    def etsi014_status(self, caller: Caller, request: Pair) -> Standing:
+        """Returns as `stored` how many keys the pair may still draw: keys are created when they are drawn."""
+        self._require_others(request.master, request.slave)
+        _note_pair(request.master, request.slave)
+        room, grade = self._keys.room(caller.principal, request.master, request.slave)
+        extension = {"grade": GRADE_NAMES.get(grade) if grade else None}
+        return Standing(self._config.node.id, self._config.cluster.id, room, extension)
+
+    @write(DRAW, name="northbound/etsi014.draw")
+    async def etsi014_draw(self, caller: Caller, request: Draw) -> Delivered:
+        """Draws keys, which are held for every slave."""
+        return await self._draw(caller, request)
+
+    @write(COLLECT, name="northbound/etsi014.collect")
+    async def etsi014_collect(self, caller: Caller, request: Collect) -> Delivered:
+        """Collects keys, all or none."""
+        return await self._collect(caller, request)
+
+    @read(name="northbound/skip.capabilities")
+    def skip_capabilities(self, caller: Caller, sae: str) -> list[str]:
+        """Ids of the SAEs that policy lets the caller share keys with, and all patterns, which SKIP supports."""
+        return [
+            other
+            for other in self._section.saes
+            if "*" in other or (other != sae and self._keys.may_share(caller.principal, sae, other))
+        ]
+
+    @write(DRAW, name="northbound/skip.draw")
+    async def skip_draw(self, caller: Caller, request: Draw) -> Delivered:
+        """Draws a key."""
+        return await self._draw(caller, request)
+
+    @write(COLLECT, name="northbound/skip.collect")
+    async def skip_collect(self, caller: Caller, request: Collect) -> Delivered:
+        """Collects a key."""
+        return await self._collect(caller, request)
+
+    @read(ENTROPY, name="northbound/skip.entropy", cost=lambda size: 2 * size)
+    def skip_entropy(self, caller: Caller, size_bytes: int) -> bytes:
+        """Returns random bytes."""
+        return self._keys.entropy(caller.principal, size_bytes)
+
+    async def _draw(self, caller: Caller, request: Draw) -> Delivered:
+        master, demand = request.master, request.demand
+        self._require_others(master, *demand.slaves)
+        if len(set(demand.slaves)) != len(demand.slaves):
+            raise _refused("a slave SAE is named twice")
+        required = _required(demand)
+        _note_pair(master, demand.slaves[0])
+        with _recoded("GRADE_NOT_MET", ExtensionNotMetError.code):
+            keys = await self._keys.draw(
+                caller.principal, master, demand.slaves, demand.number, demand.size_bits, required
+            )
+        return _delivered(keys)
+
+    async def _collect(self, caller: Caller, request: Collect) -> Delivered:
+        self._require_others(request.slave, request.master)
+        _note_pair(request.master, request.slave)
+        with _recoded("SAE_KEY_NOT_NAMED", StrangerError.code):
+            keys = await self._keys.collect(caller.principal, request.master, request.slave, request.key_ids)
+        return _delivered(keys)
+
+    def _serves(self, sae: str) -> bool:
+        return _SAE_ID.fullmatch(sae) is not None and any_matches(self._section.saes, sae)
+
+    def _require_others(self, own: str, *others: str) -> None:
+        for other in others:
+            if other == own:
+                raise _refused("master and slave SAE shall differ")
+            if not self._serves(other):
+                raise _refused(f"SAE {other[:128]} is not known to cluster {self._config.cluster.id}")
+
+
+@contextmanager
+def _recoded(code: str, in_protocol: str) -> Iterator[None]:
+    """Gives an error the code that the protocols have for it, so that audit and metrics agree."""
+    try:
+        yield
+    except QkmsError as error:
+        if error.code == code:
+            error.code = in_protocol
+        raise
+
+
+def _note_pair(master: str, slave: str) -> None:
+    if (call := trail.get()) is not None:
+        call.resource = pair_name(master, slave)
+
+
+def _refused(message: str) -> QkmsError:
+    return QkmsError(RefusedError.code, message)
+
+
+def _required(demand: Demand) -> Grade | None:
+    if GRADE not in demand.mandatory:
+        return None
+    name = demand.mandatory[GRADE]
+    if not isinstance(name, str) or name not in _GRADES:
+        raise _refused(f"{GRADE} shall be one of {', '.join(sorted(_GRADES))}")
+    return _GRADES[name]
+
+
+def _delivered(keys: list[SaeKey]) -> Delivered:
+    about = [{"grade": GRADE_NAMES[key.grade], "root_epoch": key.epoch} for key in keys]
+    agree = all(each == about[0] for each in about)
+    return Delivered(
+        [Supplied(QkdKey(key.key_id, key.key), each) for key, each in zip(keys, about, strict=True)],
+        dict(about[0]) if agree else None,
+    )
