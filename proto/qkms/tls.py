@@ -39,7 +39,9 @@ _ffi: Any = Binding.ffi
 _allocate = _ffi.new_allocator(should_clear_after_alloc=False)
 
 # "*": a client sends a key share. "/": a server asks for another key share rather than take a group further right.
-_GROUPS = f"*{HYBRID_GROUP}/*X25519:P-256:X448:P-384:P-521/ffdhe2048:ffdhe3072:ffdhe4096"
+_GROUPS = f"*{HYBRID_GROUP}/*X25519:P-256:X448:P-384:P-521"
+# Some old devices fail on a ClientHello with the large hybrid key share. A server can still ask for it.
+_LEGACY_CLIENT_GROUPS = _GROUPS.removeprefix("*")
 _CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
 _LEGACY_CIPHERS = "DEFAULT:@SECLEVEL=1"
 _VERSIONS = {"1.2": SSL.TLS1_2_VERSION, "1.3": SSL.TLS1_3_VERSION}
@@ -48,7 +50,7 @@ _VERIFY = {
     "optional": SSL.VERIFY_PEER,
     "none": SSL.VERIFY_NONE,
 }
-_OPTIONS = SSL.OP_NO_TICKET | SSL.OP_NO_RENEGOTIATION | SSL.OP_NO_COMPRESSION | SSL.OP_CIPHER_SERVER_PREFERENCE
+_OPTIONS = SSL.OP_NO_TICKET | SSL.OP_NO_COMPRESSION | SSL.OP_CIPHER_SERVER_PREFERENCE
 _ENCRYPTED = re.compile(rb"BEGIN ENCRYPTED |Proc-Type: *4, *ENCRYPTED")
 _RECORD_BYTES = 16384
 _BUFFER_BYTES = _RECORD_BYTES + 512
@@ -131,7 +133,8 @@ def server_context(
     exchange, CBC with SHA-1, and RSA keys of 1024 bits. `partial_chain`: every certificate in `cas` is a trust
     anchor, not only the self-signed ones.
     """
-    context = _configure(minimum_version, _LEGACY_CIPHERS if legacy_ciphers else _CIPHERS, require_hybrid)
+    context = _configure(minimum_version, _LEGACY_CIPHERS if legacy_ciphers else _CIPHERS, require_hybrid, _GROUPS)
+    context.set_options(SSL.OP_NO_RENEGOTIATION)  # clients allow it: some servers ask for certificates that way
     context.set_verify(_VERIFY[client_certificates])
     if names := [name.encode() for name in alpn]:
         context.set_alpn_select_callback(
@@ -154,7 +157,8 @@ def client_context(
     partial_chain: bool = False,
 ) -> Context:
     """Builds the context of a client; see `server_context`. Raises TlsFilesError."""
-    context = _configure(minimum_version, _LEGACY_CIPHERS if legacy_ciphers else _CIPHERS, require_hybrid)
+    ciphers, groups = (_LEGACY_CIPHERS, _LEGACY_CLIENT_GROUPS) if legacy_ciphers else (_CIPHERS, _GROUPS)
+    context = _configure(minimum_version, ciphers, require_hybrid, groups)
     context.set_verify(SSL.VERIFY_PEER)
     if alpn:
         context.set_alpn_protos([name.encode() for name in alpn])
@@ -170,7 +174,7 @@ def unverified_context(
 
     Send nothing over it. Raises TlsFilesError.
     """
-    context = _configure("1.2", "ALL:!aNULL:@SECLEVEL=0", require_hybrid=False)
+    context = _configure("1.2", "ALL:!aNULL:@SECLEVEL=0", require_hybrid=False, groups=_GROUPS)
     context.set_min_proto_version(0)
     if alpn:
         context.set_alpn_protos([name.encode() for name in alpn])
@@ -333,14 +337,14 @@ def _encode_host(host: str) -> bytes:
     raise TlsError(f"{host!r} is not a valid host name")
 
 
-def _configure(minimum_version: Version, ciphers: str, require_hybrid: bool) -> SSL.Context:
+def _configure(minimum_version: Version, ciphers: str, require_hybrid: bool, groups: str) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
     context.set_min_proto_version(_VERSIONS["1.3" if require_hybrid else minimum_version])
     context.set_options(_OPTIONS)
     context.clear_mode(_lib.SSL_MODE_ENABLE_PARTIAL_WRITE)
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
     context.set_cipher_list(ciphers.encode())
-    if not _lib.SSL_CTX_set1_curves_list(context._context, (HYBRID_GROUP if require_hybrid else _GROUPS).encode()):
+    if not _lib.SSL_CTX_set1_curves_list(context._context, (HYBRID_GROUP if require_hybrid else groups).encode()):
         _lib.ERR_clear_error()
         raise TlsFilesError(
             f"the package cryptography was built with an OpenSSL without {HYBRID_GROUP}; install its wheel"

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from OpenSSL import SSL
 
 from qkms import tls
 from qkms.programs.pem import PemText
@@ -341,3 +342,33 @@ def test_reloader_keeps_the_previous_files_and_reports_once(tmp_path):
     replace(OLD_ROOT.pem.content)
     assert first.verify([GOOD.der])
     assert not reloader.get_current().verify([GOOD.der])
+
+
+def test_legacy_client_sends_a_small_hello_and_still_gets_the_hybrid_group():
+    client = dial(legacy_ciphers=True)
+    client.receive(b"")
+    assert len(client.drain()) < 1000
+    assert connect(dial(legacy_ciphers=True), serve())[0].group == tls.HYBRID_GROUP
+
+
+def test_server_refuses_renegotiation():
+    context = tls.server_context([ROOT.pem], GOOD.pem, GOOD.private)
+    context.openssl.set_max_proto_version(SSL.TLS1_2_VERSION)
+    client, server = connect(dial(), tls.Session(context))
+    assert client._connection.renegotiate()
+    with pytest.raises(tls.TlsError, match="no renegotiation"):
+        connect(client, server)
+
+
+def test_client_follows_a_server_that_asks_for_its_certificate_by_renegotiation(monkeypatch):
+    monkeypatch.setattr(SSL, "OP_NO_RENEGOTIATION", 0)
+    context = tls.server_context([ROOT.pem], GOOD.pem, GOOD.private, client_certificates="none")
+    monkeypatch.undo()
+    context.openssl.set_max_proto_version(SSL.TLS1_2_VERSION)
+    client, server = connect(dial(), tls.Session(context))
+    server._connection.set_verify(SSL.VERIFY_PEER)
+    assert server._connection.renegotiate()
+    server._connection.do_handshake()
+    connect(client, server)
+    assert server.peer.leaf == GOOD.certificate
+    assert client.receive(server.send(b"key")) == b"key"
