@@ -326,7 +326,8 @@ class Session:
         code = _lib.SSL_get_verify_result(self._ssl)
         if code == _lib.X509_V_OK or self._connection.get_verify_mode() == SSL.VERIFY_NONE:
             return TlsError(reason)
-        return TlsError(f"{reason}: {_ffi.string(_lib.X509_verify_cert_error_string(code)).decode()}", code)
+        verdict = _ffi.string(_lib.X509_verify_cert_error_string(code)).decode()
+        return TlsError(f"certificate verify failed: {verdict}", code)
 
 
 def _encode_host(host: str) -> bytes:

@@ -63,9 +63,7 @@ async def listening(
         await runner.cleanup()
 
 
-def link_to(
-    port: int, ca: Path, sae: Pair, kme_identity: str | None = None, *, old_ciphers: bool = False
-) -> Etsi014Link:
+def link_to(port: int, ca: Path, sae: Pair, kme_identity: str | None = None, **options: bool) -> Etsi014Link:
     """Opens a link to the KME; the caller closes it."""
     return Etsi014Link(
         kme_id="kme-x",
@@ -77,5 +75,5 @@ def link_to(
         private_key=sae.private_key,
         timeout_s=patient(10.0),
         kme_identity=kme_identity,
-        old_ciphers=old_ciphers,
+        **options,
     )

@@ -1,13 +1,16 @@
 """A KME with a vendor's certificate is identified by any name in it, and by nothing else."""
 
+import hashlib
 import re
+import ssl
 from collections.abc import Callable
 from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
 
 from purchased_kme import link_to, listening
 from qkms_qkd.errors import LinkError
@@ -41,8 +44,8 @@ def device(vendor: Vendor) -> Pair:
     return vendor.issue("KMS A", *NAMES)
 
 
-async def refusal(port: int, ca: Path, sae: Pair, identity: str | None = None) -> str:
-    link = link_to(port, ca, sae, identity)
+async def refusal(port: int, ca: Path, sae: Pair, identity: str | None = None, **options: bool) -> str:
+    link = link_to(port, ca, sae, identity, **options)
     with pytest.raises(LinkError) as caught:
         await link.status()
     await link.close()
@@ -174,3 +177,24 @@ async def test_a_ca_that_did_not_issue_the_certificate(
     async with listening(vendor, device) as port:
         told = await refusal(port, Vendor(tmp_path, "Another").ca, sae, "cn:KMS A")
     assert re.search("local issuer certificate|self-signed certificate in certificate chain", told)
+
+
+async def test_require_hybrid_refuses_a_classical_kme_and_says_so(vendor, sae):
+    async with listening(vendor, vendor.issue("KMS C", HOST), ciphers="ECDHE+AESGCM") as port:
+        assert "does not support X25519MLKEM768" in await refusal(port, vendor.ca, sae, require_hybrid=True)
+
+
+async def test_certificate_that_only_openssl_can_read_is_accepted(vendor, sae):
+    device = vendor.issue("KMS_7")
+    signed = device.content.tbs_certificate_bytes
+    sloppy = signed.replace(b"\x0c\x05KMS_7", b"\x13\x05KMS_7")  # an underscore in a PrintableString
+    der = device.content.public_bytes(serialization.Encoding.DER).replace(signed, sloppy)
+    der = der.replace(device.content.signature, vendor._key.sign(sloppy, PKCS1v15(), hashes.SHA256()))
+    with pytest.raises(ValueError, match="error parsing"):
+        x509.load_der_x509_certificate(der).subject.rfc4514_string()
+    device.certificate.write_text(ssl.DER_cert_to_PEM_cert(der))
+    async with listening(vendor, device) as port:
+        for identity in ("cn:KMS_7", f"sha256:{hashlib.sha256(der).hexdigest()}"):
+            link = link_to(port, vendor.ca, sae, identity)
+            assert (await link.status()).stored_key_count == 5
+            await link.close()
