@@ -307,7 +307,6 @@ class NodeStatus:
     cluster_version: int = 0
     signs: bool = False
     header: Header | None = field(default=None, compare=False, repr=False)
-    classical_listeners: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -173,8 +173,6 @@ def _check(path: Path, config: Config) -> None:
         sys.exit(2)
     for warning in check_command.warnings(config):
         print(f"qkms-node: {path}: warning: {warning}", file=sys.stderr)
-    for note in check_command.notes(config):
-        print(f"{path}: note: {note}")
     print(f"{path}: valid; node {config.node.id} of cluster {config.cluster.id}")
 
 

@@ -6,7 +6,6 @@ Errors would stop the node or cut it off from the others. Warnings may be intend
 import errno
 import os
 import socket
-import ssl
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -20,12 +19,12 @@ from qkms.programs.leaf import host_names
 from qkms.programs.pem import read_pem
 from qkms.programs.pem_pair import PairInvalid, check_pair
 from qkms.programs.secret_files import exposure
-from qkms.tls import TlsFilesError
+from qkms.tls import TlsError, TlsFilesError
 from qkms_node import tls_files
 from qkms_node.access.rule_warnings import check_configured
 from qkms_node.ca import CaUnusable, SigningCa
 from qkms_node.config import Config
-from qkms_node.config_listeners import ListenerSettings, list_classical, list_listeners, list_own_listeners
+from qkms_node.config_listeners import ListenerSettings, list_listeners, list_own_listeners
 from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.xks.credentials import Credentials
@@ -105,12 +104,6 @@ def warnings(config: Config) -> Iterator[str]:
     yield from _port_warnings(config)
 
 
-def notes(config: Config) -> Iterator[str]:
-    """Yields limits of this machine that no setting can lift."""
-    if classical := list_classical(config):
-        yield f"{', '.join(classical)}: TLS is not post-quantum with {ssl.OPENSSL_VERSION}; it needs OpenSSL 3.5"
-
-
 def _certificate_errors(config: Config) -> Iterator[str]:
     tls = config.tls
     try:
@@ -119,7 +112,7 @@ def _certificate_errors(config: Config) -> Iterator[str]:
     except tls_files.TlsFilesInvalid as error:
         yield f"tls: {error}"
         return
-    except (ssl.SSLError, TlsFilesError) as error:
+    except (TlsError, TlsFilesError) as error:
         yield f"tls.certificate: other nodes would refuse {tls.certificate} under {tls.ca}: {error}"
         return
     try:

@@ -8,7 +8,6 @@ from qkms.tls import ClientCertificates, Context, server_context
 from qkms_node.access.identity import ExternalNames
 from qkms_node.config import Config
 from qkms_node.config_tls import ListenerTls
-from qkms_qkd.tls import hybrid_group_available
 
 IDLE_S = {"crypto": 3_600.0, "vault": 120.0, "xks": 120.0, "kmip": 600.0, "etsi014": 3_600.0, "skip": 3_600.0}
 METRICS_IDLE_S = 120.0
@@ -103,11 +102,6 @@ def list_listeners(config: Config) -> Iterator[tuple[str, str]]:
         yield "enrol.listen", config.enrol.listen
     for settings in list_own_listeners(config).values():
         yield settings.field, settings.address
-
-
-def list_classical(config: Config) -> list[str]:
-    """Returns the fields of the listeners whose TLS cannot negotiate X25519MLKEM768 on this machine."""
-    return [] if hybrid_group_available() else ["raft.listen"]
 
 
 def _build_tls(config: Config, name: str, section: ListenerTls) -> TlsSettings:

@@ -3,7 +3,6 @@
 A client's CA file may hold the peer's own certificate instead. Then only that certificate is trusted.
 """
 
-import ssl
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -23,11 +22,6 @@ class TlsFiles:
     ca: Path
     certificate: Path
     private_key: Path
-
-
-def hybrid_group_available() -> bool:
-    """Whether the listeners that still use `ssl` offer X25519MLKEM768."""
-    return ssl.OPENSSL_VERSION_INFO >= (3, 5)
 
 
 def client_context(

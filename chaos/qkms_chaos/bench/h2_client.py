@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import hpack
 
-from qkms.programs.pem import load_tls
+from qkms.programs.pem import as_file
 from qkms_client import Profile
 from qkms_node.frontends.http2 import frames as h2
 from qkms_node.frontends.http2.sending import message
@@ -91,7 +91,9 @@ def headers(method: str) -> bytes:
 def tls_of(profile: Profile) -> ssl.SSLContext:
     """TLS as this profile's client."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    load_tls(context, profile.ca, profile.certificate, profile.private_key)
+    with as_file(profile.ca) as ca, as_file(profile.certificate) as own, as_file(profile.private_key) as key:
+        context.load_verify_locations(ca)
+        context.load_cert_chain(own, key)
     context.set_alpn_protocols(["h2"])
     return context
 

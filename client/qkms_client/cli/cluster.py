@@ -45,9 +45,6 @@ def status(settings: Settings) -> None:
     else:
         columns = ("node", "version", "role", "term", "revision", "digest", "root", "grade", "keys", "note")
         click.echo(table(columns, [_status_row(node, answer) for node, answer in answers.items()]))
-        for node, answer in answers.items():
-            if isinstance(answer, NodeStatus) and answer.classical_listeners:
-                click.echo(f"{node}: TLS is not post-quantum at {', '.join(answer.classical_listeners)}")
     if leaders:
         click.echo(
             f"qkms: these nodes form separate clusters, led by {' and '.join(leaders)}. Stop the clients of the "

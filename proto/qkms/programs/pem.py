@@ -5,7 +5,6 @@ comment, indentation, or files that were concatenated without a line break.
 """
 
 import os
-import ssl
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -49,16 +48,9 @@ def read_pem(source: PemSource) -> bytes:
     return normalize_pem(source.read_bytes())
 
 
-def load_tls(context: ssl.SSLContext, ca: PemSource, certificate: PemSource, private_key: PemSource) -> None:
-    """Makes `context` trust `ca` and present `certificate`. Raises OSError, which includes ssl.SSLError."""
-    with as_file(ca) as ca_file, as_file(certificate) as certificate_file, as_file(private_key) as key_file:
-        context.load_verify_locations(ca_file)
-        context.load_cert_chain(certificate_file, key_file, _refuse_passphrase)
-
-
 @contextmanager
 def as_file(source: PemSource) -> Iterator[Path]:
-    """Yields a file with the normalized content, because `ssl` loads keys only from files."""
+    """Yields a file with the normalized content, because OpenSSL's loaders take paths."""
     content = source.read_bytes()
     normalized = normalize_pem(content)
     if isinstance(source, Path) and normalized == content:
@@ -76,8 +68,3 @@ def _open_anonymous_file() -> IO[bytes]:
         return os.fdopen(os.memfd_create("pem"), "w+b")
     memory = Path("/dev/shm")  # noqa: S108
     return tempfile.TemporaryFile(dir=memory if memory.is_dir() else None)
-
-
-def _refuse_passphrase() -> str:
-    """Without this callback, OpenSSL asks for a passphrase on the terminal and waits."""
-    raise OSError("the private key is encrypted; write it without a passphrase, mode 0600")

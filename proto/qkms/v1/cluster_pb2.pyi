@@ -256,7 +256,6 @@ class NodeStatus(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     ENROL_ADDRESS_FIELD_NUMBER: _builtins.int
     CRYPTO_ADDRESS_FIELD_NUMBER: _builtins.int
-    CLASSICAL_LISTENERS_FIELD_NUMBER: _builtins.int
     SIGNS_FIELD_NUMBER: _builtins.int
     AUDIT_FIELD_NUMBER: _builtins.int
     SEAL_FIELD_NUMBER: _builtins.int
@@ -305,10 +304,6 @@ class NodeStatus(_message.Message):
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
-    def classical_listeners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Listeners whose TLS is not post-quantum, by their fields in node.toml."""
-
-    @_builtins.property
     def seal(self) -> Global___SealStatus: ...
     @_builtins.property
     def epoch_uses(self) -> _containers.RepeatedCompositeFieldContainer[Global___EpochUse]:
@@ -337,7 +332,6 @@ class NodeStatus(_message.Message):
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         enrol_address: _builtins.str = ...,
         crypto_address: _builtins.str = ...,
-        classical_listeners: _abc.Iterable[_builtins.str] | None = ...,
         signs: _builtins.bool = ...,
         audit: _builtins.str = ...,
         seal: Global___SealStatus | None = ...,
@@ -346,7 +340,7 @@ class NodeStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["certificate_expire_time", b"certificate_expire_time", "root", b"root", "seal", b"seal", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "certificate_expire_time", b"certificate_expire_time", "classical_listeners", b"classical_listeners", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

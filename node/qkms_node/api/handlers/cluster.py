@@ -8,7 +8,6 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.mapping import timestamp
 from qkms_node.api.handlers.roots import BackupMethods, RecoveryMethods, SealMethods, seal_status
 from qkms_node.api.operations import Audited, Handlers, read, write
-from qkms_node.config_listeners import list_classical
 from qkms_node.ledger.commands import AddMember
 from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.restore import Restore
@@ -76,7 +75,6 @@ class ClusterHandlers(SealMethods, RecoveryMethods, BackupMethods):
             certificate_expire_time=timestamp(view.certificate_expire_ms),
             enrol_address=view.enrol_address,
             crypto_address=config.rpc.crypto_listen or "",
-            classical_listeners=list_classical(config),
             signs=view.signs,
         )
         if view.root is not None:
