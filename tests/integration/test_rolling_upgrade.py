@@ -28,7 +28,8 @@ def test_a_cluster_is_upgraded_under_load(make_world: MakeWorld, tmp_path: Path)
             process.command = released.command_of(python, process)
 
     # The configuration has only what the older release knows.
-    with make_world(prepared=as_released, overrides={"node": {"integrations": None}}) as world:
+    known = {"integrations": None, "rpc": {"crypto_listen": None}}
+    with make_world(prepared=as_released, overrides={"node": known}) as world:
         cluster, kms = world.cluster, world.payments
         world.observer.wait_root(1)
         profile = cluster.layout.service_profile("payments")

@@ -128,14 +128,16 @@ class TokenTable(Tally[str, TokenRecord]):
     """Counts access tokens by principal and kind, and orders them by expiry.
 
     `by_expiry`: (expire_ms, token_id) of all tokens, ascending. `logins`: the same for each principal's logins.
+    `by_logins`: (number of logins, principal), ascending.
     """
 
-    __slots__ = ("by_expiry", "logins")
+    __slots__ = ("by_expiry", "by_logins", "logins")
 
     def __init__(self) -> None:
         super().__init__(principal=lambda _, token: token.principal, login=lambda _, token: token.is_login)
         self.by_expiry: list[tuple[int, str]] = []
         self.logins: dict[str, list[tuple[int, str]]] = {}
+        self.by_logins: list[tuple[int, str]] = []
 
     def _count_in(self, key: str, value: TokenRecord) -> None:
         super()._count_in(key, value)
@@ -143,6 +145,7 @@ class TokenTable(Tally[str, TokenRecord]):
         insort(self.by_expiry, entry)
         if value.is_login:
             insort(self.logins.setdefault(value.principal, []), entry)
+            self._rank(value.principal, +1)
 
     def _forget(self, key: str) -> None:
         super()._forget(key)
@@ -154,8 +157,16 @@ class TokenTable(Tally[str, TokenRecord]):
         if old.is_login:
             own = self.logins[old.principal]
             del own[bisect_left(own, entry)]
-            if not own:
-                del self.logins[old.principal]
+            self._rank(old.principal, -1)
+
+    def _rank(self, principal: str, change: int) -> None:
+        count = len(self.logins[principal])
+        if count - change:
+            del self.by_logins[bisect_left(self.by_logins, (count - change, principal))]
+        if count:
+            insort(self.by_logins, (count, principal))
+        else:
+            del self.logins[principal]
 
 
 def tenant_of(key_id: str) -> str:

@@ -113,7 +113,7 @@ def _make_room(state: State, principal: str) -> None:
     if len(logins.get(principal, ())) < MAX_TOKENS_OF_ONE:
         if state.tokens.counts["login"][True] < MAX_TOKENS:
             return
-        _, principal = max(zip(map(len, logins.values()), logins, strict=True))
+        _, principal = state.tokens.by_logins[-1]
     _, token_id = logins[principal][0]
     del state.tokens[token_id]
     record_eviction(state, token_id)

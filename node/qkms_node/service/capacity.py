@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from qkms_node.config_sections import LimitsSection
 from qkms_node.errors import QkmsError
+from qkms_node.kmip_labels import DEACTIVATED
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.cluster_version import cluster_version
 from qkms_node.ledger.state import State
@@ -59,8 +60,8 @@ class Capacity:
         # Only withdrawals, logins and renewals are forgotten, and those schedule nothing.
         if not isinstance(command, c.Asked) or command.request.forget:
             return command
-        request, withdraws = command.request, _withdraws(command)
         with self._store.view() as state:
+            request, withdraws = command.request, _withdraws(state, command)
             for name in ("max_requests",) if withdraws else _GROWING:
                 counted, advice = _GROWING[name]
                 problem = isinstance(command, counted) and self._problem(state, name, request.principal)
@@ -112,9 +113,12 @@ def _held(state: State, name: str) -> int:
             return len(state.due)
 
 
-def _withdraws(command: c.Asked) -> bool:
+def _withdraws(state: State, command: c.Asked) -> bool:
     if not isinstance(command, c.UpdateKey):
         return isinstance(command, _WITHDRAWALS)
+    key, labels = state.keys.get(command.key_id), command.changes.labels or {}
+    if key is not None and labels.keys() - key.labels.keys() == {DEACTIVATED}:  # KMIP's Revoke
+        return command.changes == c.KeyChanges(labels=labels)
     # An update of nothing but the settings that can restrict the use of a key.
     restrictions = dict.fromkeys(("min_decrypt", "min_encrypt", "allow_leases", "allow_compromised_decrypt"))
     return replace(command.changes, **restrictions) == c.KeyChanges()

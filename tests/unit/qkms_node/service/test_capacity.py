@@ -120,6 +120,7 @@ async def test_withdrawals_work_in_a_full_ledger_and_take_no_room() -> None:
         c.RevokeToken(request(), "t"),
         c.UpdateKey(request(), KEY, c.KeyChanges(min_decrypt=1)),
         c.DeactivateVersion(request(), KEY, 1),
+        c.UpdateKey(request(), KEY, c.KeyChanges(labels={"kmip-deactivated": "1"})),
         c.DisableVersion(request(), KEY, 1),
         c.CompromiseVersion(request(), KEY, 1, ""),
         c.DisableKey(request(), KEY),
@@ -127,6 +128,7 @@ async def test_withdrawals_work_in_a_full_ledger_and_take_no_room() -> None:
         assert (await world.proposer.effect(command)).changed, command
     assert world.used("max_requests") == 20
     await world.flood(lambda _: c.UpdateKey(request(), KEY, c.KeyChanges(min_decrypt=1, rotation_period_ms=5)))
+    await world.flood(lambda _: c.UpdateKey(request(), KEY, c.KeyChanges(labels={})))
 
 
 @pytest.mark.parametrize("version", [5, 6])
