@@ -1,17 +1,17 @@
 """Tells whether the CA behind a login token is still in its CA file."""
 
 import hashlib
+import re
+import ssl
 import time
 from pathlib import Path
 
-from cryptography import x509
-from cryptography.hazmat.primitives.serialization import Encoding
-
-from qkms.certificates import UNREADABLE
 from qkms.programs.files import stamp
 from qkms.programs.pem import read_pem
 
 RECHECK_S = 0.5
+# Not parsed as X.509: OpenSSL trusts some certificates that a stricter parser refuses.
+_CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
 
 class TrustedCas:
@@ -35,11 +35,9 @@ class TrustedCas:
         if seen == self._stamp:
             return
         try:
-            certificates = x509.load_pem_x509_certificates(read_pem(self._path))
-        except (OSError, *UNREADABLE):
+            blocks = _CERTIFICATE.findall(read_pem(self._path).decode("ascii", "replace"))
+            found = frozenset(hashlib.sha256(ssl.PEM_cert_to_DER_cert(block)).hexdigest() for block in blocks)
+        except (OSError, ValueError):
             self._stamp, self._fingerprints = None, frozenset()  # try again: the error may be temporary
-            return
-        self._stamp = seen
-        self._fingerprints = frozenset(
-            hashlib.sha256(one.public_bytes(Encoding.DER)).hexdigest() for one in certificates
-        )
+        else:
+            self._stamp, self._fingerprints = seen, found
