@@ -61,4 +61,5 @@ class KeyUseCases:
     ) -> T:
         """Returns `function(*arguments)`, an operation of a version; slow ones wait in the work queue."""
         start = partial(self._work.compute, principal, used.scheme.cost_ms(operation), function, *arguments)
-        return wait_for((operation, used.version.version), start, is_work=True)
+        # A rewrap wipes the material of a queued job, so the call then queues a new one.
+        return wait_for((operation, used.version.wrapped), start, is_work=True)
