@@ -7,6 +7,7 @@ import errno
 import os
 import socket
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -97,8 +98,9 @@ def warnings(config: Config) -> Iterator[str]:
         yield f"audit.archive_dir: {archive} is no folder that this user can write; create it, or mount its disk"
     yield from check_configured(config.access.rules, config.access.admin)
     yield from find_kme_warnings(config)
-    if config.integrations.xks is not None and not Credentials(config.integrations.xks.credentials_file):
-        yield "integrations.xks.credentials_file: has no credentials, so every request of AWS is refused"
+    with suppress(QkmsError):  # `errors` reports it
+        if config.integrations.xks is not None and not Credentials(config.integrations.xks.credentials_file):
+            yield "integrations.xks.credentials_file: has no credentials, so every request of AWS is refused"
     for listener in list_own_listeners(config).values():
         yield from _listener_warnings(config, listener)
     yield from _port_warnings(config)

@@ -10,6 +10,7 @@ from qkms.programs.folders import held_folder
 from qkms_chaos.cluster.ports import free_ports
 from qkms_node.check_command import errors, warnings
 from qkms_node.config import Config, load
+from qkms_node.config_fields import ConfigError
 from qkms_node.founding import Founder, Plan, found
 
 
@@ -119,3 +120,34 @@ credentials_file = "aws.toml"
             "integrations.xks.credentials_file",
         ]
         assert any(problem.startswith("integrations.kmip.listen") for problem in warnings(config))
+
+
+def with_section(home: Path, section: str, fields: str) -> Config:
+    return changed(home, "[access]", f'[{section}]\nlisten = "127.0.0.1:0"\n{fields}\n\n[access]')
+
+
+def test_a_client_ca_is_checked(home: Path) -> None:
+    config, file = with_section(home, "integrations.kmip", 'client_ca = "vendor.pem"'), home / "vendor.pem"
+    assert "integrations.kmip.client_ca" in "".join(errors(config))
+    file.write_text("no certificate")
+    assert "vendor.pem" in "".join(errors(config))
+    file.write_text("")
+    assert (list(errors(config)), "vendor.pem is empty" in "".join(warnings(config))) == ([], True)
+    file.write_bytes(config.tls.ca.read_bytes())
+    assert (list(errors(config)), list(warnings(config))) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("section", "fields", "refused"),
+    [
+        ("integrations.kmip", 'client_names = ["a"]', "client_names: needs client_ca"),
+        ("integrations.vault", "legacy_ciphers = true\nrequire_hybrid = true", "cannot be combined"),
+        ("northbound.skip", 'certificate = "a"\n[northbound]\nsaes = ["*"]', "give both or neither"),
+        ("northbound.skip", 'client_ca = "a"\n[northbound]\nsaes = ["*"]', "client_names: is required"),
+    ],
+)
+def test_tls_fields_that_would_have_no_effect_are_refused(
+    home: Path, section: str, fields: str, refused: str
+) -> None:
+    with pytest.raises(ConfigError, match=refused):
+        with_section(home, section, fields)

@@ -1,0 +1,207 @@
+"""The listener: who calls, which connections stay, and what happens when certificates and CAs change."""
+
+import asyncio
+import hashlib
+import select
+import socket
+import ssl
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from structlog.testing import capture_logs
+
+from listening import is_closed, listening, until
+from qkms import tls
+from qkms_chaos.cluster.waits import patient
+from qkms_node.access.identity import ExternalNames
+from qkms_node.frontends import connection, connection_limit, listener
+from qkms_node.frontends.connection import Served
+from qkms_node.frontends.connection_limit import ConnectionLimit
+from qkms_node.pki import Authority, Identity
+
+DROPPED = "qkms_connections_dropped_total"
+
+
+class Echo(Served):
+    callers = []
+
+    def connection_made(self, transport):
+        self.transport = transport
+        self.callers.append(transport.get_extra_info("caller"))
+
+    def data_received(self, data):
+        self.transport.write(data)
+
+    def drain(self):
+        self.transport.close()
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    monkeypatch.setattr(listener, "SWEEP_S", 0.02)
+    Echo.callers.clear()
+
+
+async def echoes(streams):
+    reader, writer = streams
+    writer.write(b"x")
+    return not await is_closed(reader)
+
+
+async def opened(served, name, authority=None):
+    streams = await served.connect(served.client(name, authority))
+    assert await echoes(streams)
+    return streams
+
+
+async def shake_hands(served, name):
+    """Connects with the hybrid group, which `ssl` may lack, and sends a byte with the last handshake message."""
+    files = served.authority.issue(Identity("service", name))
+    session = tls.Session(tls.client_context([files.ca], files.certificate, files.private_key), "127.0.0.1")
+    reader, writer = await served.connect()
+    session.receive(b"")
+    while not session.established:
+        writer.write(session.drain())
+        session.receive(await reader.read(65_536))
+    writer.write(session.drain() + session.send(b"x"))
+    assert session.receive(await reader.read(65_536)) == b"x"
+
+
+async def test_caller_comes_from_the_certificate(tmp_path):
+    async with listening(tmp_path, Echo) as served:
+        end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=60)
+        served.authority.issue(Identity("service", "alice"), not_after=end)
+        await shake_hands(served, "alice")
+        assert served.metric("qkms_tls_handshakes_total", group=tls.HYBRID_GROUP) == 1
+    [caller] = Echo.callers
+    anchor = hashlib.sha256(ssl.PEM_cert_to_DER_cert(served.ca.read_text())).hexdigest()
+    assert (caller.listener, caller.principal) == ("test", Identity("service", "alice").uri)
+    assert (caller.expires_s, caller.issuer, caller.tls_group) == (end.timestamp(), anchor, tls.HYBRID_GROUP)
+
+
+async def test_hybrid_group_can_be_required(tmp_path):
+    async with listening(tmp_path, Echo, require_hybrid=True) as served:
+        await shake_hands(served, "alice")
+        classical = served.client("alice")
+        classical.set_ecdh_curve("prime256v1")
+        with pytest.raises(ssl.SSLError):
+            await served.connect(classical)
+
+
+async def test_silent_connections_make_room_oldest_first(tmp_path):
+    async with listening(tmp_path, Echo, limit=8) as served:
+        known = await opened(served, "alice")
+        silent = [await served.connect() for _ in range(30)]
+        assert await echoes(known)
+        await opened(served, "bob")
+        assert (served.metric("qkms_connections"), served.metric(DROPPED, reason="full")) == (8, 24)
+        assert all([await is_closed(reader) for reader, _ in silent[:24]])
+        assert served.metric("qkms_tls_handshake_failures_total") == 0
+
+
+def test_flood_at_one_listener_spares_the_handshakes_at_another(monkeypatch):
+    monkeypatch.setattr(connection_limit, "MAX_UNAUTHENTICATED", 4)
+    limit = ConnectionLimit(1_000)
+    assert limit.add("kmip", "handshake") is None
+    surplus = []
+    for number in range(10):
+        if (oldest := limit.add("vault", number)) is not None:
+            limit.remove("vault", oldest)
+            surplus.append(oldest)
+    assert surplus == list(range(7))
+
+
+async def test_one_principal_gets_three_quarters(tmp_path):
+    async with listening(tmp_path, Echo, limit=4) as served:
+        first, *_ = [await opened(served, "alice") for _ in range(3)]
+        assert not await echoes(await served.connect(served.client("alice")))
+        assert served.metric(DROPPED, reason="share") == 1
+        await opened(served, "bob")
+        assert await is_closed((await served.connect())[0]), "nothing can make room"
+        first[1].transport.abort()
+        await until(lambda: served.metric("qkms_connections") == 3)
+        await opened(served, "alice")
+
+
+async def test_handshakes_and_idle_connections_time_out(tmp_path, monkeypatch):
+    async with listening(tmp_path, Echo, idle_s=0.5) as served:
+        reader, _ = await served.connect(served.client("alice"))
+        assert await is_closed(reader)
+        assert served.metric(DROPPED, reason="idle") == 1
+    monkeypatch.setattr(connection, "HANDSHAKE_S", 0.05)
+    async with listening(tmp_path, Echo) as served:
+        assert await is_closed((await served.connect())[0])
+        assert served.metric(DROPPED, reason="timeout") == 1
+
+
+async def test_handshakes_take_turns_with_other_work(tmp_path, monkeypatch):
+    monkeypatch.setattr(listener, "HANDSHAKES_PER_TURN_S", 0.0)
+    async with listening(tmp_path, Echo) as served:
+        session = tls.Session(tls.client_context([served.ca]))
+        session.receive(b"")
+        hello = session.drain()
+        peers = [socket.create_connection(("127.0.0.1", served.port)) for _ in range(20)]
+        await until(lambda: served.metric("qkms_connections") == 20)
+        for peer in peers:
+            peer.sendall(hello)
+            peer.setblocking(False)
+        turns = 0
+        while peers:
+            turns += 1
+            await asyncio.sleep(0)
+            for peer in select.select(peers, [], [], 0)[0]:
+                peers.remove(peer)
+                peer.close()
+    assert turns >= 20
+
+
+async def test_removing_a_ca_closes_its_connections(tmp_path):
+    async with listening(tmp_path, Echo) as served:
+        own, other = served.ca.read_bytes(), Authority(tmp_path / "other", "other CA")
+        served.ca.write_bytes(own + other.certificate_path.read_bytes())
+        staying, leaving = await opened(served, "alice"), await opened(served, "bob", other)
+        served.ca.write_bytes(b"damaged")
+        assert await echoes(await opened(served, "bob", other)), "the previous file stays in force"
+        served.ca.write_bytes(own)
+        assert await is_closed(leaving[0])
+        assert await echoes(staying)
+        assert not await echoes(await served.connect(served.client("bob", other)))
+
+
+@pytest.mark.parametrize("removed", [False, True])
+async def test_last_client_ca_can_be_withdrawn(tmp_path, removed):
+    async with listening(tmp_path, Echo, external=ExternalNames("test", "cn", ("*",))) as served:
+        reader, _ = await opened(served, "alice")
+        served.ca.unlink() if removed else served.ca.write_text("")
+        assert await is_closed(reader)
+        assert not await echoes(await served.connect(served.client("alice")))
+
+
+async def test_expiry_closes_an_idle_connection(tmp_path, monkeypatch):
+    async with listening(tmp_path, Echo) as served:
+        monkeypatch.setattr(listener, "EXPIRED_S", 0.0)
+        staying, context = await opened(served, "bob"), served.client()
+        end = datetime.now(UTC) + timedelta(seconds=1 + patient(0.5))
+        files = served.authority.issue(Identity("service", "alice"), not_after=end)
+        context.load_cert_chain(files.certificate, files.private_key)
+        expiring = await served.connect(context)
+        assert await echoes(expiring)
+        assert await is_closed(expiring[0])
+        assert await echoes(staying)
+        assert served.metric(DROPPED, reason="expired") == 1
+
+
+async def test_failed_handshakes_are_logged_at_a_limited_rate(tmp_path, monkeypatch):
+    monkeypatch.setattr(listener, "LOG_WINDOW_S", 3_600)
+    async with listening(tmp_path, Echo) as served:
+        with capture_logs() as logged:
+            assert not await echoes(await served.connect(served.client("bob", Authority(tmp_path / "b", "b"))))
+            for _ in range(30):
+                reader, writer = await served.connect()
+                writer.write(b"GET / HTTP/1.1\r\n\r\n")
+                await reader.read()
+        assert served.metric("qkms_tls_handshake_failures_total") == 31
+    assert [line["event"] for line in logged] == ["listener.handshake_failed"] * listener.MAX_LOGGED
+    assert (logged[0]["listener"], logged[0]["peer"].partition(":")[0]) == ("test", "127.0.0.1")
+    assert "unable to get local issuer certificate" in logged[0]["reason"]
+    assert logged[1]["reason"] == "http request"
