@@ -117,7 +117,7 @@ groups:
 
       - alert: QkmsCertificateExpires
         # Nodes renew their own certificates earlier, when a third of the 90 days is left.
-        expr: qkms_certificate_expiry_timestamp_seconds{certificate=~"node|kme"} - time() < 14 * 86400
+        expr: qkms_certificate_expiry_timestamp_seconds{certificate!~"ca|.+_ca"} - time() < 14 * 86400
         for: 1h
         labels: {severity: critical}
         annotations:
@@ -125,7 +125,7 @@ groups:
           runbook: "qkms status; docs/operations.md#members"
 
       - alert: QkmsCaExpires
-        expr: qkms_certificate_expiry_timestamp_seconds{certificate=~"ca|kme_ca"} - time() < 180 * 86400
+        expr: qkms_certificate_expiry_timestamp_seconds{certificate=~"ca|.+_ca"} - time() < 180 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:

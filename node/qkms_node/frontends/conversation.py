@@ -57,17 +57,21 @@ class Conversation(Served, ABC):
 
     async def read(self, size: int) -> bytes:
         """Takes the next `size` bytes. Raises like `receive` and `charge`."""
-        buffer = self.buffer
+        buffer, parts = self.buffer, []
         if len(buffer) < size:
             try:
                 self.charge(size)
                 while len(buffer) < size:
+                    if len(buffer) > UNCHARGED_BYTES:  # a buffer that grows on takes more than was charged
+                        parts.append(bytes(buffer))
+                        size -= len(buffer)
+                        buffer.clear()
                     await self.receive()
             finally:
                 self.refund()
-        data = bytes(buffer) if len(buffer) == size else bytes(buffer[:size])
+        parts.append(bytes(buffer) if len(buffer) == size else bytes(buffer[:size]))
         del buffer[:size]
-        return data
+        return b"".join(parts)
 
     def charge(self, size: int) -> None:
         """Reserves `size` bytes in all for the request that is arriving. Raises QkmsError RESOURCE_EXHAUSTED."""
