@@ -87,6 +87,7 @@ def test_a_disk_key_from_its_creation_to_its_end(client_of, healthy, version):
 def test_keys_of_others_are_taken_in_and_used(client_of):
     with client_of(enums.KMIPVersion.KMIP_1_4) as client:
         uid = client.register(SymmetricKey(AES, 256, bytes(range(32)), name="mine"))
+        client.activate(uid)
         assert client.get(uid).value == bytes(range(32))
         sealed, nonce, *rest = client.encrypt(b"hello", uid=uid, cryptographic_parameters=GCM)
         expected = AESGCM(bytes(range(32))).encrypt(nonce, b"hello", None)

@@ -12,6 +12,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from decoders.proto import KEY, MLKEM, PRIVATE, RSA_KEY
 from decoders.table import Decoder, text
 from qkms import passphrase
+from qkms.ciphertext import Cipher
 from qkms.errors import BackupRejected, CiphertextMalformed, CiphertextRejected, InvalidInput, KemRejected
 from qkms.kem import HybridCiphertext
 from qkms.programs.authority import Subject
@@ -29,7 +30,7 @@ from qkms_node.api.convert import fields, key_fields, paging
 from qkms_node.api.handlers import audit as audit_servicer
 from qkms_node.consensus.net import identity as member_identity
 from qkms_node.errors import QkmsError
-from qkms_node.keys import data, errors, importing, local, root_envelope, secret
+from qkms_node.keys import errors, importing, local, root_envelope, secret
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.service.cluster import restore as restoring
 from qkms_node.service.keys import watch as watching
@@ -47,10 +48,6 @@ IMPORT = importing.ImportBinding("payments", ID, Method.MLKEM768_AES_KWP, 1)
 UNDER_PASSPHRASE = passphrase_seal.PassphraseSeal(
     b"passphrase", None, "c", "n", memory_kib=passphrase.MIN_MEMORY_KIB, passes=1, lanes=1
 )
-
-
-def _encryption() -> secret.EncryptionKey:
-    return secret.EncryptionKey(KEY)
 
 
 def _material(algorithm: str, raw: bytes) -> object:
@@ -73,8 +70,8 @@ DECODERS = (
     Decoder(
         "ciphertext",
         ("qkms.ciphertext",),
-        lambda raw: data.open_sealed(_encryption(), raw, b"aad"),
-        data.seal(_encryption(), 1, b"plaintext", b"aad", bytes(24)),
+        lambda raw: Cipher(KEY).open(raw, b"aad"),
+        Cipher(KEY).seal(1, b"plaintext", b"aad", bytes(24)),
         (CiphertextMalformed, CiphertextRejected),
     ),
     Decoder(

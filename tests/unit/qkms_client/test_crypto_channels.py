@@ -60,7 +60,7 @@ async def test_calls_move_there_after_some_answers(node: LocalNode, kind: str, t
 
 
 async def test_calls_never_move_to_a_weaker_connection(tmp_path, kind, there, monkeypatch):
-    monkeypatch.setattr("qkms_node.rpc.interceptor.CRYPTO_GROUP", ("x", "y"))  # as a node of 0.1.0
+    monkeypatch.setattr("qkms_node.frontends.grpc.server.CRYPTO_GROUP", ("x", "y"))  # as a node of 0.1.0
     async with a_node(tmp_path) as node:
         kms = Sdk(node.profile(), kind)
         for _ in range(2 * AFTER):

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TypeVar
 
 from qkms_node.access.guard import Guard
+from qkms_node.errors import QkmsError
 from qkms_node.keys.scheme import Scheme
 from qkms_node.service.authorization import EXACT
 from qkms_node.service.freshness import Wanted
@@ -43,12 +44,15 @@ class KeyUseCases:
         `wanted` None means the key's own staleness bound. Raises QkmsError PERMISSION_DENIED, RATE_LIMITED, and
         the errors of waiting for freshness.
         """
-        # A denied call causes no wait, unless it demands an exact state: this node may lack a new permission.
-        exact = self._wait_until_fresh(key_id, number, wanted) if wanted and wanted.level in EXACT else None
         selection = self._versions.select(key_id, number)
-        self._guard.require(principal, action, key_id, context, selection.grade, implied_by)
-        effective = exact or self._versions.is_fresh(selection, wanted)
-        return selection, effective or self._wait_until_fresh(key_id, number, wanted)
+        try:
+            self._guard.require(principal, action, key_id, context, selection.grade, implied_by)
+        except QkmsError as error:
+            if error.code == "PERMISSION_DENIED" and wanted is not None and wanted.level in EXACT:
+                self._wait_until_fresh(key_id, number, wanted)  # this node may lack a new permission
+            raise
+        effective = self._versions.is_fresh(selection, wanted) or self._wait_until_fresh(key_id, number, wanted)
+        return selection, effective
 
     def _wait_until_fresh(self, key_id: str, number: int, wanted: Wanted | None) -> Wanted:
         def start() -> Wanted | asyncio.Future[Wanted]:

@@ -193,6 +193,7 @@ class Versions:
         usable: Any = selection.usable.get(protects)
         if usable is not None:
             self._hits += 1
+            self._opened.move_to_end((selection.key_id, usable.version.version, usable.version.wrapped))
             return usable  # type: ignore[no-any-return]  # its scheme is that of the key
         key_id = selection.key_id
         with self._store.view() as state:

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
-from qkms_node.rpc import call_audit
 
 from qkms.programs.authority import private_pem
 from qkms.programs.paths import configured_path
@@ -21,6 +20,7 @@ from qkms_client.errors import ProfileInvalid
 from qkms_client.renewal import renew
 from qkms_client.testing import MemoryServer
 from qkms_node import config
+from qkms_node.api.call import resource_of
 from qkms_qkd.tls import TlsFiles, TlsFilesError, client_context
 
 PEM = private_pem(ec.derive_private_key(3**150, ec.SECP256R1())).decode()
@@ -92,8 +92,8 @@ def test_file_names_are_shown(name):
 
 def test_token_sent_as_its_name_stays_out_of_audit_log():
     name = "tokens/" + "ab" * 16
-    assert call_audit.resource_of(RevokeTokenRequest(name=name)) == name
-    assert not call_audit.resource_of(RevokeTokenRequest(name="tokens/" + SECRETS["token"]))
+    assert resource_of(RevokeTokenRequest(name=name)) == name
+    assert not resource_of(RevokeTokenRequest(name="tokens/" + SECRETS["token"]))
 
 
 def test_existing_file_may_have_any_name(tmp_path):

@@ -25,6 +25,10 @@ async def log(tmp_path: Path) -> AsyncIterator[CallLog]:
     await asyncio.to_thread(made.close)
 
 
+def record(number):
+    return {"call": number, "code": "OK"}
+
+
 def written(folder: Path) -> list[object]:
     lines = [line.text for line in lines_after(folder, "calls", 0)]
     check_chain(START, lines)
@@ -36,7 +40,7 @@ async def test_with_a_quick_disk_a_single_record_is_on_disk_at_once(
 ) -> None:
     monkeypatch.setattr(call_log, "QUICK_S", 1e9)
     for number in range(3):
-        assert log.record_all([b'"call":%d}' % number]) is None
+        assert log.write([record(number)]) is None
         assert written(tmp_path) == list(range(number + 1))
 
 
@@ -46,12 +50,12 @@ async def test_records_of_either_way_form_one_chain(
 ) -> None:
     monkeypatch.setattr(call_log, "QUICK_S", quick_s)
     for number in range(0, 60, 3):
-        log.record_all([b'"call":%d}' % number, b'"call":%d}' % (number + 1)])
-        last = log.record_all([b'"call":%d}' % (number + 2)])
+        log.write([record(number), record(number + 1)])
+        last = log.write([record(number + 2)])
         if last is not None and number % 2:
             await last
-    await log.record({"call": 60, "code": "OK"})
-    assert written(tmp_path) == list(range(61))
+    await log.write([record(60), record(61)])
+    assert written(tmp_path) == list(range(62))
 
 
 async def test_a_record_that_cannot_be_written_at_once_refuses_its_call_unless_a_second_try_succeeds(
@@ -59,7 +63,7 @@ async def test_a_record_that_cannot_be_written_at_once_refuses_its_call_unless_a
 ) -> None:
     monkeypatch.setattr(call_log, "QUICK_S", 1e9)
     monkeypatch.setattr(call_log, "PROBE_S", 3600.0)  # only calls try the disk again
-    log.record_all([b'"call":0}'])
+    log.write([record(0)])
     usual, broken = ChainFiles.write, [True, True]
 
     def failing(self: ChainFiles, lines: list[bytes], head: Head) -> None:
@@ -69,11 +73,17 @@ async def test_a_record_that_cannot_be_written_at_once_refuses_its_call_unless_a
         usual(self, lines, head)
 
     monkeypatch.setattr(ChainFiles, "write", failing)
-    refused = log.record_all([b'"call":1}'])
+    refused = log.write([record(1)])
     assert refused is not None
     with pytest.raises(QkmsError, match="No space left"):
         await refused
-    tried_again = log.record_all([b'"call":2}'])
+    tried_again = log.write([record(2)])
     assert tried_again is not None
     await tried_again
     assert written(tmp_path) == [0, None, 2]  # between them, a record says that one was lost
+
+
+async def test_records_are_ascii(log: CallLog, tmp_path: Path) -> None:
+    await log.write([record("Zoë"), record("\ud800")])
+    assert written(tmp_path) == ["Zoë", "\ud800"]
+    assert all(line.text.isascii() for line in lines_after(tmp_path, "calls", 0))

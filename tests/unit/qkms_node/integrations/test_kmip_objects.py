@@ -3,13 +3,13 @@
 import asyncio
 
 import pytest
-from qkms_node.frontends.kmip.unique_names import UniqueNames
 
 from kmip_node import SYMMETRIC, attribute, creation, kmip_node, named
 from local_node import BOB
 from qkms_node.frontends.kmip.names import CONTINUE, KEY_COMPROMISE, RAW, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 from qkms_node.pki import Identity
+from qkms_node.service.keys.object_names import ObjectNames
 
 ABSENT = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "absent")
 GROUP, OTHER_GROUP = attribute("Object Group", "a"), attribute("Object Group", "b")
@@ -205,7 +205,7 @@ async def test_one_of_concurrent_claims_wins(kmip, monkeypatch, operation):
         request = Operation.REKEY, await kmip.create(name)
     barrier, find, before = (
         asyncio.Barrier(3),
-        UniqueNames._find_holders,
+        ObjectNames._find_holders,
         {uid.value for uid in await kmip.locate()},
     )
 
@@ -215,7 +215,7 @@ async def test_one_of_concurrent_claims_wins(kmip, monkeypatch, operation):
             await barrier.wait()
         return holders
 
-    monkeypatch.setattr(UniqueNames, "_find_holders", find_together)
+    monkeypatch.setattr(ObjectNames, "_find_holders", find_together)
     results = await asyncio.gather(*(kmip.attempt(request) for _ in range(3)))
     assert (results.count([None]), results.count([Reason.INVALID_FIELD])) == (1, 2)
     assert len(await kmip.locate(name)) == 1

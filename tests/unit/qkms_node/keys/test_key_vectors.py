@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qkms.errors import CryptoError
+from qkms.ciphertext import Cipher, ciphertext_version
+from qkms.errors import CiphertextRejected, CryptoError
 from qkms.hybrid import hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
 from qkms.kem import HybridCiphertext, HybridPrivateKey
 from qkms_node.keys import data
@@ -16,7 +17,6 @@ from qkms_node.keys.local import open_local, seal_local
 from qkms_node.keys.root import Seed, check_commitment, commitment, derive_kek, mix_root, session_psk
 from qkms_node.keys.root_envelope import Binding, RootEnvelope, open_envelope
 from qkms_node.keys.secret import (
-    EncryptionKey,
     KeyEncryptionKey,
     LocalSealKey,
     QkdSecret,
@@ -97,21 +97,26 @@ def key_inputs(case: Case) -> tuple[VersionSecret, str, str, int, dict[str, str]
     return material, case["algorithm"], case["key_id"], case["version"], case["context"]
 
 
+def encryption_key(case):
+    *version, context = key_inputs(case)
+    return data.ContextKeys(*version).encryption_key(context)
+
+
 def open_data(case: Case) -> bytes:
     ciphertext = hexed(case["ciphertext"])
-    assert data.ciphertext_version(ciphertext) == case["version"]
-    return data.open_sealed(data.encryption_key(*key_inputs(case)), ciphertext, hexed(case["aad"]))
+    assert ciphertext_version(ciphertext) == case["version"]
+    return Cipher(encryption_key(case)).open(ciphertext, hexed(case["aad"]))
 
 
 def data_holds(case: Case) -> None:
-    key = data.encryption_key(*key_inputs(case))
+    key = encryption_key(case)
     assert data.context_hash(case["context"]).hex() == case["context_hash"]
-    assert key.reveal().hex() == case["encryption_key"]
+    assert key.hex() == case["encryption_key"]
     assert data.derived_key(*key_inputs(case)).hex() == case["derived_key"]
     lengths = [data.derived_key(*key_inputs(case), length).hex() for length in (16, 33, 1024)]
     assert lengths == case["derived_keys"]
     plaintext, aad = hexed(case["plaintext"]), hexed(case["aad"])
-    assert data.seal(key, case["version"], plaintext, aad, hexed(case["r"])).hex() == case["ciphertext"]
+    assert Cipher(key).seal(case["version"], plaintext, aad, hexed(case["r"])).hex() == case["ciphertext"]
     assert open_data(case) == plaintext
 
 
@@ -180,9 +185,9 @@ def test_a_ciphertext_crafted_for_two_keys_decrypts_under_only_one() -> None:
     body, associated = hexed(case["body"]), hexed(case["associated"])
     seen = {AESGCM(hexed(key)).decrypt(bytes(12), body, associated) for key in case["message_keys"]}
     assert len(seen) == 2, "AES-GCM alone must open it under both, or this shows nothing"
-    keys = [EncryptionKey(hexed(key)) for key in case["encryption_keys"]]
+    keys = [Cipher(hexed(key)) for key in case["encryption_keys"]]
     sealed = [hexed(ciphertext) for ciphertext in case["ciphertexts"]]
     for own, other in ((0, 1), (1, 0)):
-        assert data.open_sealed(keys[own], sealed[own], b"") in seen
-        with pytest.raises(data.CiphertextRejected):
-            data.open_sealed(keys[other], sealed[own], b"")
+        assert keys[own].open(sealed[own], b"") in seen
+        with pytest.raises(CiphertextRejected):
+            keys[other].open(sealed[own], b"")

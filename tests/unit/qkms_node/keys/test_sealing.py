@@ -7,19 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms.errors import CryptoError, InvalidInput
+from qkms.ciphertext import OVERHEAD, Cipher, ciphertext_version
+from qkms.errors import CiphertextMalformed, CiphertextRejected, CryptoError, InvalidInput
 from qkms.kem import HybridCiphertext, HybridPrivateKey
-from qkms_node.keys.data import (
-    OVERHEAD,
-    CiphertextMalformed,
-    CiphertextRejected,
-    ciphertext_version,
-    context_hash,
-    derived_key,
-    encryption_key,
-    open_sealed,
-    seal,
-)
+from qkms_node.keys.data import ContextKeys, context_hash, derived_key
 from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
 from qkms_node.keys.root_envelope import Binding, EnvelopeRejected, RootEnvelope, open_envelope, seal_envelope
 from qkms_node.keys.secret import KeyEncryptionKey, LocalSealKey, QkdSecret, RootSecret, VersionSecret
@@ -30,6 +21,12 @@ ROOT = RootSecret(b"r" * 32)
 KEK = KeyEncryptionKey(b"k" * 32)
 MATERIAL = VersionSecret(b"m" * 32)
 BOUND = VersionBinding("orders", 3, "AES_256_GCM", 7)
+
+
+def encryption_key(material, algorithm, key_id, version, context):
+    return ContextKeys(material, algorithm, key_id, version).encryption_key(context)
+
+
 KEY = encryption_key(MATERIAL, "AES_256_GCM", "orders", 3, {"a": "b"})
 SEAL_KEY = LocalSealKey(b"s" * 32)
 PRIVATE = HybridPrivateKey.from_bytes(bytes(range(96)))
@@ -64,8 +61,8 @@ class Kind:
 
 KINDS = {
     "data": Kind(
-        seal(KEY, 3, b"plain", b"aad", b"r" * 24),
-        lambda data: open_sealed(KEY, data, b"aad"),
+        Cipher(KEY).seal(3, b"plain", b"aad", b"r" * 24),
+        lambda data: Cipher(KEY).open(data, b"aad"),
         CiphertextRejected,
         CiphertextMalformed,
         8,
@@ -123,12 +120,12 @@ def test_random_bytes_are_rejected_cleanly(data: bytes) -> None:
 )
 def test_data_round_trip(context: dict[str, str], plaintext: bytes, aad: bytes, version: int, r: bytes) -> None:
     key = encryption_key(MATERIAL, "AES_256_GCM", "orders", version, context)
-    sealed = seal(key, version, plaintext, aad, r)
+    sealed = Cipher(key).seal(version, plaintext, aad, r)
     assert len(sealed) == len(plaintext) + OVERHEAD == len(plaintext) + 77
     assert ciphertext_version(sealed) == version
     turned = dict(reversed(context.items()))
     again = encryption_key(MATERIAL, "AES_256_GCM", "orders", version, turned)
-    assert open_sealed(again, sealed, aad) == plaintext
+    assert Cipher(again).open(sealed, aad) == plaintext
 
 
 @given(contexts, contexts)
@@ -145,9 +142,9 @@ def test_keys_depend_on_everything_and_a_derived_key_is_never_an_encryption_key(
         ("AES_256_GCM", "orders", 3, {"a": "c"}),
         ("AES_256_GCM", "orders", 3, {}),
     ]
-    keys = {bytes(encryption_key(MATERIAL, *args).reveal()) for args in inputs}
+    keys = {encryption_key(MATERIAL, *args) for args in inputs}
     keys |= {derived_key(MATERIAL, *args) for args in inputs}
-    keys |= {bytes(encryption_key(VersionSecret(bytes(32)), *args).reveal()) for args in inputs}
+    keys |= {encryption_key(VersionSecret(bytes(32)), *args) for args in inputs}
     assert len(keys) == 18
 
 
@@ -158,7 +155,7 @@ def test_derived_keys_have_16_to_1024_bytes(length: int) -> None:
 
 
 def test_sealing_twice_gives_unrelated_ciphertexts() -> None:
-    one, other = (seal(KEY, 3, b"plain", b"", r * 24) for r in (b"1", b"2"))
+    one, other = (Cipher(KEY).seal(3, b"plain", b"", r * 24) for r in (b"1", b"2"))
     assert one[29:61] != other[29:61]
     assert one[61:] != other[61:]
 
@@ -166,19 +163,19 @@ def test_sealing_twice_gives_unrelated_ciphertexts() -> None:
 @pytest.mark.parametrize("other", [b"", b"aa", b"aad ", b"aae"])
 def test_other_aad_is_rejected(other: bytes) -> None:
     with pytest.raises(CiphertextRejected):
-        open_sealed(KEY, KINDS["data"].sealed, other)
+        Cipher(KEY).open(KINDS["data"].sealed, other)
 
 
 @pytest.mark.parametrize("size", [0, 23, 25])
 def test_r_of_another_length_is_refused(size: int) -> None:
     with pytest.raises(InvalidInput, match=str(size)):
-        seal(KEY, 3, b"", b"", bytes(size))
+        Cipher(KEY).seal(3, b"", b"", bytes(size))
 
 
 @pytest.mark.parametrize("version", [-1, 0, 2**32])
 def test_version_numbers_out_of_range_are_refused(version: int) -> None:
     with pytest.raises(InvalidInput, match="version"):
-        seal(KEY, version, b"", b"", bytes(24))
+        Cipher(KEY).seal(version, b"", b"", bytes(24))
 
 
 def test_oversized_context_is_refused() -> None:

@@ -17,7 +17,6 @@ from hypothesis import strategies as st
 from qkms.errors import InvalidInput
 from qkms_node.keys.errors import SecretWiped
 from qkms_node.keys.secret import (
-    EncryptionKey,
     KeyEncryptionKey,
     LocalSealKey,
     QkdSecret,
@@ -27,7 +26,7 @@ from qkms_node.keys.secret import (
     _Buffer,
 )
 
-KINDS = [RootSecret, KeyEncryptionKey, VersionSecret, EncryptionKey, QkdSecret, LocalSealKey]
+KINDS = [RootSecret, KeyEncryptionKey, VersionSecret, QkdSecret, LocalSealKey]
 CANARY = b"canary-of-the-secret-32-bytes-ok"
 
 

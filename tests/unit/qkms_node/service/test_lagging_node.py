@@ -7,6 +7,7 @@ import pytest
 
 from ledger_world import NODES, request
 from qkms_node.access.guard import Guard
+from qkms_node.access.trail import Trail, trail
 from qkms_node.config_sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import QkmsError
@@ -14,7 +15,7 @@ from qkms_node.keys.grade import Grade
 from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
-from qkms_node.service.crypto.encryption import Bound, Crypto
+from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.freshness import Freshness, Level, Wanted
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.version_factory import VersionFactory
@@ -23,10 +24,21 @@ from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.waiting import MustWait
 from qkms_node.service.work import WorkQueue
 
 BOUND = Wanted(Level.BOUNDED, 0, 60_000)
 CHECK = commitment(RootSecret(bytes(32)), "test", 1)
+
+
+async def run(use_case):
+    """Waits for a use case as the pipeline does."""
+    trail.set(Trail())
+    while True:
+        try:
+            return use_case()
+        except MustWait as wait:
+            await asyncio.wait([wait.future])
 
 
 class Behind(LocalReplica):
@@ -62,7 +74,7 @@ class Node:
         factory = VersionFactory(self.store, self.roots, WorkQueue())
         self.materials = Materials(self.store, self.roots, factory, Proposer(self.replica, 1.0), freshness)
         versions = Versions(self.store, self.roots, freshness)
-        self.crypto = Crypto(Guard([Rule(principals=("*",), actions=("*",))]), versions)
+        self.crypto = Encryption(Guard([Rule(principals=("*",), actions=("*",))]), versions, WorkQueue())
 
 
 class Pair:
@@ -84,10 +96,10 @@ class Pair:
             self.behind.replica.waiting.append(c.encode_command(command))
 
     async def opened(self, ciphertext: bytes) -> bytes:
-        return (await self.behind.crypto.decrypt("x", "payments", ciphertext, 0, Bound({}, b""), BOUND))[0]
+        return (await run(lambda: self.behind.crypto.decrypt("x", "payments", ciphertext, 0, {}, b"", BOUND)))[0]
 
     async def sealed(self) -> bytes:
-        return (await self.ahead.crypto.encrypt("x", "payments", b"data", Bound({}, b""), BOUND))[0].ciphertext
+        return (await run(lambda: self.ahead.crypto.encrypt("x", "payments", b"data", {}, b"", BOUND)))[0]
 
 
 @pytest.fixture

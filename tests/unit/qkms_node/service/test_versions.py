@@ -9,7 +9,6 @@ from uuid import uuid4
 
 import pytest
 from msgspec.structs import replace
-from qkms_node.service.crypto.plans import Plans
 
 from eventually import eventually
 from qkms_node.access.guard import Guard
@@ -50,7 +49,6 @@ class World:
     versions: Versions
     factory: VersionFactory
     keys: Keys
-    plans: Plans
 
     async def create(self, algorithm: str) -> str:
         key_id = f"key-{uuid4().hex[:8]}"
@@ -58,7 +56,7 @@ class World:
         return key_id
 
     async def open(self, key_id: str, number: int = 1) -> VersionSecret:
-        return (await self.versions.numbered(key_id, number, ALGORITHMS, "test")).material
+        return self.versions.to_process(self.versions.select(key_id, number), ALGORITHMS, "test").material
 
 
 @pytest.fixture
@@ -81,8 +79,8 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     work = WorkQueue()
     factory, versions = VersionFactory(store, roots, work), Versions(store, roots, freshness)
     materials = Materials(store, roots, factory, proposer, freshness)
-    keys, plans = Keys(guard, store, proposer, freshness, materials), Plans(guard, versions, store, roots)
-    yield World(store, versions, factory, keys, plans)
+    keys = Keys(guard, store, proposer, freshness, materials)
+    yield World(store, versions, factory, keys)
     versions.wipe()
     work.close()
 
@@ -158,7 +156,7 @@ async def test_the_algorithm_is_checked_before_the_version(world: World) -> None
     key_id = await world.create("ED25519")
     await world.keys.change("keys.disable", request(), key_id, 1)
     with pytest.raises(QkmsError) as caught:
-        world.versions.primary(key_id, MACS, "mac")
+        world.versions.to_protect(world.versions.select(key_id), MACS, "mac")
     assert caught.value.code == "ALGORITHM_UNSUITABLE"
     assert caught.value.metadata == {
         "algorithm": "ED25519",
@@ -166,7 +164,7 @@ async def test_the_algorithm_is_checked_before_the_version(world: World) -> None
         "operations": "sign, verify, get public key",
     }
     with pytest.raises(QkmsError) as caught:
-        world.versions.primary(key_id, SIGNATURES, "sign")
+        world.versions.to_protect(world.versions.select(key_id), SIGNATURES, "sign")
     assert caught.value.code == "VERSION_DISABLED"
 
 
@@ -221,15 +219,16 @@ async def test_an_unused_generated_key_is_wiped_at_the_end(world: World, monkeyp
         made[0].reveal()
 
 
-async def test_a_plan_ends_when_a_snapshot_brings_a_ledger_in_which_its_key_is_disabled(world: World) -> None:
+async def test_a_cached_version_ends_when_a_snapshot_disables_its_key(
+    world: World,
+) -> None:
     """As on a node that was cut off for long. No command need follow the snapshot for a while."""
     key_id = await world.create("AES_256_GCM")
-    kind = "alice", "crypto.encrypt", f"keys/{key_id}", 0, ()
-    assert world.plans.make(kind, key_id, {})
-    assert world.plans.find(kind)
+    await world.open(key_id)
 
     ahead = LedgerStore(asyncio.get_running_loop())
     ahead.restore(world.store.snapshot())()
     ahead.apply(100, 1, c.encode_command(c.DisableKey(request(), key_id)))
     world.store.restore(ahead.snapshot())()
-    assert world.plans.find(kind) is None
+    with pytest.raises(QkmsError, match="disabled"):
+        await world.open(key_id)

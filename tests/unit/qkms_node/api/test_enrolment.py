@@ -16,7 +16,7 @@ import grpc.aio
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from tests.unit.qkms_node.rpc.test_calls import refusal
+from tests.unit.qkms_node.api.test_calls import refusal
 
 from eventually import eventually
 from local_node import LocalNode, local_node

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import grpc
 import pytest
-from tests.unit.qkms_node.rpc.test_enrolment import cluster  # noqa: F401
+from tests.unit.qkms_node.api.test_enrolment import cluster  # noqa: F401
 
 from ledger_world import request
 from local_node import ALICE, BOB, create_key, local_node

@@ -41,7 +41,7 @@ NORTHBOUND = {
 def raised_codes() -> set[str]:
     source = "\n".join(
         path.read_text()
-        for folder in ("ledger", "service", "access", "rpc")
+        for folder in ("ledger", "service", "access", "api", "assembly")
         for path in (Path(qkms_node.__file__).parent / folder).rglob("*.py")
     )
     direct = re.findall(r'(?:Refusal|QkmsError)\(\s*"([A-Z_]+)"', source)

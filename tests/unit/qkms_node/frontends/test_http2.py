@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from qkms_chaos.cluster.waits import patient
+from qkms_node.api.limiter import Budget
 from qkms_node.frontends.http2 import frames as f
 from qkms_node.frontends.http2.connection import MAX_IDLE_FRAMES, MAX_STREAMS, MAX_UNREAD, Connection, Stream
 
@@ -24,11 +25,8 @@ class Echo:
 
     def __init__(self) -> None:
         self.holds = False
+        self.budget = Budget(1 << 30, 1 << 30, "bytes")
         self.held: list[tuple[Connection, Stream, bytes]] = []
-
-    def opened(self, connection: Connection) -> None: ...
-
-    def closed(self, connection: Connection) -> None: ...
 
     def unserved(self, path: str) -> str:
         return ""

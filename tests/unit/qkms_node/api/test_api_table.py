@@ -4,25 +4,24 @@ When this fails after a method was added: add its row to the table of its servic
 docs/api.md, in the order of the .proto file. The message says which row and what is wrong.
 """
 
-import ast
 import importlib
 import pkgutil
 import re
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
+from typing import get_type_hints
 
 import pytest
 from google.protobuf.descriptor import MethodDescriptor
 
 import qkms.v1
-import qkms_node
+from qkms.access_patterns import ACTIONS
+from qkms_node.api.catalog import Api
 from qkms_node.api.errors import STATUS
+from qkms_node.api.operations import Handlers
 
 DOCUMENT = Path(__file__).parents[4] / "docs" / "api.md"
 TEXT = DOCUMENT.read_text()
-ASKS = {"unlimited", "require", "allows", "still", "holds", "change", "_change", "admit"}
-ACTION = re.compile(r"[a-z]+\.[a-z_]+")
 CODE = re.compile(r"`([A-Z]+_[A-Z_]+|INTERNAL|SEALED)`")
 NO_ACTION = "none"
 """In the column of actions: any caller with a certificate may call the method."""
@@ -67,25 +66,13 @@ METHODS = descriptors()
 ROWS = {(row.service, row.method): row for row in rows()}
 
 
-@cache
-def actions_in_code() -> set[str]:
-    """The action names passed to the guard, directly or as `action`."""
-    found: set[str] = set()
-    folder = Path(qkms_node.__file__).parent
-    for path in (*folder.glob("service/**/*.py"), *folder.glob("rpc/**/*_servicer.py")):
-        for node in ast.walk(ast.parse(path.read_text())):
-            given: list[ast.expr | None] = []
-            if isinstance(node, ast.Call):
-                name = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
-                given += node.args if name in ASKS else []
-                given += [word.value for word in node.keywords if word.arg == "action"]
-            elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                names = [argument.arg for argument in node.args.args]
-                defaults = node.args.defaults
-                given += [d for n, d in zip(reversed(names), reversed(defaults), strict=False) if n == "action"]
-            constants = {c.value for c in given if isinstance(c, ast.Constant) and isinstance(c.value, str)}
-            found |= {value for value in constants if ACTION.fullmatch(value)}
-    return found
+DECLARED = {
+    (group.SERVICE, operation.name.partition("/")[2]): operation
+    for kind in get_type_hints(Api).values()
+    if issubclass(kind, Handlers) and kind.SERVICE
+    for group in [object.__new__(kind)]
+    for operation in group.list_operations()
+}
 
 
 def test_every_rpc_has_one_row_and_every_row_an_rpc() -> None:
@@ -122,15 +109,17 @@ def test_a_row_names_existing_actions_and_codes(place: tuple[str, str]) -> None:
     row, name = ROWS[place], "/".join(place)
     named = re.findall(r"`([^`]+)`", row.action)
     assert named or row.action.startswith(NO_ACTION), f"docs/api.md: {name}: name its action, or write none"
-    unheard = sorted(set(named) - actions_in_code())
-    assert not unheard, f"docs/api.md: {name}: no use case asks the guard for {', '.join(unheard)}"
+    assert set(named) <= ACTIONS, f"docs/api.md: {name}: there is no such action"
+    declared = DECLARED[place]
+    assert set(declared.actions) <= set(named), f"docs/api.md: {name}: its handler declares {declared.actions}"
+    assert declared.actions or row.action.startswith(NO_ACTION), f"{name}: its handler declares no action"
+    assert declared.writes != row.idempotency.startswith("read"), f"{name}: is it a read or a write?"
     unknown = sorted(set(CODE.findall(row.errors)) - STATUS.keys())
-    assert not unknown, f"docs/api.md: {name}: rpc.errors has no code {', '.join(unknown)}"
+    assert not unknown, f"docs/api.md: {name}: api.errors has no code {', '.join(unknown)}"
 
 
 def test_the_document_names_every_action_and_code() -> None:
-    known = actions_in_code()
-    assert {"keys.create", "crypto.encrypt", "crypto.data_key", "keys.disable"} <= known, "the search works"
+    known = {action for action in ACTIONS if not action.startswith(("northbound.", "metrics."))}
     named = {action for row in ROWS.values() for action in re.findall(r"`([^`]+)`", row.action)}
     assert not known - named, f"docs/api.md: no row has the action {', '.join(sorted(known - named))}"
     missing = STATUS.keys() - set(CODE.findall(TEXT))

@@ -1,18 +1,18 @@
-"""Answers from plans equal those of the ordinary path, whatever changed between the calls."""
+"""Responses from cached decisions and versions equal those without, whatever changed between the calls."""
 
 import contextlib
 import random
+from collections import OrderedDict
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
-from qkms_node.rpc.quick_answers import QuickAnswers
 
 from local_node import ALICE, BOB, create_key, local_node
-from qkms.v1 import common_pb2, crypto_pb2_grpc
 from qkms.v1 import crypto_pb2 as pb
+from qkms.v1 import crypto_pb2_grpc
 from qkms_client import AsyncClient, Grade, QkmsError, RateLimit
 from qkms_client import Rule as PolicyRule
 from qkms_node.config_sections import Rule
@@ -27,8 +27,6 @@ POLICIES = (
     (PolicyRule(CRYPTO, rate_limit=RateLimit(per_minute=60_000, burst=1_000)),),
 )
 CONTEXTS: tuple[dict[str, str], ...] = ({}, {"tenant": "acme"}, {"tenant": "other"})
-# A request that asks for a consistency takes the ordinary path; this is the default one.
-ORDINARY = common_pb2.Consistency(level=common_pb2.BOUNDED)
 STEPS, CALLS = 60, 6
 
 
@@ -58,16 +56,8 @@ async def outcome(call: Any) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_answers_equal_those_of_the_ordinary_path(
-    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    dice, quick = random.Random(seed), []
-    answer = QuickAnswers.answer
-    monkeypatch.setattr(
-        QuickAnswers,
-        "answer",
-        lambda *given: quick.append(made := answer(*given)) or made,  # type: ignore[func-returns-value]
-    )
+async def test_caches_change_no_response(seed: int, tmp_path: Path) -> None:
+    dice, served = random.Random(seed), 0
     sealed: list[dict[str, Any]] = [{"name": "keys/a", "ciphertext": b"\1\0\0\0\1" + bytes(60)}]
     async with (
         local_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",)),)) as node,
@@ -101,17 +91,17 @@ async def test_answers_equal_those_of_the_ordinary_path(
                         ),
                     )
                 )
-                if isinstance(request, pb.LeaseKeyRequest):
-                    ordinary = pb.LeaseKeyRequest()  # a new lease always takes the ordinary path
-                    ordinary.MergeFrom(request)
-                    ordinary.held = False
-                else:
-                    ordinary = type(request)(consistency=ORDINARY)
-                    ordinary.MergeFrom(request)
-                one, other = await outcome(call(request)), await outcome(call(ordinary))
+                one = await outcome(call(request))
+                guard, versions = node.node.base.guard, node.node._background.versions
+                with pytest.MonkeyPatch.context() as empty:
+                    empty.setattr(guard, "_decisions", {})
+                    empty.setattr(versions, "_selections", {})
+                    empty.setattr(versions, "_opened", OrderedDict())
+                    other = await outcome(call(request))
                 if isinstance(one, tuple) or isinstance(other, tuple):
                     assert one == other
                     continue
+                served += 1
                 assert one.version == other.version
                 if isinstance(one, pb.DecryptResponse):
                     assert one.plaintext == other.plaintext
@@ -124,5 +114,4 @@ async def test_answers_equal_those_of_the_ordinary_path(
                     sealed += [
                         {"name": name, "ciphertext": each.ciphertext, "context": context} for each in (one, other)
                     ]
-    used = sum(made is not None for made in quick)
-    assert used > STEPS
+    assert served > STEPS

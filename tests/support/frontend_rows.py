@@ -1,0 +1,354 @@
+"""Every way to reach every operation of a node: the rows of `test_every_frontend.py`.
+
+The rows of gRPC follow from the protocol. Those of other protocols are written out, and that test fails until each
+new listener, route or operation has one.
+"""
+
+import re
+from base64 import b64encode
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from uuid import uuid4
+
+import grpc.aio
+from google.protobuf.message_factory import GetMessageClass
+from google.rpc import error_details_pb2, status_pb2
+
+from kmip_node import SYMMETRIC, creation, named
+from local_node import ALICE, BOB
+from qkms.carrying import BY_PATH
+from qkms.kem import HybridPrivateKey
+from qkms.session import NONCE_BYTES, SUITE, TAG_BYTES
+from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2
+from qkms.wrapping import Method, WrappingPrivateKey
+from qkms_node.api.catalog import SERVICES
+from qkms_node.frontends.kmip.names import KEY_COMPROMISE, RAW, Operation, Tag
+from qkms_node.frontends.kmip.ttlv import Item, Type, structure
+
+UNTOLD = "refused without a code"
+PROTECT, PROCESS = "protect", "process"
+ALGORITHMS = {"aes": "AES_256_GCM", "hmac": "HMAC_SHA256", "signing": "ECDSA_P256_SHA256", "kem": "ML_KEM_768"}
+DATA = b"data"
+TEXT = b64encode(DATA).decode()
+
+
+@dataclass
+class Subject:
+    """What requests are about: a key of each kind, and what its first version has produced, by frontend."""
+
+    keys: dict[str, str]
+    made: dict[str, object] = field(default_factory=dict)
+    prefix: str = ""
+
+    def new_key_id(self):
+        return f"{self.prefix}new-{uuid4().hex[:8]}"
+
+
+@dataclass(frozen=True)
+class Row:
+    """`send` takes the node and the subject, and returns OK or the error code that the client sees."""
+
+    frontend: str
+    label: str
+    method: str
+    action: str
+    send: Callable[..., Awaitable[str]]
+    kind: str = "aes"
+    use: str = ""
+    """PROTECT or PROCESS if the operation uses a key version."""
+    names_version: bool = False
+
+    @property
+    def listener(self):
+        return self.frontend.partition(" ")[0]
+
+    def __str__(self):
+        return f"{self.frontend}: {self.label}"
+
+
+# gRPC.
+
+USES = {
+    "Encrypt": ("aes", PROTECT),
+    "Decrypt": ("aes", PROCESS),
+    "Rewrap": ("aes", PROCESS),
+    "GenerateDataKey": ("aes", PROTECT),
+    "DeriveKey": ("aes", PROTECT),
+    "LeaseKey": ("aes", PROTECT),
+    "Mac": ("hmac", PROTECT),
+    "VerifyMac": ("hmac", PROCESS),
+    "Sign": ("signing", PROTECT),
+    "Verify": ("signing", PROCESS),
+    "GetPublicKey": ("signing", PROCESS),
+    "Encapsulate": ("kem", PROTECT),
+    "Decapsulate": ("kem", PROCESS),
+    "ExportVersion": ("aes", PROCESS),
+}
+_HYBRID, _WRAPPING = (
+    HybridPrivateKey.generate().public,
+    WrappingPrivateKey.generate(Method.MLKEM768_AES_KWP).public,
+)
+_HALF = {"x25519_public_key": _HYBRID.x25519, "nonce": bytes(NONCE_BYTES)}
+_COLLECTIONS = {"Policy": "policies/p", "Role": "roles/r", "Tenant": "tenants/t", "Grant": "grants/g"}
+
+
+def build_request(method, subject, kind="aes", use=""):
+    """A request that is valid enough to reach the guard, from a sample for each field name."""
+    key, verb, unique = f"keys/{subject.keys[kind]}", method.name, str(uuid4())
+    name = next((name for word, name in _COLLECTIONS.items() if word in verb), key)
+    if verb == "ImportVersion":
+        name = f"{key}/imports/{unique}"
+    elif verb.endswith("Version") and verb != "StageVersion":
+        name = f"{key}/versions/1"
+    elif verb.endswith(("Session", "Token")):
+        name = f"sessions/{unique}" if verb.endswith("Session") else f"tokens/{uuid4().hex}"
+    samples = {
+        **dict.fromkeys(("request_id", "session_id", "restore_id", "grant_id"), unique),
+        **dict.fromkeys(("policy_id", "role_id", "tenant_id", "node_id", "peer_node_id"), "other"),
+        **dict.fromkeys(("raft_address", "rpc_address"), "127.0.0.1:1"),
+        **dict.fromkeys(("plaintext", "data", "message", "wrapped_material"), DATA),
+        **dict.fromkeys(("ciphertext", "mac", "signature"), subject.made.get(kind)),
+        **dict.fromkeys(("principal", "responder", "grantee"), ALICE.uri),
+        **dict.fromkeys(("set_id", "recovery_set_id"), "0" * 16),
+        "name": name,
+        "parent": key,
+        "key_id": subject.new_key_id(),
+        "key": {"name": key} if verb == "UpdateKey" else key,
+        "update_mask": {"paths": ["labels"]},
+        "algorithm": key_pb2.AES_256_GCM,
+        "version": int(use == PROCESS),
+        "context": {"purpose": "test"} if verb == "DeriveKey" else None,
+        "length": 32,
+        "expected_primary_version": 1,
+        "method": key_pb2.MLKEM768_AES_KWP,
+        "public_key": _WRAPPING,
+        "reason": "test",
+        "rules": [{"actions": ["keys.get"], "keys": ["*"], "effect": "ALLOW"}],
+        "principals": [ALICE.uri],
+        "policies": ["policies/p"],
+        "action": "keys.get",
+        "actions": ["keys.get"],
+        "keys": [key],
+        "ttl": {"seconds": 60},
+        "token_hash": bytes(32),
+        "token": bytes(32),
+        "chain": "CALLS",
+        "recovery": {"set_id": "0" * 16},
+        "suite": SUITE,
+        "offer": {"mlkem_public_key": _HYBRID.mlkem, **_HALF},
+        "tag": bytes(TAG_BYTES),
+    }
+    fields = method.input_type.fields_by_name
+    return GetMessageClass(method.input_type)(**{name: samples[name] for name in fields if name in samples})
+
+
+def _read_status(status):
+    info = error_details_pb2.ErrorInfo()
+    status.details[0].Unpack(info)
+    return info.reason
+
+
+async def _grpc(way, method, kind, use, node, subject):
+    request, path = (
+        build_request(method, subject, kind, use),
+        f"/{method.containing_service.full_name}/{method.name}",
+    )
+    channel = node.crypto if way.startswith("crypto") else node.rpc
+    stub = crypto_pb2_grpc.CryptoServiceStub(channel)
+    try:
+        if way.endswith("batch"):
+            [answer] = (await stub.Batch(crypto_pb2.BatchRequest(calls=[BY_PATH[path].call(request)]))).answers
+        elif way.endswith("stream"):
+            requests = [crypto_pb2.StreamRequest(call=BY_PATH[path].call(request))]
+            [answer] = [response.answer async for response in stub.Stream(iter(requests))]
+        else:
+            call = channel.unary_stream(path)(request.SerializeToString())
+            await call.read()
+            call.cancel()
+            return "OK"
+    except grpc.aio.AioRpcError as error:
+        details = dict(error.trailing_metadata())["grpc-status-details-bin"]
+        return _read_status(status_pb2.Status.FromString(details))
+    return _read_status(answer.status) if answer.HasField("status") else "OK"
+
+
+def list_grpc_rows(api):
+    """Every method at `rpc.listen`, and those of CryptoService at its own port, in batches and on streams."""
+    for service in SERVICES:
+        for method in service.methods:
+            name = f"{service.name}/{method.name}"
+            if method.name in ("Batch", "Stream"):
+                continue
+            kind, use = USES.get(method.name, ("aes", ""))
+            actions = api.list_rpcs()[name].actions
+            is_carried = f"/qkms.v1.{name}" in BY_PATH
+            assert use or not is_carried or method.name == "RandomBytes", f"add {method.name} to USES"
+            for way in ("rpc", "rpc batch", "rpc stream", "crypto", "crypto batch") if is_carried else ("rpc",):
+                send = partial(_grpc, way, method, kind, use)
+                yield Row(way, method.name, name, actions[-1] if actions else "", send, kind, use, use == PROCESS)
+
+
+# Protocols over HTTP.
+
+
+def _read_code(text):
+    found = re.search(r'\(([A-Z_]{5,})\)"?|"code":"([A-Z_]+)"', text)
+    return (found[1] or found[2]) if found else UNTOLD
+
+
+def _read_response(response):
+    return "OK" if response.is_success else _read_code(response.text)
+
+
+def _vault(label, method, action, kind="aes", use="", body=lambda _: {}):
+    verb, path = label.split()
+
+    async def send(node, subject, **options):
+        filled = path.replace("NEW", subject.new_key_id()).replace("KEY", subject.keys[kind])
+        return _read_response(await node.vault(filled, verb, **body(subject), **options))
+
+    names_version = use == PROCESS or "key_version" in body(Subject({}))
+    for frontend, by_token in (("vault", False), ("vault token", True)):
+        yield Row(frontend, label, method, action, partial(send, by_token=by_token), kind, use, names_version)
+
+
+def _marked(value):
+    return f"vault:v1:{b64encode(value or b'').decode()}"
+
+
+def _list_vault_rows():
+    def crypto(path, verb, action, kind, use, **fields):
+        def body(subject):
+            return {name: each(subject.made) if callable(each) else each for name, each in fields.items()}
+
+        return _vault(f"POST transit/{path}", f"CryptoService/{verb}", f"crypto.{action}", kind, use, body)
+
+    def key(label, verb, action, use="", **fields):
+        return _vault(label, f"KeyService/{verb}", f"keys.{action}", use=use, body=lambda _: fields)
+
+    def proof(name):
+        return lambda made: _marked(made.get(name))
+
+    yield from crypto("encrypt/KEY", "Encrypt", "encrypt", "aes", PROTECT, plaintext=TEXT)
+    yield from crypto("encrypt/KEY/", "Encrypt", "encrypt", "aes", PROTECT, batch_input=[{"plaintext": TEXT}] * 2)
+    yield from crypto("decrypt/KEY", "Decrypt", "decrypt", "aes", PROCESS, ciphertext=proof("aes"))
+    yield from crypto("rewrap/KEY", "Rewrap", "rewrap", "aes", PROCESS, ciphertext=proof("aes"))
+    yield from crypto("datakey/plaintext/KEY", "GenerateDataKey", "data_key", "aes", PROTECT)
+    yield from crypto("datakey/wrapped/KEY", "GenerateDataKey", "data_key", "aes", PROTECT, bits=512)
+    for kind in ("aes", "hmac"):
+        yield from crypto("hmac/KEY", "Mac", "mac", kind, PROTECT, input=TEXT)
+        yield from crypto("hmac/KEY/sha2-256", "Mac", "mac", kind, PROTECT, input=TEXT, key_version=1)
+        yield from crypto("verify/KEY", "VerifyMac", "verify_mac", kind, PROCESS, input=TEXT, hmac=proof("hmac"))
+    for end in ("KEY", "KEY/sha2-256"):
+        yield from crypto(f"sign/{end}", "Sign", "sign", "signing", PROTECT, input=TEXT)
+        yield from crypto(
+            f"verify/{end}", "Verify", "verify", "signing", PROCESS, input=TEXT, signature=proof("signing")
+        )
+    yield from crypto("random", "RandomBytes", "random", "aes", "")
+    yield from _vault("POST transit/hash", "transit/hash", "", body=lambda _: {"input": TEXT})
+    yield from key("POST transit/encrypt/NEW", "CreateKey", "create", plaintext=TEXT)
+    yield from key("POST transit/keys/NEW", "CreateKey", "create")
+    yield from key("LIST transit/keys", "ListKeys", "list")
+    yield from key("GET transit/keys/KEY", "GetKey", "get")
+    yield from key("POST transit/keys/KEY/rotate", "RotateKey", "rotate")
+    yield from key("POST transit/keys/KEY/config", "UpdateKey", "update", deletion_allowed=True)
+    yield from key("GET transit/export/encryption-key/KEY/1", "ExportVersion", "export", PROCESS)
+    yield from key("GET transit/export/hmac-key/KEY/1", "ExportVersion", "export", PROCESS)
+    [login, _] = _vault("POST auth/cert/login", "PolicyService/CreateToken", "auth.login")
+    [_, renewal] = _vault("POST auth/token/renew-self", "PolicyService/RenewToken", "auth.renew")
+    yield from (login, renewal)
+
+
+def _list_xks_rows():
+    async def send(verb, node, subject):
+        fields = {"plaintext": TEXT} if verb == "encrypt" else subject.made["xks"]
+        path = f"keys/{subject.keys['aes']}/{verb}"
+        return _read_response(await node.xks(path, encryptionAlgorithm="AES_GCM", **fields))
+
+    yield Row("xks", "metadata", "KeyService/GetKey", "keys.get", partial(send, "metadata"))
+    yield Row("xks", "encrypt", "CryptoService/Encrypt", "crypto.encrypt", partial(send, "encrypt"), use=PROTECT)
+    yield Row(
+        "xks", "decrypt", "CryptoService/Decrypt", "crypto.decrypt", partial(send, "decrypt"), "aes", PROCESS, True
+    )
+
+
+def _list_other_rows():
+    async def send(listener, path, node, _):
+        return _read_response(await node.http.get(node.url(listener, path)))
+
+    for listener, path, name, action in (
+        ("etsi014", "api/v1/keys/peer/status", "status", "draw"),
+        ("etsi014", "api/v1/keys/peer/enc_keys", "draw", "draw"),
+        ("etsi014", f"api/v1/keys/peer/dec_keys?key_ID={uuid4()}", "collect", "collect"),
+        ("skip", "capabilities", "capabilities", ""),
+        ("skip", "key?remoteSystemID=peer", "draw", "draw"),
+        ("skip", f"key/{uuid4().hex}?remoteSystemID=peer", "collect", "collect"),
+        ("skip", "entropy", "entropy", "entropy"),
+    ):
+        method = f"northbound/{listener}.{name}"
+        yield Row(listener, name, method, action and f"northbound.{action}", partial(send, listener, path))
+    yield Row("metrics", "scrape", "metrics/read", "metrics.read", partial(send, "metrics", "metrics"))
+
+
+# KMIP.
+
+
+def kmip_uid(subject):
+    return Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, subject.keys["aes"])
+
+
+def _list_kmip_rows():
+    def row(operation, verb, action, fields=lambda subject: [kmip_uid(subject)], use="", label=""):
+        async def send(node, subject):
+            [item] = await node.kmip.send((operation, *fields(subject)), caller=BOB)
+            message = item.read(Tag.RESULT_MESSAGE, Type.TEXT)
+            return "OK" if message is None else _read_code(message)
+
+        service = "CryptoService" if action.startswith("crypto.") else "KeyService"
+        return Row("kmip", label or operation.name, f"{service}/{verb}", action, send, "aes", use, bool(use))
+
+    def register(_):
+        value = structure(Tag.KEY_VALUE, [Item(Tag.KEY_MATERIAL, Type.BYTES, bytes(range(32)))])
+        block = structure(Tag.KEY_BLOCK, [Item(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, RAW), value])
+        return [SYMMETRIC, creation(named(str(uuid4())))[2], structure(Tag.SYMMETRIC_KEY, [block])]
+
+    compromise = structure(
+        Tag.REVOCATION_REASON, [Item(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, KEY_COMPROMISE)]
+    )
+    plaintext = Item(Tag.DATA, Type.BYTES, DATA)
+    return [
+        row(Operation.CREATE, "CreateKey", "keys.create", lambda _: creation(named(str(uuid4())))[1:]),
+        row(Operation.REGISTER, "CreateKey", "keys.create", register),
+        row(Operation.REGISTER, "UpdateKey", "keys.update", register, label="REGISTER, last step"),
+        row(Operation.REKEY, "CreateKey", "keys.create"),
+        row(Operation.LOCATE, "ListKeys", "keys.list", lambda _: []),
+        row(Operation.GET, "ExportVersion", "keys.export", use=PROCESS),
+        row(Operation.GET_ATTRIBUTES, "GetKey", "keys.get"),
+        row(Operation.GET_ATTRIBUTE_LIST, "GetKey", "keys.get"),
+        row(Operation.ACTIVATE, "UpdateKey", "keys.update"),
+        row(Operation.REVOKE, "DeactivateVersion", "keys.disable"),
+        row(
+            Operation.REVOKE,
+            "CompromiseVersion",
+            "keys.compromise",
+            lambda subject: [kmip_uid(subject), compromise],
+            label="REVOKE, compromised",
+        ),
+        row(Operation.DESTROY, "DisableVersion", "keys.disable"),
+        row(
+            Operation.ENCRYPT, "Encrypt", "crypto.encrypt", lambda subject: [kmip_uid(subject), plaintext], PROTECT
+        ),
+        row(
+            Operation.DECRYPT,
+            "Decrypt",
+            "crypto.decrypt",
+            lambda subject: [kmip_uid(subject), *subject.made["kmip"]],
+            PROCESS,
+        ),
+    ]
+
+
+def list_rows(api):
+    """All rows."""
+    return [*list_grpc_rows(api), *_list_vault_rows(), *_list_xks_rows(), *_list_kmip_rows(), *_list_other_rows()]

@@ -1,0 +1,350 @@
+"""Every frontend gives the same decision and audit record, for every operation, under every condition.
+
+The rows are in `frontend_rows`. A condition prepares a node, and returns a function that gives the expected code
+of a row, or None if the condition does not concern it. BOB may do everything unless the condition says otherwise,
+so a frontend that reaches a key through another action than its own is caught.
+"""
+
+import asyncio
+import time
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+
+from frontend_node import frontend_node
+from frontend_rows import ALGORITHMS, DATA, PROCESS, PROTECT, TEXT, UNTOLD, Subject, kmip_uid, list_rows
+from kmip_node import attribute
+from local_node import ALICE, BOB
+from qkms.access_patterns import ACTIONS
+from qkms.v1 import key_pb2, key_pb2_grpc
+from qkms_client import RateLimit, Rule
+from qkms_node import config_sections
+from qkms_node.access import refusals
+from qkms_node.access.chain_files import ChainFiles
+from qkms_node.api import pipeline
+from qkms_node.config_listeners import list_listeners
+from qkms_node.errors import QkmsError
+from qkms_node.frontends.kmip.names import Operation, Tag
+from qkms_node.frontends.kmip.ttlv import Item, Type
+from qkms_node.frontends.vault.api import ROUTES
+
+EVERYTHING = Rule(("*",))
+MAX_CALLS = 4
+
+
+@pytest.fixture
+async def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(refusals, "ONE_BY_ONE", 1_000_000)
+    rules = (config_sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
+    limits = config_sections.LimitsSection(max_concurrent_calls=MAX_CALLS)
+    async with frontend_node(tmp_path, rules, limits=limits) as started:
+        await started.admin.create_policy("bob", [EVERYTHING])
+        await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
+        started.api = started.node.node._listeners.api
+        yield started
+
+
+async def create_subject(node, prefix="", aes=""):
+    """`aes`: an existing key to use for encryption."""
+    admin, keys = node.admin, {kind: f"{prefix}{kind}" for kind in ALGORITHMS}
+    for kind, algorithm in ALGORITHMS.items():
+        await admin.create_key(keys[kind], algorithm=algorithm, exportable=True)
+    subject = Subject(keys | ({"aes": aes} if aes else {}), prefix=prefix)
+    await admin.update_key(aes := subject.keys["aes"], allow_leases=True)
+    from_kmip = await node.kmip.call(Operation.ENCRYPT, kmip_uid(subject), Item(Tag.DATA, Type.BYTES, DATA))
+    subject.made = {
+        "aes": (await admin.encrypt(aes, DATA)).ciphertext,
+        "hmac": (await admin.mac(keys["hmac"], DATA)).mac,
+        "signing": (await admin.sign(keys["signing"], DATA)).signature,
+        "kem": (await admin.encapsulate(keys["kem"])).ciphertext,
+        "kmip": from_kmip.members(),
+        "xks": (await node.xks(f"keys/{aes}/encrypt", encryptionAlgorithm="AES_GCM", plaintext=TEXT)).json(),
+    }
+    return subject
+
+
+def by_use(protect, process, kind=None):
+    """Expects these codes of the operations that use a key version, or one of this kind."""
+    return lambda row: {PROTECT: protect, PROCESS: process}.get(row.use) if kind in (None, row.kind) else None
+
+
+def is_urgent(node, row):
+    return any(each.urgent and each.name == row.method for each in list_operations(node))
+
+
+def list_operations(node):
+    return [operation for group in node.api.list_groups() for operation in group.list_operations()]
+
+
+# Conditions. Those in PER_ACTION are set up again for each action.
+
+
+async def allowed(node, subject):
+    return by_use("OK", "OK")
+
+
+async def only_its_own_action_allowed(node, subject, action):
+    await node.admin.update_policy("bob", [Rule((action,))])
+    # A lease stands for encryption and decryption too, and Vault's export first reads the key.
+    return lambda row: "OK" if row.use and row.label != "LeaseKey" and "export/" not in row.label else None
+
+
+async def denied(node, subject, action):
+    await node.admin.update_policy("bob", [EVERYTHING, Rule((action,), allow=False)])
+    return lambda row: "PERMISSION_DENIED" if row.label not in NEED_NO_PERMISSION_FOR_THEIR_OWN else None
+
+
+async def rate_limited(node, subject, action):
+    limited = Rule((action,), rate_limit=RateLimit(per_minute=1, burst=1))
+    # Buckets go by the name of the rule, so each action gets a policy of its own.
+    policy = action.replace("_", "-")
+    others = sorted(ACTIONS - {action})
+    await node.admin.create_policy(policy, [limited, *(Rule(tuple(others[at::4])) for at in range(4))])
+    await node.admin.update_role("bob", principals=[BOB.uri], policies=[policy])
+    with suppress(QkmsError):
+        node.node.node.base.guard.require(BOB.uri, action)
+
+    def expect(row):
+        if row.label == "LeaseKey":
+            return "LEASE_REFUSED"
+        return None if row.label in (*NEED_NO_PERMISSION_FOR_THEIR_OWN, "status") else "RATE_LIMITED"
+
+    return expect
+
+
+async def concurrency_limit(node, subject):
+    watch = key_pb2_grpc.KeyServiceStub(node.rpc).WatchKeys
+    node.watches = [watch(key_pb2.WatchKeysRequest()) for _ in range(MAX_CALLS * 3 // 4)]
+    await asyncio.gather(*(each.read() for each in node.watches))
+    # Urgent operations pass the limit. This keeps them from changing anything.
+    await node.admin.update_policy("bob", [Rule(("keys.watch",))])
+    return lambda row: "RESOURCE_EXHAUSTED" if not is_urgent(node, row) else None
+
+
+async def tenant_quota(node, subject):
+    await node.admin.create_tenant("team", max_keys=len(ALGORITHMS), max_versions=len(ALGORITHMS))
+    grows = ("KeyService/CreateKey", "KeyService/RotateKey", "KeyService/StageVersion")
+    # The ids of KMIP's objects belong to no tenant.
+    return lambda row: "QUOTA_EXCEEDED" if row.method in grows and row.frontend != "kmip" else None
+
+
+async def expired_credential(node, subject):
+    later = SimpleNamespace(**vars(time) | {"time": lambda: time.time() + 1e10})
+    node.patch.setattr(pipeline, "time", later)
+    return lambda row: "PERMISSION_DENIED" if row.frontend != "xks" else None  # access keys do not expire
+
+
+async def audit_failure(node, subject):
+    def fail(*_):
+        raise OSError(28, "No space left on device")
+
+    node.patch.setattr(ChainFiles, "write", fail)
+    await node.vault("transit/random")
+    return lambda row: "OK" if row.label in ("GetStatus", "scrape") else "AUDIT_UNAVAILABLE"
+
+
+async def sealed(node, subject):
+    node.node.roots().seal()
+    return by_use("SEALED", "SEALED")
+
+
+async def stale(node, subject):
+    node.node.replica.cut()
+    node.node.replica._cut_s -= 3_600
+
+    def expect(row):
+        if row.frontend == "vault token":
+            return "TOO_STALE"
+        return row.use and ("NO_QUORUM" if row.action == "keys.export" else "TOO_STALE")
+
+    return expect
+
+
+async def pre_active(node, subject):
+    for kind, algorithm in ALGORITHMS.items():
+        key = subject.keys[kind] = f"staged-{kind}"
+        await node.admin.create_key(key, algorithm=algorithm, exportable=True, skip_initial_version=True)
+        await node.admin.stage_version(key)
+    return lambda row: row.use and ("VERSION_STAGED" if row.names_version else "NO_PRIMARY_VERSION")
+
+
+async def pre_active_in_kmip(node, subject):
+    key = await node.admin.get_key(subject.keys["aes"])
+    await node.admin.update_key(key, labels={**key.labels, "kmip-activated": str(int(time.time()) + 3_600)})
+    return lambda row: (
+        "VERSION_STAGED" if row.label.endswith(REWRAPS) else by_use("VERSION_STAGED", "OK", "aes")(row)
+    )
+
+
+async def revoked_in_kmip(node, subject):
+    await node.kmip.call(Operation.REVOKE, kmip_uid(subject))
+    await node.admin.update_key(subject.keys["aes"], labels={})  # changes nothing about that
+    refused = "VERSION_DISABLED"
+    return lambda row: refused if row.label.endswith(REWRAPS) else by_use(refused, "OK", "aes")(row)
+
+
+async def disabled_key(node, subject):
+    for key in subject.keys.values():
+        await node.admin.disable_key(key)
+    return by_use("KEY_DISABLED", "KEY_DISABLED")
+
+
+async def disabled_version(node, subject):
+    for key in subject.keys.values():
+        await node.admin.disable_version(key, 1)
+    return by_use("VERSION_DISABLED", "VERSION_DISABLED")
+
+
+async def compromised(node, subject):
+    for key in subject.keys.values():
+        await node.admin.compromise_version(key, 1, reason="test")
+    return by_use("VERSION_COMPROMISED", "VERSION_COMPROMISED")
+
+
+async def compromised_but_decrypting(node, subject):
+    for key in subject.keys.values():
+        await node.admin.update_key(key, allow_compromised_decrypt=True)
+    await compromised(node, subject)
+    refused = "VERSION_COMPROMISED"
+    return lambda row: refused if row.label.endswith(REWRAPS) else by_use(refused, "OK")(row)
+
+
+async def minimum_version(node, subject):
+    for key in subject.keys.values():
+        await node.admin.rotate_key(key)
+        await node.admin.update_key(key, min_decrypt_version=2, min_encrypt_version=2)
+    return lambda row: by_use("VERSION_CONFLICT" if row.names_version else "OK", "VERSION_TOO_OLD")(row)
+
+
+async def missing_context(node, subject):
+    await node.admin.update_key(subject.keys["aes"], required_context=["tenant"])
+    return lambda row: (
+        "INVALID_FIELD" if row.label.endswith(REWRAPS) else by_use("INVALID_FIELD", "OK", "aes")(row)
+    )
+
+
+REWRAPS = ("Rewrap", "rewrap/KEY")
+"""These process, and then protect."""
+NEED_NO_PERMISSION_FOR_THEIR_OWN = ("ListGrants", "RevokeGrant")
+PER_ACTION = (only_its_own_action_allowed, denied, rate_limited)
+CONDITIONS = (
+    *(allowed, *PER_ACTION, concurrency_limit, tenant_quota, expired_credential, audit_failure, sealed, stale),
+    *(pre_active, pre_active_in_kmip, revoked_in_kmip, disabled_key, disabled_version, compromised),
+    *(compromised_but_decrypting, minimum_version, missing_context),
+)
+BEFORE_THE_HANDLER = (concurrency_limit, expired_credential, audit_failure)
+
+
+async def check(node, subject, row, code, condition):
+    """Returns what is wrong with the response to a row or with its audit record."""
+    seen = len(node.recorded)
+    told = await row.send(node, subject)
+    if told not in (code, UNTOLD) or (told == UNTOLD and code == "OK"):
+        return f"{row}: the client got {told}, not {code}"
+    if condition is audit_failure or (row.label == "scrape" and code == "OK"):
+        return None
+    records = [each for each in node.recorded[seen:] if each["code"] == code and each["principal"] == BOB.uri]
+    if condition is stale and row.frontend == "vault token":
+        return None  # the node cannot tell whose token it is
+    # A request may take several calls, and a batch is a call itself.
+    if condition not in BEFORE_THE_HANDLER and not (condition is stale and "export/" in row.label):
+        records = [each for each in records if each["method"] == row.method]
+    if not records:
+        return f"{row}: no record of {row.method} with {code} among {node.recorded[seen:]}"
+    record = records[0]
+    credential = {"vault token": "tokens/", "xks": "accessKeys/"}.get(row.frontend, "")
+    if record["listener"] != row.listener or not record.get("credential", "").startswith(credential):
+        return f"{row}: the record names another listener or credential: {record}"
+    if condition in BEFORE_THE_HANDLER:
+        return f"{row}: the handler ran: {record}" if record["decisions"] else None
+    if record["method"] != row.method:
+        return None
+    decided = {(action, verdict) for action, _, verdict, _ in record["decisions"]}
+    if (row.action, code != "PERMISSION_DENIED") not in decided:
+        return f"{row}: the record lacks the decision on {row.action}: {record}"
+    if row.use and not record["resource"].startswith(f"keys/{subject.keys[row.kind]}"):
+        return f"{row}: the record names another resource: {record}"
+    return None
+
+
+@pytest.mark.parametrize("condition", CONDITIONS, ids=lambda condition: condition.__name__)
+async def test_frontends_agree(node, condition, monkeypatch):
+    audit, node.patch, node.recorded = node.node.node.base.calls, monkeypatch, []
+    write = audit.write
+    monkeypatch.setattr(
+        audit, "write", lambda records, **how: node.recorded.extend(records) or write(records, **how)
+    )
+    is_object = condition in (pre_active_in_kmip, revoked_in_kmip)
+    uid = (await node.kmip.create(attribute("Activation Date", 1, Type.TIME))).value if is_object else ""
+    subject, rows = await create_subject(node, "team.", uid), list_rows(node.api)
+    groups = [(rows, ())]
+    if condition in PER_ACTION:
+        actions = sorted({row.action for row in rows} - {""})
+        groups = [([row for row in rows if row.action == action], (action,)) for action in actions]
+    problems, frontends = [], set()
+    for group, arguments in groups:
+        expect = await condition(node, subject, *arguments)
+        for row in group:
+            if code := expect(row):
+                frontends.add(row.frontend)
+                problems.append(await check(node, subject, row, code, condition))
+    assert not any(problems), "\n".join(filter(None, problems))
+    assert {"rpc", "vault", "vault token"} <= frontends
+
+
+async def test_urgent_operations_pass_the_concurrency_limit(node):
+    subject = await create_subject(node)
+    await concurrency_limit(node, subject)
+    urgent = [row for row in list_rows(node.api) if is_urgent(node, row) and row.frontend in ("rpc", "metrics")]
+    assert {"keys.disable", "policies.update", "roles.delete", "seal.seal"} <= {row.action for row in urgent}
+    assert "RESOURCE_EXHAUSTED" not in [await row.send(node, subject) for row in urgent]
+
+
+async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
+    rows, subject = list_rows(node.api), await create_subject(node)
+    listeners = {field for field, _ in list_listeners(node.node.config)} - {"raft.listen", "metrics.listen"}
+    assert len(listeners) == len({row.listener for row in rows} | {"enrol"})  # which serves only Enrol
+
+    requests = [row.label.split() for row in rows if row.frontend == "vault"]
+    for methods, pattern, _ in ROUTES:
+        covered = any(verb in methods and pattern.fullmatch(path) for verb, path in requests)
+        assert covered or methods == ("DELETE",), f"no row for {pattern.pattern}"  # which is always refused
+
+    offered = await node.kmip.call(Operation.QUERY, Item(Tag.QUERY_FUNCTION, Type.ENUMERATION, 1))
+    in_kmip = {Operation(item.value).name for item in offered.all(Tag.OPERATION)} - {"QUERY", "DISCOVER_VERSIONS"}
+    assert in_kmip <= {row.label for row in rows if row.frontend == "kmip"}
+
+    reached, admit = set(), node.api.pipeline._admit
+    monkeypatch.setattr(node.api.pipeline, "_admit", lambda call: reached.add(call.operation) or admit(call))
+    await node.admin.update_policy("bob", [Rule(("keys.*", "crypto.*"))])
+    for row in sorted(rows, key=lambda row: row.frontend != "kmip"):
+        await row.send(node, subject)
+    await node.xks("health")
+    await node.vault("auth/token/lookup-self", by_token=True)
+    await node.vault("auth/token/revoke-self", by_token=True)
+    assert not [operation.name for operation in list_operations(node) if operation not in reached]
+
+
+async def test_a_response_whose_action_was_not_checked_is_withheld(node):
+    subject = await create_subject(node)
+    for name, operation in (("Encrypt", node.api.crypto.Encrypt), ("GetKey", node.api.keys.GetKey)):
+        [row] = [row for row in list_rows(node.api) if (row.frontend, row.label) == ("rpc", name)]
+        assert await row.send(node, subject) == "OK"
+        object.__setattr__(operation, "actions", ("keys.export",))
+        assert await row.send(node, subject) == "INTERNAL"
+
+
+async def test_policies_that_sufficed_for_kmip_and_vault_still_do(node):
+    subject, rows = await create_subject(node), [row for row in list_rows(node.api) if "token" not in row.frontend]
+    for action, sufficed in (
+        ("keys.export", lambda row: row.frontend == "kmip" and row.use),
+        ("crypto.derive", lambda row: row.frontend == "vault" and "Mac" in row.method and row.kind == "aes"),
+        ("crypto.encrypt", lambda row: row.frontend == "vault" and "datakey/wrapped" in row.label),
+    ):
+        await node.admin.update_policy("bob", [Rule((action,))])
+        served = {str(row) for row in rows if row.use and await row.send(node, subject) == "OK"}
+        implied = {str(row) for row in rows if row.use and sufficed(row)}
+        own = {str(row) for row in rows if row.action == action and "export/" not in row.label}
+        assert implied
+        assert served == implied | own
