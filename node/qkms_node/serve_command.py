@@ -45,6 +45,8 @@ async def _serve(config: Config, path: Path) -> None:
     await node.start()
     notify("READY=1")
     gc.freeze()  # exempts loaded objects from full collections, which would block every thread
+    # Calls in progress are thousands of short-lived objects; by default, each would be traversed many times.
+    gc.set_threshold(25_000, 2, 50)
     failed = asyncio.create_task(node.wait_failed())
     asked = asyncio.create_task(stop.wait())
     await asyncio.wait([failed, asked], return_when=asyncio.FIRST_COMPLETED)

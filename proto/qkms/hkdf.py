@@ -4,9 +4,8 @@ Extract and expand are separate because the root and the session schedule put
 secrets both in the salt and in the input key material (HMAC as a dual PRF).
 """
 
-import hmac
-
 from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.hmac import HMAC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF, HKDFExpand
 
 from qkms.errors import InvalidInput
@@ -42,17 +41,19 @@ class Expander:
 
     def __init__(self, prk: Octets) -> None:
         _require_key(prk)
-        self._begun = hmac.new(bytes(prk), digestmod="sha256").copy
+        self._begun = HMAC(bytes(prk), SHA256()).copy
+
+    def first_block(self, info: bytes) -> bytes:
+        """The first 32 bytes of the output."""
+        mac = self._begun()
+        mac.update(info + b"\x01")
+        return mac.finalize()
 
     def two_blocks(self, info: bytes) -> tuple[bytes, bytes]:
         """The first 64 bytes of the output, in two halves."""
-        first = self._mac(info + b"\x01")
-        return first, self._mac(first + info + b"\x02")
-
-    def _mac(self, message: bytes) -> bytes:
-        mac = self._begun()
-        mac.update(message)
-        return mac.digest()
+        first, mac = self.first_block(info), self._begun()
+        mac.update(first + info + b"\x02")
+        return first, mac.finalize()
 
 
 def _require_key(prk: Octets) -> None:

@@ -310,7 +310,8 @@ class Pipeline:
             others += waiting
         else:
             written.add_done_callback(lambda _: self._deliver(waiting, written.exception()))
-        self._deliver(others, None)
+        if others:
+            self._deliver(others, None)
 
     def _deliver(self, calls: list[AnyCall], audit_failure: BaseException | None) -> None:
         for call in calls:

@@ -44,8 +44,9 @@ class Reporter:
         """Counts each call, and writes its log line."""
         self.in_flight -= len(calls)
         now_s, lines = time.perf_counter(), []
+        new_ids = os.urandom(TRACE_ID_BYTES * len(calls)).hex(" ", TRACE_ID_BYTES).split()
         durations: defaultdict[tuple[str, str, int], list[float]] = defaultdict(list)
-        for call in calls:
+        for call, new_id in zip(calls, new_ids, strict=True):
             if call.error is not None:
                 code, level = call.error.code, 0
             elif call.operation.audited is Audited.REFUSALS:
@@ -56,7 +57,7 @@ class Reporter:
             seconds = now_s - call.begun_s
             durations[call.operation.name, code, level].append(seconds)
             if self._logs:
-                lines.append(self._format(call, code, round(seconds * 1000, 2)))
+                lines.append(self._format(call, code, seconds * 1000, new_id))
         for (method, code, level), each in durations.items():
             self._metrics.calls_ended(method, code, _LEVELS[level], each)
         if lines and self._logger is not None:
@@ -64,16 +65,18 @@ class Reporter:
             end = f'"level": "info", "timestamp": "{now}"}}'
             self._logger.info(f"{end}\n".join(lines) + end)
 
-    def _format(self, call: Call[Any, Any], code: str, ms: float) -> str:
+    def _format(self, call: Call[Any, Any], code: str, ms: float, new_id: str) -> str:
         """Returns the line without its end, or logs it."""
-        trace_id = call.trace_id or read_trace_id(call.traceparent) or os.urandom(TRACE_ID_BYTES).hex()
+        trace_id = call.trace_id or (call.traceparent and read_trace_id(call.traceparent)) or new_id
         method, principal = call.operation.name, call.caller.principal
         request_id = call.read_request_id() if call.operation.writes else ""
         if self._logger is None:
             ids = {"trace_id": trace_id} | ({"request_id": request_id} if request_id else {})
-            log.info("rpc.call", method=method, principal=principal, code=code, ms=ms, **ids)
+            log.info("rpc.call", method=method, principal=principal, code=code, ms=round(ms, 2), **ids)
             return ""
-        line = f'{_begin(method, principal, code)}, "ms": {ms}, "event": "rpc.call", "trace_id": "{trace_id}", '
+        line = (
+            f'{_begin(method, principal, code)}, "ms": {ms:.2f}, "event": "rpc.call", "trace_id": "{trace_id}", '
+        )
         return f'{line}"request_id": "{request_id}", ' if request_id else line
 
 

@@ -37,6 +37,9 @@ _MARGIN_S = 0.05  # the engine ends a proposal this much before the caller's tim
 _HAND_OVER_S = 1.0
 _JOIN_S = 15.0
 
+STATUS_S = 0.001
+"""Every call reads the status, so one is kept this long. It has the staleness of the end of that time."""
+
 
 class SyncObjReplica:
     """One member of the cluster.
@@ -97,6 +100,7 @@ class SyncObjReplica:
         )
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: TickThread | None = None
+        self._status: tuple[object, float, ReplicaStatus | None] = None, 0.0, None
         self._fatal: asyncio.Future[BaseException] | None = None
         self._running = False
 
@@ -199,14 +203,18 @@ class SyncObjReplica:
     def status(self) -> ReplicaStatus:
         """The state of consensus on this node after its last tick; never blocks."""
         assert self._thread is not None, "start the replica first"
-        view = self._thread.view
-        return ReplicaStatus(
+        view, now = self._thread.view, Core.now()
+        known_view, known_until, status = self._status
+        if view is known_view and now <= known_until and status is not None:
+            return status
+        until = now + STATUS_S
+        status = ReplicaStatus(
             role=view.role,
             term=view.term,
             leader_id=view.leader_id,
             commit_index=view.commit_index,
             applied_index=view.applied_index,
-            staleness_s=None if view.fresh_since is None else max(0.0, Core.now() - view.fresh_since),
+            staleness_s=None if view.fresh_since is None else max(0.0, until - view.fresh_since),
             connected=view.connected,
             configuration=view.configuration,
             held=view.held,
@@ -219,6 +227,8 @@ class SyncObjReplica:
             clock_error_ms=view.clock_error_ms,
             tls_groups=view.tls_groups,
         )
+        self._status = view, until, status
+        return status
 
     # Called on the engine's thread.
 

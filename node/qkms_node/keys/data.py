@@ -8,11 +8,12 @@ receives one cannot decrypt data that was encrypted under the same version and c
 
 import hashlib
 from collections.abc import Mapping
+from itertools import chain
 
 from qkms import labels
 from qkms.ciphertext import Cipher
 from qkms.errors import InvalidInput
-from qkms.hkdf import HASH_BYTES, expand
+from qkms.hkdf import HASH_BYTES, Expander, expand
 from qkms_node.keys.secret import VersionSecret
 
 HMAC_CONTEXT = {"purpose": "hmac"}
@@ -27,7 +28,7 @@ def context_hash(context: Mapping[str, str]) -> bytes:
     bytes or not valid Unicode.
     """
     pairs = sorted(context.items())  # by code point, which is the order of the UTF-8 bytes
-    return hashlib.sha256(labels.lp(labels.CONTEXT, *(part for pair in pairs for part in pair))).digest()
+    return hashlib.sha256(labels.lp(labels.CONTEXT, *chain(*pairs))).digest()
 
 
 class ContextKeys:
@@ -39,11 +40,13 @@ class ContextKeys:
         # LP(label, algorithm, key, version, H(context)) up to the hash, whose length is fixed.
         self._info = labels.lp(labels.ENCRYPTION_KEY, *self._names) + HASH_BYTES.to_bytes(2, "big")
         self._last: tuple[Mapping[str, str], Cipher] | None = None
+        self._expander: Expander | None = None
         self._hmac_key = b""
 
     def encryption_key(self, context: Mapping[str, str]) -> bytes:
         """K_ctx, which encrypts the data of one context. Raises InvalidInput like `context_hash`."""
-        return expand(self._material.reveal(), self._info + context_hash(context), 32)
+        self._expander = self._expander or Expander(self._material.reveal())
+        return self._expander.first_block(self._info + context_hash(context))
 
     def cipher(self, context: Mapping[str, str]) -> Cipher:
         """The cipher under K_ctx."""
@@ -58,7 +61,7 @@ class ContextKeys:
 
     def forget(self) -> None:
         """Drops the keys."""
-        self._last, self._hmac_key = None, b""
+        self._last, self._expander, self._hmac_key = None, None, b""
 
 
 def derived_key(

@@ -42,7 +42,7 @@ class Spans(Protocol):
 
 def read_trace_id(traceparent: str) -> str:
     """The trace id in a `traceparent` header; empty if there is none."""
-    match = traceparent and _TRACEPARENT.fullmatch(traceparent)
+    match = _TRACEPARENT.fullmatch(traceparent)
     return match[1] if match and set(match[1]) != {"0"} else ""
 
 

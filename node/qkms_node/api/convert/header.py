@@ -19,6 +19,7 @@ class Headers:
         self._node_id = node_id
         self._replica = replica
         self._store = store
+        self._status: object = None
         self._content: object = None
         self._header = common_pb2.ResponseHeader()
 
@@ -28,10 +29,9 @@ class Headers:
         Do not change it: many responses copy the same one.
         """
         status = self._replica.status()
-        staleness_ms = None if status.staleness_s is None else ceil(status.staleness_s * 1000)  # never too little
-        content = self._store.revision, status.term, status.leader_id, effective.level, staleness_ms
-        if content != self._content:
-            self._content = content
+        content = self._store.revision, effective.level
+        if status is not self._status or content != self._content:
+            self._status, self._content = status, content
             self._header = common_pb2.ResponseHeader(
                 revision=content[0],
                 term=status.term,
@@ -40,8 +40,8 @@ class Headers:
                 node_id=self._node_id,
                 leader_id=status.leader_id or "",
             )
-            if staleness_ms is not None:
-                self._header.staleness.FromMilliseconds(staleness_ms)
+            if status.staleness_s is not None:
+                self._header.staleness.FromMilliseconds(ceil(status.staleness_s * 1000))  # never understate it
         return self._header
 
 

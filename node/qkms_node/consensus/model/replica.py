@@ -22,7 +22,7 @@ class Role(enum.Enum):
     LEADER = 3
 
 
-@dataclass(slots=True)  # not frozen: calls read it, and a frozen one takes five times as long to create
+@dataclass(frozen=True)
 class ReplicaStatus:
     """This node's view of consensus at one moment.
 

@@ -2,7 +2,6 @@
 
 import binascii
 import re
-from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
@@ -79,14 +78,14 @@ def octets(body: Body, name: str) -> bytes:
 def decoded(name: str, value: str) -> bytes:
     """The bytes of a text in base64."""
     try:
-        return b64decode(value, validate=True)
+        return binascii.a2b_base64(value, strict_mode=True)
     except (binascii.Error, ValueError):
         raise InvalidField(name, "is not base64") from None
 
 
 def encoded(value: bytes) -> str:
     """Bytes in base64."""
-    return b64encode(value).decode()
+    return binascii.b2a_base64(value, newline=False).decode()
 
 
 def sealed(version: int, value: bytes) -> str:
