@@ -82,8 +82,8 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
             only = replace(profile, endpoints={node: profile.endpoints[node]})
             with Client(only) as client, pytest.raises(errors.NotCommitted, match=problem):
                 client.create_token(SERVICE, ttl=MINUTE, max_ttl=MINUTE, timeout=patient(2))
-        assert not [token for token in world.operator.list_tokens() if token.ttl == MINUTE]
         observer.wait_agreement()
+        assert MINUTE not in [token.expire_time - token.create_time for token in world.operator.list_tokens()]
 
         cluster.nodes["node-3"].terminate()
         cluster.nodes["node-3"].command = commands["new"]
