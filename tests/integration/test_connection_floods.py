@@ -73,7 +73,7 @@ class Target:
         with grpc.secure_channel(f"127.0.0.1:{self.ports['crypto']}", credentials) as channel:
             asked = crypto_pb2.RandomBytesRequest(length=1)
             crypto_pb2_grpc.CryptoServiceStub(channel).RandomBytes(asked, timeout=patient(10))
-        self.operator.status("node-1")
+        self.operator.status("node-1")  # on its old connection: grpcio cannot make room for a new one
 
 
 @pytest.fixture(scope="module")
