@@ -260,7 +260,8 @@ def _body_length(headers: Mapping[str, str], version: str) -> int | None:
 
 
 def _split_target(target: str) -> tuple[str, Mapping[str, str]]:
-    if target.startswith("/") and "?" not in target and "#" not in target:
+    """Refuses what `urlsplit` cannot read, so that frontends may use it on the target."""
+    if target.startswith("/") and "//" not in target and "?" not in target and "#" not in target:
         return unquote(target), {}
     with suppress(ValueError):
         url = urlsplit(target)

@@ -126,6 +126,7 @@ AMBIGUOUS = {
     "other coding": (HEAD + b"Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n", 501),
     "chunks in 1.0": (CHUNKED.replace(b"1.1", b"1.0") + b"0\r\n\r\n", 501),
     "bad chunk": (CHUNKED + b"1\r\nabc\r\n0\r\n\r\n", 400),
+    "unreadable address": (b"GET //[a HTTP/1.1\r\nHost: h\r\n\r\n", 400),
     "no host": (b"GET / HTTP/1.1\r\n\r\n", 400),
     "other version": (b"GET / HTTP/2.0\r\n\r\n", 505),
     "long head": (HEAD + b"A: " + b"b" * http.MAX_HEAD_BYTES + b"\r\n\r\n", 431),
