@@ -135,6 +135,7 @@ class AsyncRunner(ClientState):
 
     async def _send(self, step: Send) -> Event:
         begun = time.monotonic()
+        self._renew(begun)
         crypto = self._crypto.get(step)
         if crypto is not None:
             event, _ = await self._send_alone(crypto, step)
@@ -230,7 +231,7 @@ class AsyncRunner(ClientState):
     def _renew(self, now: float) -> None:
         if self._credentials.renewed(now):
             self._crypto.renewed()
-            self._retire(list(self._channels))
+            self._retire(list(self.profile.endpoints))
         while self._retired and self._retired[0][0] <= now:
             channel = self._retired.pop(0)[1]
             closing = asyncio.ensure_future(channel.close())

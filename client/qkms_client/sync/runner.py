@@ -138,7 +138,9 @@ class Runner(ClientState):
 
     def _send(self, step: Send) -> Event:
         begun = time.monotonic()
-        crypto = self._crypto.get(step)
+        with self._lock:
+            self._renew(begun)
+            crypto = self._crypto.get(step)
         if crypto is not None:
             event, _ = self._send_over(crypto, step, step.timeout)
             if broke(event):
@@ -227,7 +229,7 @@ class Runner(ClientState):
     def _renew(self, now: float) -> None:
         if self._credentials.renewed(now):
             self._crypto.renewed()
-            self._retire(list(self._channels))
+            self._retire(list(self.profile.endpoints))
         while self._retired and self._retired[0][0] <= now:
             self._retired.pop(0)[1].close()
 

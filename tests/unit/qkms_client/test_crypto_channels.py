@@ -10,6 +10,7 @@ import pytest
 from tests.unit.qkms_client.conftest import Sdk
 
 from local_node import LocalNode, create_key, local_node
+from qkms.programs.files import replace_durably
 from qkms_chaos.cluster.waits import patient
 from qkms_client import batch
 from qkms_client.crypto_channels import AFTER
@@ -93,3 +94,18 @@ async def test_a_port_that_cannot_be_reached_is_left_alone(
         for _ in range(AFTER + 2):
             assert (await kms("encrypt", "cards", b"data")).version == 1
         await kms.close()
+
+
+async def test_client_that_only_calls_there_loads_a_renewed_certificate(node, kind, there, monkeypatch):
+    monkeypatch.setattr("qkms_client.credentials.LOOK_EVERY_S", 0)
+    profile = node.profile()
+    kms = Sdk(profile, kind)
+    for _ in range(AFTER + 1):
+        await kms("encrypt", "cards", b"data")
+    assert there == ["Encrypt"]
+    replace_durably(profile.certificate, profile.certificate.read_bytes())
+    await kms("encrypt", "cards", b"data")
+    assert there == ["Encrypt"]  # on a new main connection
+    await kms("encrypt", "cards", b"data")
+    assert there == ["Encrypt"] * 2
+    await kms.close()
