@@ -108,7 +108,7 @@ def issue(
 
     \b
     Examples:
-      qkms cert issue service payments --ca example/ca
+      qkms cert issue service billing --ca example/ca
       qkms cert issue kme kme-7 --ca example/ca --csr kme-7.csr --host kme-7.example.org
     """
     if not _NAME.fullmatch(name):

@@ -39,6 +39,7 @@ from documented_commands import (
     problem_of,
     unknown_in,
 )
+from qkms.programs.authority import Subject, certificate_request
 from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_chaos.cluster.world import World
@@ -55,7 +56,7 @@ ONLY_PARSED = {
     "qkms console": "runs until Ctrl-C: test_console.py",
     "qkms dev": "runs until Ctrl-C",
     "qkms keys watch": "runs until Ctrl-C",
-    "qkms session": "waits for the other end: test_hybrid_group_is_negotiated.py",
+    "qkms session": "waits for the other end: test_command_line.py",
     "qkms-agent": "changes an interface of the machine: test_agent_with_wireguard.py",
     "qkms-chaos": "runs its own clusters for minutes, or checks their results",
     "qkms-kme conformance": "needs a purchased KME: test_conformance.py",
@@ -117,6 +118,7 @@ def checkout(healthy: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     transfer = rsa.generate_private_key(65537, 2048).public_key()  # what a cloud gives out for an import
     for name, encoding in (("kek.pem", Encoding.PEM), ("WrappingPublicKey.bin", Encoding.DER)):
         (tmp_path / name).write_bytes(transfer.public_bytes(encoding, PublicFormat.SubjectPublicKeyInfo))
+    (tmp_path / "kme-7.csr").write_bytes(certificate_request(Subject("urn:device:7", "KME 7"))[0])
     (tmp_path / "network.toml").write_text(network_of_the_page())
     found(tmp_path / "example", Plan("example", [Founder("node-1", "127.0.0.1")], "example"))
     with contextlib.suppress(KeyExists):
