@@ -18,7 +18,6 @@ import qkms.v1
 from qkms.access_patterns import ACTIONS
 from qkms_node.api.catalog import Api
 from qkms_node.api.errors import STATUS
-from qkms_node.api.operations import Handlers
 
 DOCUMENT = Path(__file__).parents[4] / "docs" / "api.md"
 TEXT = DOCUMENT.read_text()
@@ -69,7 +68,7 @@ ROWS = {(row.service, row.method): row for row in rows()}
 DECLARED = {
     (group.SERVICE, operation.name.partition("/")[2]): operation
     for kind in get_type_hints(Api).values()
-    if issubclass(kind, Handlers) and kind.SERVICE
+    if getattr(kind, "SERVICE", "")
     for group in [object.__new__(kind)]
     for operation in group.list_operations()
 }
