@@ -19,7 +19,6 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.field_mask_pb2 import FieldMask
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
-from qkms_node.assembly.services import SERVICES
 
 from qkms.kem import HybridPrivateKey
 from qkms.v1 import key_pb2 as keys
@@ -31,6 +30,7 @@ from qkms_chaos.cluster.world import World
 from qkms_client import PendingSession, linearizable
 from qkms_client.relayed import answer_message, offer_message
 from qkms_client.types import NodeStatus
+from qkms_node.api.catalog import SERVICES
 from qkms_node.csr import make_csr
 from qkms_node.pki import Identity
 from qkms_node.service.root_epochs.rewrapper import CHECK_AGAIN_MS

@@ -135,7 +135,7 @@ async def node(make_world):
 
 
 async def recovers(node, listener):
-    """Waits until the flooder has its whole budget again: a full batch needs a twentieth of it."""
+    """Waits until the flooder has its whole budget again: these batches need most of it."""
     stub, batch = (
         await node.stub(listener, FLOODER),
         pb.BatchRequest(calls=[pb.CryptoCall(random_bytes=RANDOM)] * 40),
@@ -185,7 +185,12 @@ async def test_unread_responses_stay_within_the_budget(node, listener):
             for _ in range(3):
                 client.start("Batch", batch, finish=True)
             await client.send()
-        assert sum(client.count_refusals() for client in clients) > 40
+
+        async def refused():
+            await asyncio.gather(*(client.round_trip() for client in clients))
+            return sum(client.count_refusals() for client in clients) > 40
+
+        await eventually(refused)
         assert await node.serves(listener)
     for client in clients:
         await client.close()
@@ -200,7 +205,7 @@ async def test_large_batches_stay_within_the_budget(node, listener):
     )
     with memory_cap(node.pid, 200):
         codes = Counter([await call.code() for call in [stub.Batch(batch) for _ in range(60)]])
-    assert codes[grpc.StatusCode.OK] >= 10
+    assert codes[grpc.StatusCode.OK] >= 5
     assert set(codes) <= {grpc.StatusCode.OK, grpc.StatusCode.RESOURCE_EXHAUSTED}
 
 

@@ -61,10 +61,9 @@ class Call(Trail, Generic[Request, Response]):
         self.caller = caller
         self.operation = operation
         self.request = request
-        self.bytes = CALL_BYTES + 2 * size
-        """The memory that the call may take: most responses are no larger than their request."""
-        if operation.cost is not None and request is not None:
-            self.bytes += operation.cost(request)
+        self.cost = operation.cost(request) if operation.cost is not None and request is not None else 0
+        self.bytes = CALL_BYTES + 2 * (size + self.cost)
+        """The memory that the call may take: its data, and that again in the encoded response."""
 
     def cancel(self) -> None:
         """Ends the call if it waits; it may have had an effect. `done` is then not called."""

@@ -60,10 +60,10 @@ class BatchHandlers(Handlers):
         items = [self._build_call(caller, item, request.timeout_ms, self.Batch) for item in request.calls]
         room = MAX_ANSWER_BYTES
         for _, call in items:  # a call whose response is known not to fit does not run
-            if (size := call.bytes - CALL_BYTES) > room:
+            if call.cost > room:
                 call.error, call.bytes = _full(), CALL_BYTES
             else:
-                room -= size
+                room -= call.cost
         await self._pipeline.run_all([call for _, call in items], holds_slot=True)
         response = pb.BatchResponse(header=self._headers.make(STALE_OK))
         room = MAX_ANSWER_BYTES

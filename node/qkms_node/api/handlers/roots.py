@@ -119,7 +119,7 @@ class BackupMethods(Handlers):
     _restore: Restore
     _headers: Headers
 
-    @read("backup.save", cost=lambda _: 2 * MESSAGE_BYTES)
+    @read("backup.save", cost=lambda _: MESSAGE_BYTES)
     async def Backup(self, caller: Caller, request: pb.BackupRequest) -> AsyncGenerator[pb.BackupResponse]:
         if request.HasField("passphrase"):
             key = _passphrase_key(request.passphrase)

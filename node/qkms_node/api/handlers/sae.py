@@ -138,7 +138,7 @@ class SaeHandlers(Handlers):
         """Collects a key."""
         return await self._collect(caller, request)
 
-    @read(ENTROPY, name="northbound/skip.entropy", cost=lambda size: 2 * size)
+    @read(ENTROPY, name="northbound/skip.entropy", cost=lambda size: size)
     def skip_entropy(self, caller: Caller, size_bytes: int) -> bytes:
         """Returns random bytes."""
         return self._keys.entropy(caller.principal, size_bytes)

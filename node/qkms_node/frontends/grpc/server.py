@@ -30,6 +30,7 @@ IDLE_MS = 30 * 60_000
 AGE_MS = 24 * 3_600_000
 """After this time a client connects again for new calls; those in progress, such as watches, continue."""
 MIN_STREAMS = 4_096
+MAX_PENDING = 8_192
 
 ENROL_MESSAGE_BYTES = 16 * 1024
 ENROL_CALLS = 16
@@ -75,6 +76,9 @@ class GrpcListeners:
                 "max_connection_age_ms": AGE_MS,
                 # Above the limits of the pipeline: those refuse a call, while this one lets it wait unseen.
                 "max_concurrent_streams": max(MIN_STREAMS, 2 * config.limits.max_concurrent_calls),
+                # Calls that Python has yet to accept. Beyond these, gRPC cancels those of any caller.
+                "server.max_pending_requests": MAX_PENDING,
+                "server.max_pending_requests_hard_limit": 2 * MAX_PENDING,
                 "keepalive_time_ms": 30_000,
                 "http2.min_ping_interval_without_data_ms": 5_000,
                 # Otherwise the windows grow to megabytes, for every stream that is not read yet.

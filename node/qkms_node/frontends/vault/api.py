@@ -18,30 +18,30 @@ from qkms_node.frontends.vault.answers import Answer
 MAX_VALUES = 32_768
 """JSON values in a request. Each takes twenty times the memory of its text."""
 
-_NAME = r"([^/]+)"
-_LAST = r"(?:/([^/]+))?"
+NAME = r"([^/]+)"
+LATER = r"(?:/([^/]+))?"
 WRITES, READS, LISTS = ("POST", "PUT"), ("GET",), ("LIST",)
 _OPEN = ("sys/health", "sys/seal-status", "sys/leader")
 
 ROUTES: list[tuple[tuple[str, ...], re.Pattern[str], Callable[..., Awaitable[Answer]]]] = [
     (methods, re.compile(path), serve)
     for methods, path, serve in (
-        (WRITES, f"transit/encrypt/{_NAME}", encryption.encrypt),
-        (WRITES, f"transit/decrypt/{_NAME}", encryption.decrypt),
-        (WRITES, f"transit/rewrap/{_NAME}", encryption.rewrap),
-        (WRITES, f"transit/datakey/{_NAME}/{_NAME}", encryption.generate_data_key),
-        (WRITES, f"transit/hmac/{_NAME}{_LAST}", signing.mac),
-        (WRITES, f"transit/sign/{_NAME}{_LAST}", signing.sign),
-        (WRITES, f"transit/verify/{_NAME}{_LAST}", signing.verify),
+        (WRITES, f"transit/encrypt/{NAME}", encryption.encrypt),
+        (WRITES, f"transit/decrypt/{NAME}", encryption.decrypt),
+        (WRITES, f"transit/rewrap/{NAME}", encryption.rewrap),
+        (WRITES, f"transit/datakey/(?P<kind>[^/]+)/{NAME}", encryption.generate_data_key),
+        (WRITES, f"transit/hmac/{NAME}{LATER}", signing.mac),
+        (WRITES, f"transit/sign/{NAME}{LATER}", signing.sign),
+        (WRITES, f"transit/verify/{NAME}{LATER}", signing.verify),
         (WRITES, r"(?:transit|sys/tools)/random(?:/([a-z]+))?(?:/([0-9]{1,9}))?", hashes.draw_random),
-        (WRITES, f"(?:transit|sys/tools)/hash{_LAST}", hashes.hash_input),
-        (LISTS, "transit/keys", keys.list_names),
-        (WRITES, f"transit/keys/{_NAME}", keys.create),
-        (READS, f"transit/keys/{_NAME}", keys.read),
-        (WRITES, f"transit/keys/{_NAME}/rotate", keys.rotate),
-        (WRITES, f"transit/keys/{_NAME}/config", keys.configure),
-        (("DELETE",), f"transit/keys/{_NAME}", keys.refuse_deletion),
-        (READS, f"transit/export/{_NAME}/{_NAME}{_LAST}", keys.export),
+        (WRITES, f"(?:transit|sys/tools)/hash{LATER}", hashes.hash_input),
+        (LISTS, "transit/keys/?", keys.list_names),
+        (WRITES, f"transit/keys/{NAME}", keys.create),
+        (READS, f"transit/keys/{NAME}", keys.read),
+        (WRITES, f"transit/keys/{NAME}/rotate", keys.rotate),
+        (WRITES, f"transit/keys/{NAME}/config", keys.configure),
+        (("DELETE",), f"transit/keys/{NAME}", keys.refuse_deletion),
+        (READS, f"transit/export/(?P<kind>[^/]+)/{NAME}{LATER}", keys.export),
     )
 ]
 """Each function takes the API, the caller, the body, and the groups of its path."""

@@ -239,7 +239,7 @@ BEFORE_THE_HANDLER = (concurrency_limit, expired_credential, audit_failure)
 async def check(node, subject, row, code, condition):
     """Returns what is wrong with the response to a row or with its audit record."""
     seen = len(node.recorded)
-    told = await row.send(node, subject)
+    told = (await row.send(node, subject)).replace("OVERLOADED", "RESOURCE_EXHAUSTED")  # as encryptors know it
     if told not in (code, UNTOLD) or (told == UNTOLD and code == "OK"):
         return f"{row}: the client got {told}, not {code}"
     if condition is audit_failure or (row.label == "scrape" and code == "OK"):
