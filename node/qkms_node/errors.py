@@ -1,7 +1,7 @@
 """Errors of service calls.
 
 Each has a stable `code` (the ErrorInfo reason in gRPC), metadata, and a message that says what happened to what
-and what to do next. `rpc.errors` maps codes to gRPC statuses. No error contains a secret.
+and what to do next. `api.errors` maps codes to gRPC statuses. No error contains a secret.
 """
 
 from pathlib import Path

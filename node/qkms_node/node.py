@@ -34,7 +34,7 @@ class Node:
         self.base = Foundation(config, make_replica, links)
         self._background = Background(self.base)
         self._health = Health(self.base, self._background)
-        self._listeners = Listeners(self.base, self._background, self._health.servicer)
+        self._listeners = Listeners(self.base, self._background, self._health.service)
         self.listeners = self._listeners.own
         """The listeners that `frontends.listener` serves, by name."""
         self._tasks: list[asyncio.Task[None]] = []
@@ -69,7 +69,7 @@ class Node:
     async def stop(self) -> None:
         """Drains and stops everything, within rpc.drain_ms and a few seconds."""
         log.info("node.stopping", node=self._config.node.id)
-        await self._health.servicer.enter_graceful_shutdown()
+        self._health.service.stop()
         await self._listeners.stop(self._config.rpc.drain_ms / 1000)
         await self._end_loops()
         await self.base.links.close()

@@ -1,5 +1,6 @@
 """A real node with 1,024 files serves its clients while others hold connections or unfinished requests."""
 
+import re
 import socket
 import ssl
 import tomllib
@@ -73,7 +74,9 @@ class Target:
         with grpc.secure_channel(f"127.0.0.1:{self.ports['crypto']}", credentials) as channel:
             asked = crypto_pb2.RandomBytesRequest(length=1)
             crypto_pb2_grpc.CryptoServiceStub(channel).RandomBytes(asked, timeout=patient(10))
-        self.operator.status("node-1")  # on its old connection: grpcio cannot make room for a new one
+        with Client(load_profile(self.cluster.layout.profile)) as connecting:
+            connecting.status("node-1", timeout=patient(10))
+        self.operator.status("node-1")
 
 
 @pytest.fixture(scope="module")
@@ -99,11 +102,32 @@ def target(tmp_path_factory):
         node.require_running()
 
 
+@pytest.fixture(autouse=True)
+def without_earlier_connections(target):
+    def closed():
+        counts = re.findall(
+            r'^qkms_connections\{listener="(?!metrics)\w+"\} (\d+)',
+            target.request("metrics", "/metrics").text,
+            re.M,
+        )
+        if sum(map(int, counts)) > 2:
+            raise NotYet("the node has yet to close the connections of an earlier test")
+
+    wait_for("closed connections", closed, patient(30))
+
+
 def test_silent_connections_change_nothing(target):
     with ExitStack() as held:
         for name in (*OWN, "raft", "enrol", "rpc"):
             for _ in range(1_100):
                 held.enter_context(target.connect(name))
+
+        def evicted():
+            scrape = target.request("metrics", "/metrics").text
+            if any(f'dropped_total{{listener="{name}",reason="full"}}' not in scrape for name in ("rpc", "enrol")):
+                raise NotYet("no connection was dropped at grpcio's listeners")
+
+        wait_for("room", evicted, patient(10))
         target.serves_everybody()
 
 

@@ -66,13 +66,12 @@ ELSEWHERE = {
     "keys of equal length, XORed as numbers": {"qkms_qkd.kme.network.pads"},
     "this KME's own certificate, which TLS checks next": {"qkms_qkd.kme.trust_domain"},
     "HTTP/2 frames: test_http2": {"qkms_node.frontends.http2.connection", "qkms_node.frontends.http2.frames"},
-    "requests over HTTP/2: test_crypto_listener": {"qkms_node.assembly.listeners", "qkms_node.rpc.quick_answers"},
+    "requests over HTTP/2: test_crypto_listener": {"qkms_node.frontends.messages"},
     "HTTP/1.1 requests: test_http_server": {"qkms_node.frontends.http"},
     "targets that the HTTP server has read before": {
         *("qkms_node.frontends.metrics.endpoint", "qkms_node.frontends.sae.api"),
     },
     "frames around KMIP messages: test_kmip_server": {"qkms_node.frontends.kmip.server"},
-    "answers of this node": {"qkms_node.rpc.carrying_servicer", "qkms_node.rpc.local_calls"},
     "decoded by gRPC, which handles invalid messages": {
         *("qkms_client.aio.carrier", "qkms_client.aio.runner", "qkms_client.sync.runner"),
         *("qkms_node.assembly.signers", "qkms_chaos.cluster.driver", "qkms_node.health_command"),

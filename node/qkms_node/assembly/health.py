@@ -2,32 +2,31 @@
 
 import asyncio
 
-from grpc_health.v1 import health, health_pb2
-
 from qkms_node.api.catalog import CLUSTER_SERVICES, KEY_SERVICES
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation
+from qkms_node.frontends.grpc.health import HealthService
 from qkms_node.health_aspects import AUDIT, CERTIFICATE, CLOCK, DISK, READ, WRITE
 
 PERIOD_S = 0.5
 
 
 class Health:
-    """Updates the health twice a second. `servicer` is for grpc.health.v1; HTTP reads the metrics."""
+    """Updates the health twice a second. `service` is for grpc.health.v1; HTTP reads the metrics."""
 
     def __init__(self, base: Foundation, background: Background) -> None:
         self._base = base
         self._background = background
-        self.servicer = health.aio.HealthServicer()
+        self.service = HealthService()
         base.metrics.health_checked(dict.fromkeys(("read", "write", "certificate", "disk", "clock"), False))
 
     async def run(self) -> None:
         """Runs forever."""
         while True:
-            await self._update()
+            self._update()
             await asyncio.sleep(PERIOD_S)
 
-    async def _update(self) -> None:
+    def _update(self) -> None:
         bound_s = self._base.config.limits.default_max_staleness_ms / 1000
         status = self._base.replica.status()
         fresh = status.staleness_s is not None and status.staleness_s <= bound_s
@@ -47,15 +46,11 @@ class Health:
             }
         )
         for service in (READ, *(each.full_name for each in KEY_SERVICES)):
-            await self._set(service, read)
-        await self._set(WRITE, write)
-        await self._set(AUDIT, not audit.failure)
-        await self._set(CERTIFICATE, certificate)
-        await self._set(DISK, not status.disk_problem)
-        await self._set(CLOCK, not status.clock_problem)
+            self.service.set(service, read)
+        self.service.set(WRITE, write)
+        self.service.set(AUDIT, not audit.failure)
+        self.service.set(CERTIFICATE, certificate)
+        self.service.set(DISK, not status.disk_problem)
+        self.service.set(CLOCK, not status.clock_problem)
         for service in ("", *(each.full_name for each in CLUSTER_SERVICES)):
-            await self._set(service, True)
-
-    async def _set(self, service: str, serving: bool) -> None:
-        response = health_pb2.HealthCheckResponse
-        await self.servicer.set(service, response.SERVING if serving else response.NOT_SERVING)
+            self.service.set(service, True)

@@ -9,7 +9,6 @@ from functools import partial
 from importlib.metadata import version
 
 import structlog
-from grpc_health.v1 import health
 
 from qkms_node.assembly.api import build_api
 from qkms_node.assembly.background import Background
@@ -18,6 +17,7 @@ from qkms_node.config_listeners import list_own_listeners
 from qkms_node.descriptors import METRICS_CONNECTIONS, shared_connections
 from qkms_node.frontends.connection import Connection, Served
 from qkms_node.frontends.connection_limit import ConnectionLimit
+from qkms_node.frontends.grpc.health import HealthService
 from qkms_node.frontends.grpc.server import GrpcListeners
 from qkms_node.frontends.http import Frontend, HttpConnection
 from qkms_node.frontends.http2 import connection as http2
@@ -48,9 +48,7 @@ _READY = {"crypto": "crypto.ready", "etsi014": "northbound.ready", "skip": "nort
 class Listeners:
     """The node's listeners. Raises QkmsError and TlsFilesError for unusable files, OSError for grpcio's ports."""
 
-    def __init__(
-        self, base: Foundation, background: Background, health_servicer: health.aio.HealthServicer
-    ) -> None:
+    def __init__(self, base: Foundation, background: Background, health: HealthService) -> None:
         self._base = base
         self._archiving = Archiving(base.config, self._ledger_s)
         self._archive_loop: asyncio.Task[None] | None = None
@@ -67,13 +65,13 @@ class Listeners:
             freshness,
         )
         self.api = build_api(base, background, self._archiving, self._watch, roster)
-        self._grpc = GrpcListeners(base.config, self.api, health_servicer)
+        metrics = ConnectionMetrics(base.metrics.registry)
+        self._grpc = GrpcListeners(base.config, self.api, health, metrics.dropped)
         base.metrics.collect_from(FileState(base.config))
         base.metrics.collect_from(ArchiveState(self._archiving.figures))
         shared: ConnectionLimit[Connection] = ConnectionLimit(shared_connections())
         # A scrape ends soon and an idle client does not, so here the oldest connection always makes room.
         scrapes: ConnectionLimit[Connection] = ConnectionLimit(METRICS_CONNECTIONS, keeps_authenticated=False)
-        metrics = ConnectionMetrics(base.metrics.registry)
         self.own = {
             name: Listener(settings, self._build_protocol(name), scrapes if name in _METRICS else shared, metrics)
             for name, settings in list_own_listeners(base.config).items()

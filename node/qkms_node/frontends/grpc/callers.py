@@ -23,6 +23,7 @@ from qkms.tls_reload import Reloader
 from qkms_node.access.identity import principal
 from qkms_node.api.caller import ANONYMOUS, Caller
 from qkms_node.errors import Unidentified
+from qkms_node.frontends.grpc.eviction import Eviction
 
 CHECK_FILES_S = 1.0
 MAX_CACHED = 16_384
@@ -50,7 +51,8 @@ class Callers:
 class CertifiedCallers(Callers):
     """The callers of the main listener. `trust`: a TLS context with its CAs."""
 
-    def __init__(self, trust: Reloader[tls.Context]) -> None:
+    def __init__(self, trust: Reloader[tls.Context], eviction: Eviction) -> None:
+        self._eviction = eviction
         self._trust = trust
         self._context = trust.get_current()
         self._known: dict[bytes, Caller] = {}
@@ -63,6 +65,7 @@ class CertifiedCallers(Callers):
         pem = certificate + b"".join(presented.get("x509_pem_cert_chain", ()))
         caller = self._known.get(pem)
         if caller is None:
+            self._reload()  # the handshake may have seen a new CA before `watch_files` has
             if len(self._known) >= MAX_CACHED:
                 self._known.clear()
             try:
@@ -70,6 +73,8 @@ class CertifiedCallers(Callers):
             except Unidentified as error:
                 caller = Caller("rpc", problem=error.message)
             self._known[pem] = caller
+        if caller.principal and caller.expires_s > time.time():
+            self._eviction.authenticate(context.peer(), caller.principal)
         return caller
 
     @asynccontextmanager
@@ -91,18 +96,19 @@ class CertifiedCallers(Callers):
         """Runs forever, and ends the streams of callers whose CA was removed."""
         while True:
             await asyncio.sleep(CHECK_FILES_S)
-            if (context := self._trust.get_current()) is self._context:
-                continue
-            self._context = context
-            self._known.clear()
-            trusted: dict[Caller, bool] = {}
-            for deadline, caller in list(self._streams.items()):
-                if caller not in trusted:
-                    trusted[caller] = (
-                        not caller.principal or context.verify(_split(caller.certificate)) is not None
-                    )
-                if not trusted[caller] and deadline in self._streams and not deadline.expired():
-                    deadline.reschedule(0)
+            self._reload()
+
+    def _reload(self) -> None:
+        if (context := self._trust.get_current()) is self._context:
+            return
+        self._context = context
+        self._known.clear()
+        trusted: dict[Caller, bool] = {}
+        for deadline, caller in self._streams.items():
+            if caller not in trusted:
+                trusted[caller] = not caller.certificate or context.verify(_split(caller.certificate)) is not None
+            if not trusted[caller] and not deadline.expired():
+                deadline.reschedule(0)
 
     def _verify(self, name: str, pem: bytes) -> Caller:
         chain = self._context.verify(_split(pem))

@@ -68,12 +68,16 @@ class Methods:
         self._server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service.full_name, handlers)])
 
     def add_standard_service(self, service: Any, servicer: object) -> None:
-        """Serves health or reflection: without policy or audit, and within a limit of their own."""
+        """Serves health or reflection: without policy or audit, and within a limit of their own.
+
+        The methods of `servicer` yield their responses.
+        """
         handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {
             method.name: grpc.stream_stream_rpc_method_handler(
                 _bind(self._standard, method, getattr(servicer, method.name))
             )
             for method in service.methods
+            if hasattr(servicer, method.name)
         }
         self._server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service.full_name, handlers)])
 
@@ -104,13 +108,12 @@ class Methods:
         caller, kind = self._callers.identify(context), GetMessageClass(method.input_type)
         self._standard_calls.take(caller.principal)
         try:
-            if method.client_streaming:
-                async for response in handler(self._receive_all(caller, kind, context), context):
+            request: Any = self._receive_all(caller, kind, context)
+            if not method.client_streaming:
+                request = decode(kind, await self._receive(caller, context))
+            async with self._callers.while_valid(caller):
+                async for response in handler(request, context):
                     await _write(context, response)
-                return
-            request = decode(kind, await self._receive(caller, context))
-            if (response := await handler(request, _Serializing(context))) is not None:
-                await _write(context, response)
         finally:
             self._standard_calls.add(caller.principal, -1)
 
@@ -161,14 +164,6 @@ class Methods:
                 yield decode(kind, body)
         finally:
             self._bytes.add(caller.principal, -OPEN_STREAM_BYTES)
-
-
-class _Serializing:
-    """The context for a servicer of grpcio's own, which writes messages to it."""
-
-    def __init__(self, context: Context) -> None:
-        self.write = partial(_write, context)
-        self.abort = context.abort
 
 
 def _bind(method: Callable[..., Awaitable[Any]], *arguments: object) -> Any:

@@ -4,12 +4,13 @@ Both reload their certificate files when they change (`credentials`).
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 import grpc
 import grpc.aio
-from grpc_health.v1 import health, health_pb2
+from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from qkms import tls
@@ -22,6 +23,8 @@ from qkms_node.config import Config
 from qkms_node.descriptors import ENROL_CONNECTIONS, most_connections
 from qkms_node.frontends.grpc.callers import Callers, CertifiedCallers
 from qkms_node.frontends.grpc.credentials import RenewedCertificates
+from qkms_node.frontends.grpc.eviction import Eviction
+from qkms_node.frontends.grpc.health import HealthService
 from qkms_node.frontends.grpc.methods import STREAM_WINDOW, Methods
 from qkms_node.frontends.messages import MAX_MESSAGE_BYTES
 
@@ -35,24 +38,36 @@ MAX_PENDING = 8_192
 ENROL_MESSAGE_BYTES = 16 * 1024
 ENROL_CALLS = 16
 
+_HEALTH = health_pb2.DESCRIPTOR.services_by_name["Health"]
+
 
 class GrpcListeners:
     """Bound when created. Raises OSError if an address is in use."""
 
-    def __init__(self, config: Config, api: Api, health_servicer: health.aio.HealthServicer) -> None:
+    def __init__(
+        self,
+        config: Config,
+        api: Api,
+        health: HealthService,
+        dropped: Callable[[str, str], None],
+    ) -> None:
+        """`dropped` counts a connection by listener and reason."""
         files = config.tls
         paths = (files.ca, files.certificate, files.private_key)
         # `credentials` logs unusable files.
         trust = Reloader(paths, lambda: tls.server_context([files.ca], *paths[1:]), lambda _: None)
-        self._callers = CertifiedCallers(trust)
-        self._watcher: asyncio.Task[None] | None = None
-        self._servers = [self._build_main(config, api, health_servicer)]
+        eviction = Eviction(config.rpc.listen, most_connections(), partial(dropped, "rpc"))
+        self._callers = CertifiedCallers(trust, eviction)
+        self._servers = [self._build_main(config, api, health)]
+        self._loops = [self._callers.watch_files, eviction.run]
         if config.enrol is not None:
             self._servers.append(_build_enrolment(config, config.enrol.listen, api))
+            self._loops.append(Eviction(config.enrol.listen, ENROL_CONNECTIONS, partial(dropped, "enrol")).run)
+        self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
         """Returns when they accept calls."""
-        self._watcher = asyncio.create_task(self._callers.watch_files(), name="trust")
+        self._tasks = [asyncio.create_task(loop()) for loop in self._loops]
         for server in self._servers:
             await server.start()
 
@@ -60,10 +75,10 @@ class GrpcListeners:
         """Gives calls in progress `drain_s` to finish."""
         for server in reversed(self._servers):
             await server.stop(drain_s)
-        if self._watcher is not None:
-            self._watcher.cancel()
+        for task in self._tasks:
+            task.cancel()
 
-    def _build_main(self, config: Config, api: Api, health_servicer: health.aio.HealthServicer) -> grpc.aio.Server:
+    def _build_main(self, config: Config, api: Api, health: HealthService) -> grpc.aio.Server:
         server = _bind(
             "rpc.listen",
             config.rpc.listen,
@@ -91,8 +106,8 @@ class GrpcListeners:
         offer = ((CRYPTO_PORT, str(split_address(address)[1])), CRYPTO_GROUP) if address else ()
         for service in SERVICES:
             methods.add_service(service, operations, offer if service.full_name == SERVICE else ())
-        names = (*(service.full_name for service in SERVICES), health.SERVICE_NAME, reflection.SERVICE_NAME)
-        methods.add_standard_service(health_pb2.DESCRIPTOR.services_by_name["Health"], health_servicer)
+        names = (*(service.full_name for service in SERVICES), _HEALTH.full_name, reflection.SERVICE_NAME)
+        methods.add_standard_service(_HEALTH, health)
         methods.add_standard_service(
             reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"],
             reflection.aio.ReflectionServicer(names),

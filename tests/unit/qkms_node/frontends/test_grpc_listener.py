@@ -1,0 +1,115 @@
+"""What grpcio lacks: withdrawal of a CA, room for new connections, and health that no client can block."""
+
+import asyncio
+import subprocess
+from ipaddress import ip_address
+
+import grpc
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+from eventually import eventually
+from local_node import BOB, local_node
+from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
+from qkms_node.frontends.grpc import server
+from qkms_node.frontends.grpc.eviction import choose
+from qkms_node.frontends.grpc.health import HealthService
+from qkms_node.pki import Authority
+
+RANDOM = crypto_pb2.RandomBytesRequest(length=1)
+
+
+async def status(channel):
+    return await crypto_pb2_grpc.CryptoServiceStub(channel).RandomBytes(RANDOM).code()
+
+
+async def test_removing_a_ca_ends_its_calls_and_streams(tmp_path):
+    async with local_node(tmp_path) as node:
+        other, ca = Authority(tmp_path / "other", "other CA"), node.config.tls.ca
+        own = ca.read_bytes()
+        ca.write_bytes(own + other.certificate_path.read_bytes())
+        async with node.channel() as staying, node.channel(BOB, other) as leaving:
+            assert await status(leaving) is grpc.StatusCode.OK, "a new CA counts at once"
+            watches = [
+                key_pb2_grpc.KeyServiceStub(each).WatchKeys(key_pb2.WatchKeysRequest())
+                for each in (staying, leaving)
+            ]
+            stream = crypto_pb2_grpc.CryptoServiceStub(leaving).Stream()
+            await stream.write(crypto_pb2.StreamRequest(call=crypto_pb2.CryptoCall(random_bytes=RANDOM)))
+            assert all([await each.read() for each in (*watches, stream)])
+
+            ca.write_bytes(own)
+            assert await stream.read() is grpc.aio.EOF
+            while await watches[1].read() is not grpc.aio.EOF:
+                pass
+            assert await status(leaving) is grpc.StatusCode.UNAUTHENTICATED
+            assert await status(staying) is grpc.StatusCode.OK
+            assert not watches[0].done()
+
+
+def issue_through_an_intermediate(folder):
+    """Returns the root, the key and the chain of a client."""
+    issuer = []
+    for name in ("root", "intermediate", "client"):
+        command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-noenc", "-subj", f"/CN={name}", *issuer]
+        command += ["-addext", f"basicConstraints=critical,CA:{'FALSE' if name == 'client' else 'TRUE'}"]
+        subprocess.run(
+            [*command, "-keyout", f"{name}.key", "-out", name], cwd=folder, check=True, capture_output=True
+        )
+        issuer = ["-CA", name, "-CAkey", f"{name}.key"]
+    root, key, client, intermediate = (
+        (folder / name).read_bytes() for name in ("root", "client.key", "client", "intermediate")
+    )
+    return root, key, client + intermediate
+
+
+async def test_a_client_may_send_an_intermediate(tmp_path):
+    root, key, chain = issue_through_an_intermediate(tmp_path)
+    async with local_node(tmp_path) as node:
+        own = node.config.tls.ca.read_bytes()
+        node.config.tls.ca.write_bytes(own + root)
+        async with grpc.aio.secure_channel(node.address, grpc.ssl_channel_credentials(own, key, chain)) as channel:
+            assert await status(channel) is grpc.StatusCode.OK
+
+
+def test_the_oldest_unauthenticated_connections_make_room():
+    peers = [(ip_address("127.0.0.1"), port) for port in range(8)]
+    known = {peers[0]: "alice", peers[2]: "bob"}
+    assert list(choose(peers, 8, known, 8)) == [(peers[at], "full") for at in (1, 3, 4)]
+    assert list(choose(peers, 2, known, 8)) == [(peers[1], "full")], "new ones get time for their handshake"
+    assert not list(choose(peers[:5], 5, known, 8))
+    assert list(choose(peers, 8, dict.fromkeys(peers, "alice"), 8)) == [(peer, "share") for peer in peers[6:]]
+
+
+async def test_silent_connections_are_dropped_and_callers_stay(tmp_path, monkeypatch):
+    monkeypatch.setattr(server, "most_connections", lambda: 8)
+    monkeypatch.setattr(server, "HANDSHAKE_MS", 3_600_000)
+    async with local_node(tmp_path) as node, node.channel() as early:
+        watch = key_pb2_grpc.KeyServiceStub(early).WatchKeys(key_pb2.WatchKeysRequest())
+        await watch.read()
+        silent = [await asyncio.open_connection(*node.address.split(":")) for _ in range(7)]
+
+        async def has_room():
+            return sum(reader.at_eof() for reader, _ in silent) >= 3
+
+        await eventually(has_room)
+        async with node.channel(BOB) as late:
+            assert await status(late) is grpc.StatusCode.OK
+        assert not watch.done()
+        for _, writer in silent:
+            writer.close()
+
+
+async def test_a_watcher_that_does_not_read_blocks_no_update():
+    health, request = HealthService(), health_pb2.HealthCheckRequest()
+    stalled, reading = health.Watch(request, None), health.Watch(request, None)
+    assert {(await anext(each)).status for each in (stalled, reading)} == {health_pb2.HealthCheckResponse.SERVING}
+    health.stop()
+    health.set("", True)
+    assert (await anext(reading)).status == health_pb2.HealthCheckResponse.NOT_SERVING
+
+
+async def test_an_unknown_service_has_no_health(tmp_path):
+    async with local_node(tmp_path) as node, node.channel() as channel:
+        stub, request = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest(service="absent")
+        assert await stub.Check(request).code() is grpc.StatusCode.NOT_FOUND
+        assert (await stub.Watch(request).read()).status == health_pb2.HealthCheckResponse.SERVICE_UNKNOWN
