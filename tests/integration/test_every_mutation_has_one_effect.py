@@ -14,7 +14,6 @@ from typing import Any
 
 import grpc
 import pytest
-from google.protobuf import descriptor_pool
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.field_mask_pb2 import FieldMask
 from google.protobuf.message import Message
@@ -52,10 +51,9 @@ SETTINGS = {
 
 def methods() -> Iterator[tuple[str, Any]]:
     """Full name and descriptor of each API method."""
-    pool: Any = descriptor_pool.Default()
     for service in SERVICES:
-        for method in pool.FindServiceByName(service).methods:
-            yield f"{service.rpartition('.')[2]}/{method.name}", method
+        for method in service.methods:
+            yield f"{service.name}/{method.name}", method
 
 
 MUTATIONS = {name: method for name, method in methods() if "request_id" in method.input_type.fields_by_name}

@@ -12,10 +12,8 @@ from typing import Any
 import grpc
 import httpx
 import pytest
-from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
-from qkms_node.assembly.services import SERVICES
 
 from qkms.carrying import BY_PATH
 from qkms.kem import HybridPrivateKey
@@ -26,6 +24,7 @@ from qkms_chaos.cluster.waits import patient
 from qkms_chaos.cluster.world import World
 from qkms_client.errors import GrantNotFound, PermissionDenied, QkmsError
 from qkms_client.status import error_of_status
+from qkms_node.api.catalog import SERVICES
 from qkms_node.pki import Identity
 from refusal import NotRefused, refusal_of
 
@@ -42,11 +41,10 @@ NO_CLIENTS = (Identity("node", "node-2"), Identity("node", "node-1"), Identity("
 
 def methods() -> Iterator[Any]:
     """The descriptor of each API method that is meant for clients."""
-    pool: Any = descriptor_pool.Default()
     for service in SERVICES:
-        if service.endswith(".EnrolService"):  # meant for members; covered by test_enrolment
+        if service.name == "EnrolService":  # meant for members; covered by test_enrolment
             continue
-        yield from pool.FindServiceByName(service).methods
+        yield from service.methods
 
 
 def acceptable_request(method: Any) -> Message:
