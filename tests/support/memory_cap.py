@@ -23,7 +23,6 @@ def memory_cap(pid, growth_mib):
     try:
         yield
         grown_mib = (memory(pid).peak_bytes - before) / MIB
-        print(f"GROWN {grown_mib:.0f}")
         assert grown_mib < growth_mib
     finally:
         resource.prlimit(pid, resource.RLIMIT_DATA, limits)

@@ -59,7 +59,7 @@ ELSEWHERE = {
     "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},
     "the member file: test_member_file": {"qkms_node.service.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.restore_rules"},
-    "between a node and its own worker processes": {"qkms_node.service.work_process"},
+    "between a node and its own worker processes": {"qkms_node.service.work_messages"},
     "this KME's own database": {
         *("qkms_qkd.kme.fault_switches", "qkms_qkd.kme.link_store", "qkms_qkd.kme.network.shares"),
     },

@@ -26,7 +26,7 @@ from qkms_chaos.bench.figures import Cost, median_cost
 from qkms_chaos.bench.load import CallsRefused
 from qkms_chaos.bench.vault import Vault, VaultFailed, installed
 from qkms_chaos.cluster.failures import FAILURES, end_with
-from qkms_client.cli.parameters import Duration
+from qkms_client.cli.parameters import DiskPath, Duration
 
 CLUSTER = "cluster"
 PARTS = (*WORK, CLUSTER)
@@ -79,7 +79,7 @@ Rows = dict[str, dict[str, Cell]]
 )
 @click.option(
     "--profile",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=DiskPath(file_okay=False),
     help="Also profile the node under each load, and keep the stacks in this folder. Needs py-spy and root.",
 )
 def bench_api_command(

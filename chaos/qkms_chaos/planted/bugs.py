@@ -96,10 +96,10 @@ BUGS = {
     "stale-cache-past-its-lease": Planted(
         "a cached version is used regardless of the age of the state that allows it",
         f"{NODE}/service/keys/versions.py",
-        "        return await self._freshness.ensure_bounded(",
-        "        if any(cached[0] == key_id for cached in self._opened):\n"
-        "            return Wanted(Level.BOUNDED, 0, known.max_staleness_ms)\n"
-        "        return await self._freshness.ensure_bounded(",
+        "        return effective if self._freshness.within(",
+        "        if any(cached[0] == selection.key_id for cached in self._opened):\n"
+        "            return effective\n"
+        "        return effective if self._freshness.within(",
         "revocation-under-partition",
     ),
     "qkd-key-delivered-again": Planted(

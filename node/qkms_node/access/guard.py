@@ -109,10 +109,16 @@ class Guard:
             )
 
     def still(
-        self, principal: str, action: str, key_id: str = "", context: Collection[str] = (), grade: int = 0
+        self,
+        principal: str,
+        action: str,
+        key_id: str = "",
+        context: Collection[str] = (),
+        grade: int = 0,
+        implied_by: str = "",
     ) -> None:
         """Like `require`, for a call admitted before the wait for a fresh ledger: takes no second token."""
-        self._decide(principal, action, key_id, context, grade)
+        self._decide(principal, action, key_id, context, grade, implied_by)
 
     def allows(self, principal: str, action: str, key_id: str = "", grade: int = 0) -> bool:
         """Whether `principal` may do `action` to `key_id`. For filtering what to show; leaves no trail."""

@@ -10,10 +10,12 @@ a task, and all calls that end in one turn of the event loop share one write of 
 import asyncio
 import time
 import uuid
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from functools import partial
 from typing import Any
+from weakref import WeakValueDictionary
 
 import structlog
 
@@ -28,12 +30,12 @@ from qkms_node.api.reporting import Reporter
 from qkms_node.errors import QkmsError, Unidentified, fault
 from qkms_node.service.refusals import RefusalCheck, is_revisable
 from qkms_node.service.waiting import MustWait
-from qkms_node.telemetry.traces import NoSpans, Spans
+from qkms_node.telemetry.traces import NoSpans, Spans, read_trace_id
 
 log = structlog.get_logger(__name__)
 
 TURN_S = 0.004
-"""How long a batch keeps the event loop before others get their turn."""
+"""How long the batches of one principal keep the event loop before others get their turn."""
 QUEUED_ITEMS = 16
 """How many items of a batch wait in the work queue at once."""
 
@@ -64,6 +66,7 @@ class Pipeline:
         self._hint = hint
         self._loop = asyncio.get_running_loop()
         self._ended: list[AnyCall] = []
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     # The entries for frontends.
 
@@ -135,19 +138,8 @@ class Pipeline:
             if not left and not delivered.done():
                 delivered.set_result(None)
 
-        queued: set[asyncio.Task[None]] = set()
-        turn_ends_s = time.perf_counter() + TURN_S
         try:
-            for call in calls:
-                call.is_item, call.bytes = True, 0
-                self.submit(call, count_down)
-                if call.task is not None and (call.is_work or self._is_tracing):
-                    queued.add(call.task)
-                    if len(queued) >= QUEUED_ITEMS:
-                        _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
-                if call.begun_s > turn_ends_s:
-                    await asyncio.sleep(0)
-                    turn_ends_s = time.perf_counter() + TURN_S
+            await self._submit_items(deque(calls), count_down)
             await delivered
         finally:
             self._release(batch)
@@ -201,6 +193,25 @@ class Pipeline:
         raise AssertionError("a refused call was served")
 
     # The stages.
+
+    async def _submit_items(self, calls: deque[AnyCall], done: Callable[[AnyCall], None]) -> None:
+        """The batches of a principal take turns, so together they get no more of the event loop than one."""
+        turn = self._turns.setdefault(calls[0].caller.principal, asyncio.Lock())
+        queued: set[asyncio.Task[None]] = set()
+        while calls:
+            async with turn:
+                ends_s = time.perf_counter() + TURN_S
+                while calls and len(queued) < QUEUED_ITEMS:
+                    call = calls.popleft()
+                    call.is_item, call.bytes = True, 0
+                    self.submit(call, done)
+                    if call.task is not None and (call.is_work or self._is_tracing):
+                        queued.add(call.task)
+                    if call.begun_s > ends_s:
+                        break
+                await asyncio.sleep(0)
+            if len(queued) >= QUEUED_ITEMS:
+                _, queued = await asyncio.wait(queued, return_when=asyncio.FIRST_COMPLETED)
 
     def _admit(self, call: AnyCall) -> None:
         """Raises QkmsError unless the handler may run."""
@@ -278,12 +289,9 @@ class Pipeline:
             raise UncheckedAction
 
     def _end(self, call: AnyCall, error: BaseException | None = None) -> None:
-        """Queues a call for its audit record. It keeps its bytes until it is delivered."""
+        """Queues a call for its audit record. It keeps its slot and bytes until it is delivered."""
         if error is not None:
             call.error = error if isinstance(error, QkmsError) else _report_incident(call, error)
-        if call.slot is not None:
-            call.slot.add(call.caller.principal, -1)
-            call.slot = None
         if not self._ended:
             self._loop.call_soon(self._record)
         self._ended.append(call)
@@ -319,7 +327,8 @@ class Pipeline:
                 call.error = _unaudited(call, audit_failure)
             if call.error is not None:
                 call.error.metadata |= self._hint(call.error)
-        self._reporter.report(calls)
+        with suppress(OSError):  # a full disk or a broken pipe under the log
+            self._reporter.report(calls)
         for call in calls:
             self._release(call)
             call.done(call)
@@ -341,16 +350,21 @@ class UncheckedAction(Exception):
 def _bind(call: AnyCall, spans: Spans) -> Iterator[None]:
     """Makes a call the current one of this task, for the guard, the log and the trace."""
     trail.set(call)
-    ids = {"request_id": request_id} if (request_id := call.read_request_id()) else {}
     with spans.call(call.operation.name, call.traceparent or None) as call.trace_id:  # noqa: SIM117
-        with structlog.contextvars.bound_contextvars(trace_id=call.trace_id, **ids):
+        with structlog.contextvars.bound_contextvars(**_list_ids(call)):
             yield
+
+
+def _list_ids(call: AnyCall) -> dict[str, str]:
+    request_id = call.read_request_id()
+    return {"trace_id": call.trace_id} | ({"request_id": request_id} if request_id else {})
 
 
 def _report_incident(call: AnyCall, error: BaseException) -> QkmsError:
     """Logs the type and location of an unexpected exception; the caller only gets an incident number."""
     number = uuid.uuid4().hex[:12]
-    log.error("rpc.incident", incident=number, method=call.operation.name, **fault(error))
+    call.trace_id = call.trace_id or read_trace_id(call.traceparent) or uuid.uuid4().hex
+    log.error("rpc.incident", incident=number, method=call.operation.name, **_list_ids(call), **fault(error))
     return QkmsError("INTERNAL", f"internal error; search the node's log for incident {number}", incident=number)
 
 

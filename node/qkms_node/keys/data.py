@@ -8,7 +8,6 @@ receives one cannot decrypt data that was encrypted under the same version and c
 
 import hashlib
 from collections.abc import Mapping
-from itertools import chain
 
 from qkms import labels
 from qkms.ciphertext import Cipher
@@ -28,7 +27,7 @@ def context_hash(context: Mapping[str, str]) -> bytes:
     bytes or not valid Unicode.
     """
     pairs = sorted(context.items())  # by code point, which is the order of the UTF-8 bytes
-    return hashlib.sha256(labels.lp(labels.CONTEXT, *chain(*pairs))).digest()
+    return hashlib.sha256(labels.lp(labels.CONTEXT, *sum(pairs, ()))).digest()
 
 
 class ContextKeys:

@@ -27,15 +27,11 @@ class SlhDsa(SignatureScheme):
     context_bytes: ClassVar[int] = 255
 
     def __init__(self, name: str, library: ModuleType, identifier: bytes, costs_ms: Mapping[str, float]) -> None:
-        self._name = name
+        self.name = name
         self._costs_ms = costs_ms
         self._library = library
         self._public_bytes: int = library.PUBLIC_KEY_SIZE
         self._algorithm = identifier
-
-    def __reduce__(self) -> str:
-        """Pickles the scheme by name, for worker processes."""
-        return self._name
 
     @holds_gil
     def draw(self, random: RandomBytes) -> VersionSecret:

@@ -35,5 +35,6 @@ def wait_for(step: Hashable, start: Callable[[], T | asyncio.Future[T]], *, is_w
     started = start()
     if not isinstance(started, asyncio.Future):
         return started
-    call.results = {**(call.results or {}), step: started}
+    # After a wait in the work queue, the ledger may have become stale again.
+    call.results = {step: started} if is_work else {**(call.results or {}), step: started}
     raise MustWait(started, is_work=is_work)

@@ -1,12 +1,10 @@
 """Worker processes, for functions that hold the GIL against the event loop and Raft, or that may hang.
 
-A worker reads pickled calls from a socket pair, which is its only source of secrets. It exits when the node's end
+A worker reads calls from a socket pair, which is its only source of secrets. It exits when the node's end
 closes, even during a call, and even if the node was killed.
 """
 
-import io
 import os
-import pickle
 import select
 import signal
 import subprocess
@@ -17,8 +15,8 @@ from contextlib import suppress
 from multiprocessing.connection import Connection, Pipe
 from typing import Any
 
-from qkms_node.keys.secret import Secret
 from qkms_node.memory_protection import protect_memory
+from qkms_node.service.work_messages import decode_call, decode_result, encode
 
 NICENESS = 10
 START_S = 60.0
@@ -29,19 +27,6 @@ _INHERITED = ("PYTHON", "LD_", "OPENSSL_", "CRYPTOGRAPHY_")
 
 class WorkerLost(Exception):
     """A worker process could not be started, or ended during a call."""
-
-
-class _SecretPickler(pickle.Pickler):
-    """Pickles secrets, which refuse that everywhere else."""
-
-    def reducer_override(self, value: object) -> Any:
-        return (type(value), (bytes(value.reveal()),)) if isinstance(value, Secret) else NotImplemented
-
-
-def _pickled(value: object) -> bytes:
-    out = io.BytesIO()
-    _SecretPickler(out).dump(value)
-    return out.getvalue()
 
 
 class Worker:
@@ -64,7 +49,7 @@ class Worker:
 
     def send(self, function: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """Begins a call."""
-        self._pipe.send_bytes(_pickled((function, args)))
+        self._pipe.send_bytes(encode((function, *args)))
 
     def responded(self, timeout_s: float) -> bool:
         """Waits until `receive` would not block."""
@@ -72,7 +57,7 @@ class Worker:
 
     def receive(self) -> tuple[Any, Exception | None]:
         """Waits for the value or the exception of the call."""
-        value, error = pickle.loads(self._pipe.recv_bytes())  # noqa: S301 (from our own child)
+        value, error = decode_result(self._pipe.recv_bytes())
         return value, error
 
     def close(self) -> None:
@@ -154,10 +139,10 @@ class WorkerProcesses:
 
 def _respond(request: bytes) -> bytes:
     try:
-        function, args = pickle.loads(request)  # noqa: S301 (from the node)
-        return _pickled((function(*args), None))
+        function, *args = decode_call(request)
+        return encode((function(*args), None))
     except Exception as error:
-        return _pickled((None, error))
+        return encode((None, error))
 
 
 def _exit_after_hangup() -> None:

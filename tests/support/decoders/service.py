@@ -247,7 +247,7 @@ DECODERS = (
     Decoder(
         "trace of a caller",
         ("qkms_node.telemetry.traces",),
-        text(lambda sent: traces.sent_trace_id([("traceparent", sent)])),
+        text(traces.read_trace_id),
         b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
     ),
     Decoder(

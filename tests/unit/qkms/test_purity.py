@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-MODULES = sorted([*(ROOT / "proto" / "qkms").glob("*.py"), *(ROOT / "node" / "qkms_node" / "keys").glob("*.py")])
+FOLDERS = ROOT / "proto" / "qkms", ROOT / "node" / "qkms_node" / "keys"
+TRANSPORT = {"tls", "tls_adapter", "tls_reload"}
+MODULES = sorted(path for folder in FOLDERS for path in folder.glob("*.py") if path.stem not in TRANSPORT)
 ALLOWED = {
     "abc",
     "base64",

@@ -16,7 +16,8 @@ from qkms_client.routing import Router
 from qkms_client.sizes import MAX_DATA_BYTES, MAX_REQUEST_BYTES, check_size
 from qkms_client.testing import MemoryServer
 from qkms_client.tokens import RevisionToken
-from qkms_node.api.convert import fields, server
+from qkms_node.api.convert import fields
+from qkms_node.frontends import messages
 from qkms_node.service.crypto import encryption
 
 HUGE = bytes(10 * MAX_REQUEST_BYTES)
@@ -24,7 +25,7 @@ HUGE = bytes(10 * MAX_REQUEST_BYTES)
 
 def test_the_limits_match_the_nodes() -> None:
     assert {fields.MAX_MESSAGE_BYTES, fields.MAX_AAD_BYTES, encryption.MAX_BYTES} == {MAX_DATA_BYTES}
-    assert server.MAX_MESSAGE_BYTES == MAX_REQUEST_BYTES
+    assert messages.MAX_MESSAGE_BYTES == MAX_REQUEST_BYTES
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import asyncio
 import hashlib
 import ssl
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from math import inf
 from typing import Any
@@ -42,6 +42,10 @@ class Callers:
         """Returns the caller of a call."""
         return self._ANONYMOUS
 
+    def is_trusted(self, caller: Caller) -> bool:
+        """False if the CA of a caller has been removed since it was identified."""
+        return True
+
     @asynccontextmanager
     async def while_valid(self, caller: Caller) -> AsyncIterator[None]:
         """Ends the block quietly once the caller's certificate is no longer valid."""
@@ -63,19 +67,17 @@ class CertifiedCallers(Callers):
         presented = context.auth_context()
         [certificate] = presented["x509_pem_cert"]
         pem = certificate + b"".join(presented.get("x509_pem_cert_chain", ()))
-        caller = self._known.get(pem)
-        if caller is None:
+        if pem not in self._known:
             self._reload()  # the handshake may have seen a new CA before `watch_files` has
-            if len(self._known) >= MAX_CACHED:
-                self._known.clear()
-            try:
-                caller = self._verify(principal(presented), pem)
-            except Unidentified as error:
-                caller = Caller("rpc", problem=error.message)
-            self._known[pem] = caller
+        caller = self._look_up(pem, lambda: principal(presented))
         if caller.principal and caller.expires_s > time.time():
             self._eviction.authenticate(context.peer(), caller.principal)
         return caller
+
+    def is_trusted(self, caller: Caller) -> bool:
+        """False if the CA of a caller has been removed since it was identified."""
+        pem = caller.certificate
+        return not pem or bool(self._look_up(pem, lambda: caller.principal).certificate)
 
     @asynccontextmanager
     async def while_valid(self, caller: Caller) -> AsyncIterator[None]:
@@ -103,12 +105,21 @@ class CertifiedCallers(Callers):
             return
         self._context = context
         self._known.clear()
-        trusted: dict[Caller, bool] = {}
         for deadline, caller in self._streams.items():
-            if caller not in trusted:
-                trusted[caller] = not caller.certificate or context.verify(_split(caller.certificate)) is not None
-            if not trusted[caller] and not deadline.expired():
+            if not self.is_trusted(caller) and not deadline.expired():
                 deadline.reschedule(0)
+
+    def _look_up(self, pem: bytes, read_name: Callable[[], str]) -> Caller:
+        caller = self._known.get(pem)
+        if caller is None:
+            if len(self._known) >= MAX_CACHED:
+                self._known.clear()
+            try:
+                caller = self._verify(read_name(), pem)
+            except Unidentified as error:
+                caller = Caller("rpc", problem=error.message)
+            self._known[pem] = caller
+        return caller
 
     def _verify(self, name: str, pem: bytes) -> Caller:
         chain = self._context.verify(_split(pem))

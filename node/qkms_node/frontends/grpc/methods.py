@@ -96,13 +96,17 @@ class Methods:
 
     async def _stream(self, operation: Operation[Any, Any], kind: Any, context: Context) -> None:
         call = await self._receive_call(operation, kind, context)
+        if not self._callers.is_trusted(call.caller):  # its CA was removed while the request arrived
+            call.caller = self._callers.identify(context)
         async with self._callers.while_valid(call.caller):
             await self._pipeline.stream(call, partial(_write, context))
 
     async def _bidirectional(self, operation: Operation[Any, Any], kind: Any, context: Context) -> None:
         caller = self._callers.identify(context)
         async with aclosing(self._receive_all(caller, kind, context)) as requests:
-            await self._pipeline.stream(Call(caller, operation, requests), partial(_write, context))
+            call = Call(caller, operation, requests)
+            call.traceparent = _read_traceparent(context)
+            await self._pipeline.stream(call, partial(_write, context))
 
     async def _standard(self, method: Any, handler: Callable[[Any, Any], Any], context: Context) -> None:
         caller, kind = self._callers.identify(context), GetMessageClass(method.input_type)
@@ -124,9 +128,7 @@ class Methods:
         except QkmsError as error:
             raise await self._pipeline.refuse(caller, operation.name, error) from None
         call = decode_call(caller, operation, kind, body)
-        for name, value in context.invocation_metadata() or ():
-            if name == "traceparent" and isinstance(value, str):
-                call.traceparent = value
+        call.traceparent = _read_traceparent(context)
         return call
 
     async def _receive(self, caller: Caller, context: Context, urgent: bool = False) -> bytes:
@@ -159,7 +161,7 @@ class Methods:
                 body: object = None
                 async with self._callers.while_valid(caller):
                     body = await context.read()
-                if not isinstance(body, bytes):
+                if not isinstance(body, bytes) or not self._callers.is_trusted(caller):
                     return
                 yield decode(kind, body)
         finally:
@@ -176,6 +178,10 @@ def _bind(method: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
             await context.abort(status_code(error), error.message, ((DETAILS_KEY, rich_status(error)),))
 
     return handle
+
+
+def _read_traceparent(context: Context) -> str:
+    return next((str(value) for name, value in context.invocation_metadata() or () if name == "traceparent"), "")
 
 
 def _serialize(response: Any) -> bytes:

@@ -12,6 +12,8 @@ from qkms_node.api.pipeline import AnyCall
 from qkms_node.frontends.http2.connection import Connection, Stream
 from qkms_node.frontends.messages import decode_call
 
+CALLS_PER_TURN = 128
+
 
 class CryptoCalls:
     """See `connection.Calls`."""
@@ -23,11 +25,32 @@ class CryptoCalls:
             path: (getattr(api.crypto, carried.method), carried.request) for path, carried in BY_PATH.items()
         }
         self._methods[f"/{SERVICE}/Batch"] = api.batches.Batch, BatchRequest
+        self._begun: dict[str, int] = {}
+        self._deferred: dict[str, dict[Connection, None]] = {}
         self._unsent: dict[Connection, list[bytes]] = {}
 
     def unserved(self, path: str) -> str:
         """Refuses other services, and streams."""
         return "" if path in self._methods else f"{path} is not served here, but at rpc.listen"
+
+    def take_turn(self, connection: Connection) -> bool:
+        """Allows each principal CALLS_PER_TURN calls in one turn of the event loop."""
+        if not self._begun:
+            asyncio.get_running_loop().call_soon(self._next_turn)
+        principal = connection.caller.principal
+        begun = self._begun[principal] = self._begun.get(principal, 0) + 1
+        if begun > CALLS_PER_TURN:
+            self._deferred.setdefault(principal, {})[connection] = None
+        return begun <= CALLS_PER_TURN
+
+    def _next_turn(self) -> None:
+        self._begun.clear()
+        for principal, connections in list(self._deferred.items()):
+            while connections and self._begun.get(principal, 0) <= CALLS_PER_TURN:
+                del connections[first := next(iter(connections))]
+                first.take_up()
+            if not connections:
+                del self._deferred[principal]
 
     def begin(self, connection: Connection, stream: Stream, body: bytes) -> None:
         """Starts a call."""

@@ -7,7 +7,6 @@ or SETTINGS.
 """
 
 import asyncio
-from collections import deque
 from dataclasses import dataclass, field
 from typing import Protocol, cast
 
@@ -48,6 +47,8 @@ STREAM_WINDOW = 1 << 20
 CONNECTION_WINDOW = 8 << 20
 MAX_UNREAD = 4 << 20
 """Bytes of responses that wait for the peer's flow control; above this, further calls wait too."""
+STREAM_BYTES = 1_024
+"""The memory of a stream besides its request."""
 MAX_IDLE_FRAMES = 1_000
 """Frames within IDLE_S that did not bring a request nearer."""
 IDLE_S = 10.0
@@ -65,8 +66,7 @@ class Stream:
 
     number: int
     head: Head
-    parts: list[bytes] = field(default_factory=list)
-    size: int = 0
+    body: bytearray = field(default_factory=bytearray)
     complete: bool = False
     task: "asyncio.Future[None] | None" = None
 
@@ -79,6 +79,10 @@ class Calls(Protocol):
 
     def unserved(self, path: str) -> str:
         """Why there is no such method; empty if there is."""
+        ...
+
+    def take_turn(self, connection: "Connection") -> bool:
+        """Whether a call may begin now. If not, calls `take_up` later."""
         ...
 
     def begin(self, connection: "Connection", stream: Stream, body: bytes) -> None:
@@ -102,9 +106,9 @@ class Connection(Served):
         self._skipped: list[range] = []
         self._depends_on_itself = False
         self._received = 0
-        self._held: deque[tuple[Stream, bytes]] = deque()  # requests that wait until the peer reads
+        self._held: dict[int, Stream] = {}  # complete requests that wait for a turn, or until the peer reads
         self._idle_frames, self._idle_since, self._sent_before = 0, 0.0, 0
-        self._buffering: set[Stream] = set()  # requests that are unfinished or held
+        self._buffering: dict[int, Stream] = {}  # requests that are unfinished or held
         self._counted = 0  # in `calls.budget`
         self._draining = self._blocked = self.gone = False
         self.caller = Caller("crypto")
@@ -131,7 +135,8 @@ class Connection(Served):
         for stream in self._streams.values():
             if stream.task is not None:
                 stream.task.cancel()
-        self._streams.clear()
+        for number_ in list(self._streams):
+            self._remove(number_)
         self._count_bytes()
 
     def pause_writing(self) -> None:
@@ -180,13 +185,13 @@ class Connection(Served):
 
     def respond(self, stream: Stream, body: bytes) -> bytes:
         """Ends a call; returns the frames to write now, so that many can be written together."""
-        if self.gone or self._streams.pop(stream.number, None) is None:
+        if self.gone or self._remove(stream.number) is None:
             return b""
         return self._sending.response(stream.number, body)
 
     def refuse(self, stream: Stream, status: grpc.StatusCode, text: str, details: bytes = b"") -> bytes:
         """Like `respond`, with an error."""
-        if self.gone or self._streams.pop(stream.number, None) is None:
+        if self.gone or self._remove(stream.number) is None:
             return b""
         self._sending.forget(stream.number)
         return refusal(stream.number, status.value[0], text, details)
@@ -213,8 +218,7 @@ class Connection(Served):
         """Brings the caller's budget up to date."""
         held = self._sending.waiting_bytes + (self.transport.get_write_buffer_size() if self._blocked else 0)
         if self._buffering:
-            self._buffering = {stream for stream in self._buffering if stream.number in self._streams}
-            held += sum(stream.size for stream in self._buffering)
+            held += sum(STREAM_BYTES + len(stream.body) for stream in self._buffering.values())
         if change := (0 if self.gone else held) - self._counted:
             self._calls.budget.add(self.caller.principal, change)
             self._counted += change
@@ -229,13 +233,13 @@ class Connection(Served):
         self.connection_lost(None)
 
     def _reset(self, number_: int, code: Code) -> None:
-        stream = self._streams.pop(number_, None)
+        stream = self._remove(number_)
         if stream is not None and stream.task is not None:
             stream.task.cancel()
         self._sending.forget(number_)
         self._expect_more(number_)
         self.transport.write(reset(number_, code))
-        self._take_up()
+        self.take_up()
 
     def _expect_more(self, number_: int) -> None:
         """Frames of a request that has ended early are ignored."""
@@ -275,16 +279,16 @@ class Connection(Served):
                 self._sized(payload, 4)
                 self._known(stream, "RST_STREAM")
                 self._sending.forget(stream)
-                ended = self._streams.pop(stream, None)
+                ended = self._remove(stream)
                 if ended is not None and ended.task is not None:
                     ended.task.cancel()
-                self._take_up()
+                self.take_up()
             case Type.WINDOW_UPDATE:
                 self._sized(payload, 4)
                 if stream:
                     self._known(stream, "WINDOW_UPDATE")
                 self._write(self._sending.widen(stream, number(payload), stream in self._streams))
-                self._take_up()
+                self.take_up()
             case Type.SETTINGS:
                 self._settings(flags, stream, payload)
             case Type.PING:
@@ -330,33 +334,33 @@ class Connection(Served):
             if number_ in self._was_reset:
                 return
             raise StreamFault(number_, Code.STREAM_CLOSED, "DATA on a closed stream")
-        stream.parts.append(content)
-        stream.size += len(content)
-        if stream.size > MAX_BODY:
-            self._write(
-                self.refuse(
-                    stream,
-                    grpc.StatusCode.RESOURCE_EXHAUSTED,
-                    f"the message is larger than max {MAX_BODY - 5} bytes",
-                )
-            )
+        stream.body += content
+        if len(stream.body) > MAX_BODY:
+            too_large = f"the message is larger than max {MAX_BODY - 5} bytes"
+            self._write(self.refuse(stream, grpc.StatusCode.RESOURCE_EXHAUSTED, too_large))
             self._expect_more(number_)
         elif flags & Flag.END_STREAM:
             self._complete(stream)
         else:
             self._keep(stream, len(content))
 
-    def _keep(self, stream: Stream, size: int) -> None:
-        """Counts a part of a request that has to wait, or refuses the request."""
+    def _keep(self, stream: Stream, size: int) -> bool:
+        """Counts more bytes of a request that has to wait. Returns False if it refuses the request instead."""
         try:
             self._calls.budget.take(self.caller.principal, size)
         except QkmsError as error:
-            stream.parts.clear()
             self._write(self.fail(stream, error))
             self._expect_more(stream.number)
-        else:
-            self._counted += size
-            self._buffering.add(stream)
+            return False
+        self._counted += size
+        self._buffering[stream.number] = stream
+        return True
+
+    def _remove(self, number_: int) -> Stream | None:
+        """Forgets a stream, and what has arrived of it."""
+        self._held.pop(number_, None)
+        self._buffering.pop(number_, None)
+        return self._streams.pop(number_, None)
 
     def _credit(self) -> None:
         """Lets the peer send more, unless requests are held: these must fit into the window."""
@@ -424,16 +428,17 @@ class Connection(Served):
             self._expect_more(number_)
         elif flags & Flag.END_STREAM:
             self._complete(stream)
+        else:
+            self._keep(stream, STREAM_BYTES)
 
     def _complete(self, stream: Stream) -> None:
         stream.complete = True
         self._forgive()
-        body = stream.parts[0] if len(stream.parts) == 1 else b"".join(stream.parts)
-        stream.parts = []
+        body = stream.body
         if stream.head.length is not None and stream.head.length != len(body):
             raise StreamFault(stream.number, Code.PROTOCOL_ERROR, "content-length does not match the content")
         if not stream.head.is_grpc:
-            del self._streams[stream.number]
+            self._remove(stream.number)
             self._write(self._sending.not_grpc(stream.number))
         elif len(body) < 5 or int.from_bytes(body[1:5], "big") != len(body) - 5:
             self._write(self.refuse(stream, grpc.StatusCode.INTERNAL, "a unary call has one message"))
@@ -441,20 +446,24 @@ class Connection(Served):
             self._write(
                 self.refuse(stream, grpc.StatusCode.UNIMPLEMENTED, "compressed messages are not supported")
             )
-        elif self._held or self._sending.waiting_bytes > MAX_UNREAD:
-            self._held.append((stream, body[5:]))
-            self._buffering.add(stream)
+        elif self._held or not self._may_start():
+            if self._keep(stream, min(len(body), MAX_FRAME)):  # its last frame
+                self._held[stream.number] = stream
         else:
-            self._buffering.discard(stream)
-            self._calls.begin(self, stream, body[5:])
+            self._start(stream)
 
-    def _take_up(self) -> None:
-        """Begins calls that waited until the peer read enough."""
-        while self._held and self._sending.waiting_bytes <= MAX_UNREAD:
-            stream, body = self._held.popleft()
-            if stream.number in self._streams:  # otherwise its caller has given up
-                self._buffering.discard(stream)
-                self._calls.begin(self, stream, body)
+    def _may_start(self) -> bool:
+        return self._sending.waiting_bytes <= MAX_UNREAD and self._calls.take_turn(self)
+
+    def _start(self, stream: Stream) -> None:
+        self._buffering.pop(stream.number, None)
+        body, stream.body = bytes(memoryview(stream.body)[5:]), bytearray()
+        self._calls.begin(self, stream, body)
+
+    def take_up(self) -> None:
+        """Begins the calls that are held, as far as they may."""
+        while self._held and self._may_start():
+            self._start(self._held.pop(next(iter(self._held))))
         self._credit()
 
     def _settings(self, flags: int, stream: int, payload: bytes) -> None:

@@ -15,7 +15,8 @@ from qkms_node.frontends.http2.frames import Code, ConnectionFault
 
 MAX_BLOCK = 16_384
 MAX_LIST = 32_768
-CACHED = 256
+MAX_TRACEPARENT, MAX_PATH = 64, 256
+CACHED, CACHED_BYTES = 256, 512
 
 _PSEUDO = frozenset({b":method", b":scheme", b":path", b":authority"})
 _OF_CONNECTIONS = frozenset({b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
@@ -69,7 +70,7 @@ class Headers:
         head = checked(found)
         if (self._table.changes, self._table.maxsize) != before:
             self._known.clear()
-        elif len(self._known) < CACHED:
+        elif len(self._known) < CACHED and len(block) <= CACHED_BYTES:
             self._known[block] = head
         return head
 
@@ -106,9 +107,9 @@ def checked(found: list[tuple[bytes, bytes]]) -> Head:
         return Head(fault="content-length is not a number")
     timeout = _TIMEOUT.fullmatch(plain.get(b"grpc-timeout", b""))
     return Head(
-        path=pseudo[b":path"].decode("latin-1"),
+        path=pseudo[b":path"][:MAX_PATH].decode("latin-1"),
         is_grpc=pseudo[b":method"] == b"POST" and plain.get(b"content-type", b"").startswith(b"application/grpc"),
         timeout_s=int(timeout[1]) * _SECONDS[timeout[2]] if timeout else None,
         length=int(length) if length is not None else None,
-        traceparent=plain.get(b"traceparent", b"").decode("latin-1"),
+        traceparent=plain.get(b"traceparent", b"")[:MAX_TRACEPARENT].decode("latin-1"),
     )

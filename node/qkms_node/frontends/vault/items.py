@@ -65,10 +65,10 @@ def build_answer(body: Body, results: Results) -> Answer:
 
 
 def _status(body: Body, results: Results) -> int:
-    """As in Vault: 5xx, after which clients try again, if all items failed and not all by the caller's fault."""
+    """429 or 5xx, after which clients try again, if all items failed and not all by the caller's fault."""
     failures = [status_of(result) for result in results if isinstance(result, QkmsError)]
     if not failures:
         return 200
     if len(failures) < len(results):
         return fields.number(body, "partial_failure_response_code") or 400
-    return max(failures) if max(failures) >= 500 else 400
+    return max(failures) if max(failures) >= 429 else 400

@@ -37,8 +37,13 @@ class ExportableKeys(KeyUseCases):
     def encrypt(
         self, principal: str, key_id: str, number: int, plaintext: bytes, aad: bytes, nonce: bytes
     ) -> tuple[bytes, bytes, bytes]:
-        """Returns ciphertext, nonce and tag. The nonce is random unless the caller gives one."""
-        selection, _ = self._admit(principal, "crypto.encrypt", key_id, number, None, (), "keys.export")
+        """Returns ciphertext, nonce and tag. The nonce is random unless the caller gives one.
+
+        Encrypting a ciphertext under its own nonce decrypts it, so giving one needs that permission too.
+        """
+        selection, _ = self._admit(principal, "crypto.encrypt", key_id, number, None, implied_by="keys.export")
+        if nonce:
+            self._guard.still(principal, "crypto.decrypt", key_id, (), selection.grade, implied_by="keys.export")
         used = self._versions.to_protect(selection, SEALING, "encrypt")
         require_context(used, {})
         cipher, nonce = _cipher(used), nonce or secrets.token_bytes(NONCE_BYTES)
@@ -52,7 +57,7 @@ class ExportableKeys(KeyUseCases):
         self, principal: str, key_id: str, number: int, ciphertext: bytes, aad: bytes, nonce: bytes, tag: bytes
     ) -> bytes:
         """The inverse of `encrypt`."""
-        selection, _ = self._admit(principal, "crypto.decrypt", key_id, number, None, (), "keys.export")
+        selection, _ = self._admit(principal, "crypto.decrypt", key_id, number, None, implied_by="keys.export")
         cipher = _cipher(self._versions.to_process(selection, SEALING, "decrypt"))
         try:
             if len(tag) != TAG_BYTES:

@@ -71,7 +71,9 @@ class Macs(KeyUseCases):
         key = self._versions.select(key_id, number).key if hash_name else None
         if not hash_name or (key is not None and key.algorithm not in SEALING):
             return *self._admit(principal, action, key_id, number, wanted), False
-        return *self._admit(principal, action, key_id, number, wanted, HMAC_CONTEXT, "crypto.derive"), True
+        return *self._admit(
+            principal, action, key_id, number, wanted, HMAC_CONTEXT, implied_by="crypto.derive"
+        ), True
 
     @staticmethod
     def _is_superseded(selection: Selection) -> bool:

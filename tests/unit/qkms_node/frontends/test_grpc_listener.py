@@ -8,8 +8,9 @@ import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from eventually import eventually
-from local_node import BOB, local_node
+from local_node import BOB, create_key, local_node
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
+from qkms_node.api.handlers import batches
 from qkms_node.frontends.grpc import server
 from qkms_node.frontends.grpc.eviction import choose
 from qkms_node.frontends.grpc.health import HealthService
@@ -113,3 +114,32 @@ async def test_an_unknown_service_has_no_health(tmp_path):
         stub, request = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest(service="absent")
         assert await stub.Check(request).code() is grpc.StatusCode.NOT_FOUND
         assert (await stub.Watch(request).read()).status == health_pb2.HealthCheckResponse.SERVICE_UNKNOWN
+
+
+async def test_a_busy_stream_ends_with_its_ca(tmp_path, monkeypatch):
+    monkeypatch.setattr(batches, "MAX_STREAM_CALLS", 1)
+    async with local_node(tmp_path) as node, node.channel() as admin:
+        await create_key(admin, "k")
+        monkeypatch.setattr(node.node.base.freshness, "_timeout_s", 3600.0)
+        other, ca = Authority(tmp_path / "other", "other CA"), node.config.tls.ca
+        own = ca.read_bytes()
+        ca.write_bytes(own + other.certificate_path.read_bytes())
+        later = {"level": "AT_LEAST", "revision": node.node.base.store.revision + 1}
+        async with node.channel(BOB, other) as leaving:
+            stream = crypto_pb2_grpc.CryptoServiceStub(leaving).Stream()
+            for call in (
+                {"random_bytes": RANDOM},
+                {"encrypt": {"name": "keys/k", "consistency": later}},
+                {"random_bytes": RANDOM},
+            ):
+                await stream.write(crypto_pb2.StreamRequest(call=call))
+            await stream.read()
+
+            async def is_refused():
+                return await status(leaving) is grpc.StatusCode.UNAUTHENTICATED
+
+            ca.write_bytes(own)
+            await eventually(is_refused)
+            await create_key(admin, "next")
+            await stream.read()
+            assert await stream.read() is grpc.aio.EOF

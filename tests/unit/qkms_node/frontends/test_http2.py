@@ -28,6 +28,9 @@ class Echo:
         self.budget = Budget(1 << 30, 1 << 30, "bytes")
         self.held: list[tuple[Connection, Stream, bytes]] = []
 
+    def take_turn(self, connection: Connection) -> bool:
+        return True
+
     def unserved(self, path: str) -> str:
         return ""
 
@@ -241,3 +244,16 @@ async def test_h2spec_finds_nothing(port: int) -> None:
     failed = {line.strip() for line in output.splitlines() if line.strip().startswith(FAILED)}
     assert "145 tests" in output
     assert [line for line in failed if NEVER_EXCEEDED not in line] == [], output
+
+
+async def test_held_and_empty_requests_count_until_they_are_reset() -> None:
+    calls = Echo()
+    calls.take_turn = lambda _: False
+    connection = Connection(calls)
+    connection.connection_made(Wire())
+    connection.data_received(f.PREFACE + f.settings({}))
+    connection.data_received(request(1, bytes(10_000)) + f.frame(f.Type.HEADERS, f.Flag.END_HEADERS, 3, HEADERS))
+    assert calls.budget.used > 12_000
+    connection.data_received(f.reset(1, f.Code.CANCEL) + f.reset(3, f.Code.CANCEL))
+    assert calls.budget.used == 0
+    assert not connection._held

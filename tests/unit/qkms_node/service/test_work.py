@@ -11,6 +11,7 @@ import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -23,6 +24,7 @@ from qkms_node.keys.importing import imported_material
 from qkms_node.keys.scheme import Manner
 from qkms_node.service.fair_queue import BUDGETS_IN_TOTAL, FairQueue
 from qkms_node.service.work import LONG_BUDGET_MS, SHORT_BUDGET_MS, WorkQueue, usable_cores
+from qkms_node.service.work_messages import decode_result
 
 SLH_DSA = SIGNATURES["SLH_DSA_SHA2_128F"]
 ED25519 = SIGNATURES["ED25519"]
@@ -202,7 +204,7 @@ async def test_worker_process_signs_is_reused_and_is_replaced(work, monkeypatch)
     assert os.getpriority(os.PRIO_PROCESS, pid) > os.nice(0) or os.nice(0) == 19
     assert "QKMS_PIN" not in proc(pid, "environ")
     os.kill(pid, signal.SIGKILL)
-    ended(pid)
+    os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # noqa: ASYNC222
     assert await sign_slowly(work, material)
     assert work.use().processes_started == 2
 
@@ -251,3 +253,12 @@ def test_cores_follow_the_container_quota(tmp_path):
     assert usable_cores(quota) == 1
     quota.write_text("max 100000\n")
     assert usable_cores(quota) == len(os.sched_getaffinity(0))
+
+
+@pytest.mark.parametrize("tag", ["function", "secret", "error"])
+def test_a_worker_cannot_make_the_node_call_anything(tag, tmp_path):
+    made = tmp_path / "made"
+    message = msgspec.msgpack.encode([(tag, "os:mkdir" if tag == "function" else ("os", "mkdir", str(made)))])
+    [value] = decode_result(message)
+    assert not callable(value)
+    assert not made.exists()

@@ -1,0 +1,122 @@
+"""The pipeline shares the event loop, checks a call again after it has waited, and always delivers."""
+
+import asyncio
+import threading
+
+import pytest
+import structlog
+
+from frontend_node import frontend_node
+from kmip_node import attribute
+from local_node import ALICE, BOB
+from qkms.v1 import crypto_pb2 as pb
+from qkms.v1 import crypto_pb2_grpc
+from qkms_client import Rule
+from qkms_node import config_sections
+from qkms_node.api import pipeline
+from qkms_node.api.call import Call
+from qkms_node.api.caller import Caller
+from qkms_node.errors import QkmsError
+from qkms_node.frontends.http2 import calls
+from qkms_node.frontends.kmip.names import Operation, Reason, Tag
+from qkms_node.frontends.kmip.ttlv import Item, Type
+from qkms_node.keys.algorithms import SIGNATURES
+
+CALLER, RANDOM = Caller("rpc", ALICE.uri), pb.RandomBytesRequest(length=1)
+TRACE = "0af7651916cd43dd8448eb211c80319c"
+TRACEPARENT = (("traceparent", f"00-{TRACE}-b7ad6b7169203331-01"),)
+
+
+@pytest.fixture
+async def node(tmp_path):
+    rules = (config_sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
+    async with frontend_node(tmp_path, rules) as started:
+        await started.admin.create_policy("bob", [Rule(("*",))])
+        await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
+        started.api = started.node.node._listeners.api
+        yield started
+        limiter = started.api.pipeline.limiter
+        assert limiter.calls.used == 0
+
+
+@pytest.mark.parametrize(("meanwhile", "code"), [("disable", "KEY_DISABLED"), ("lose quorum", "TOO_STALE")])
+async def test_a_queued_signature_is_checked_again(node, monkeypatch, meanwhile, code):
+    await node.admin.create_key("k", algorithm="ED25519")
+    scheme, replica, started, proceed = (
+        SIGNATURES["ED25519"],
+        node.node.replica,
+        threading.Event(),
+        threading.Event(),
+    )
+    monkeypatch.setattr(scheme, "cost_ms", lambda _: 5.0)
+    monkeypatch.setattr(scheme, "sign", lambda *_: started.set() or (proceed.wait(60) and b"signature"))
+    freshness, stale_at_first = node.node.node.base.freshness, [False]
+    within = freshness.within
+    monkeypatch.setattr(
+        freshness, "within", lambda bound: stale_at_first.pop() if stale_at_first else within(bound)
+    )
+    request = pb.SignRequest(name="keys/k", message=b"")
+    signing = asyncio.create_task(node.api.pipeline.call(CALLER, node.api.crypto.Sign, request))
+    await asyncio.to_thread(started.wait, 60)
+    if meanwhile == "disable":
+        await node.admin.disable_key("k")
+    else:
+        replica.cut()
+        replica._cut_s -= 3_600
+    proceed.set()
+    with pytest.raises(QkmsError) as refused:
+        await signing
+    assert refused.value.code == code
+
+
+async def test_the_batches_of_one_principal_share_one_turn(node, monkeypatch):
+    monkeypatch.setattr(pipeline, "TURN_S", -1.0)  # one item in each turn
+    order = []
+    submit = node.api.pipeline.submit
+    monkeypatch.setattr(
+        node.api.pipeline, "submit", lambda call, done: order.append(call.caller) or submit(call, done)
+    )
+    callers = [CALLER] * 10 + [Caller("rpc", BOB.uri)]
+    batches = [[Call(caller, node.api.crypto.RandomBytes, RANDOM) for _ in range(10)] for caller in callers]
+    await asyncio.gather(*map(node.api.pipeline.run_all, batches))
+    assert order[:21].count(callers[-1]) == 10
+
+
+async def test_calls_beyond_a_turn_at_the_crypto_port_wait(node, monkeypatch):
+    monkeypatch.setattr(calls, "CALLS_PER_TURN", 3)
+    sizes, audit = [], node.node.node.base.calls
+    write = audit.write
+    monkeypatch.setattr(audit, "write", lambda records, **how: sizes.append(len(records)) or write(records, **how))
+    stub = crypto_pb2_grpc.CryptoServiceStub(node.crypto)
+    assert all(await asyncio.gather(*(stub.RandomBytes(RANDOM) for _ in range(300))))
+    assert max(sizes) <= 6
+
+
+async def test_a_broken_log_loses_no_response(node, monkeypatch):
+    def fail(*_):
+        raise BrokenPipeError
+
+    monkeypatch.setattr(node.api.pipeline._reporter, "_format", fail)
+    assert await node.api.pipeline.call(CALLER, node.api.crypto.RandomBytes, RANDOM)
+
+
+async def test_incidents_and_calls_of_a_stream_have_the_callers_trace(node, monkeypatch):
+    monkeypatch.setattr(node.api.crypto._encryption, "random_bytes", lambda *_: 1 / 0)
+    requests = [pb.StreamRequest(call=pb.CryptoCall(random_bytes=RANDOM))]
+    with structlog.testing.capture_logs() as events:
+        stream = crypto_pb2_grpc.CryptoServiceStub(node.rpc).Stream(iter(requests), metadata=TRACEPARENT)
+        assert [response.answer.HasField("status") async for response in stream] == [True]
+    of_call = [(e["event"], e["trace_id"]) for e in events if e.get("method") == "CryptoService/RandomBytes"]
+    assert of_call == [("rpc.incident", TRACE), ("rpc.call", TRACE)]
+
+
+async def test_a_chosen_nonce_needs_the_permission_to_decrypt(node):
+    uid = await node.kmip.create(attribute("Activation Date", 1, Type.TIME))
+    await node.admin.update_policy("bob", [Rule(("crypto.encrypt",))])
+    encrypt, nonce = (
+        (Operation.ENCRYPT, uid, Item(Tag.DATA, Type.BYTES, b"x")),
+        Item(Tag.IV_COUNTER_NONCE, Type.BYTES, bytes(12)),
+    )
+    assert await node.kmip.attempt(encrypt, (*encrypt, nonce), caller=BOB) == [None, Reason.PERMISSION_DENIED]
+    await node.admin.update_policy("bob", [Rule(("keys.export",))])
+    assert await node.kmip.attempt((*encrypt, nonce), caller=BOB) == [None]
