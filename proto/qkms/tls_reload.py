@@ -1,7 +1,9 @@
 """Rebuilds a TLS context, or anything else that is made from files, when the files change."""
 
 import threading
+import time
 from collections.abc import Callable, Sequence
+from math import inf
 from pathlib import Path
 from typing import Generic, TypeVar
 
@@ -9,6 +11,9 @@ from qkms.programs.files import stamp
 from qkms.tls import TlsFilesError
 
 T = TypeVar("T")
+
+RETRY_S = 0.4
+"""How soon unusable files are read again although they have not changed: the error may be transient."""
 
 
 class Reloader(Generic[T]):
@@ -31,6 +36,7 @@ class Reloader(Generic[T]):
         self._on_reloaded = on_reloaded
         self._lock = threading.RLock()
         self._seen = stamp(*paths)
+        self._retry_at = inf
         self._value = build()
 
     def get_current(self) -> T:
@@ -38,16 +44,25 @@ class Reloader(Generic[T]):
         with self._lock:
             if stamp(*self._paths) != self._seen:
                 self.reload()
+            elif time.monotonic() >= self._retry_at:
+                self._rebuild()
             return self._value
 
     def reload(self) -> bool:
         """Reads the files, whether or not they have changed. Returns whether they are usable."""
         with self._lock:
             self._seen = stamp(*self._paths)
-            try:
-                self._value = self._build()
-            except TlsFilesError as problem:
-                self._on_unusable(str(problem))
-                return False
-            self._on_reloaded()
-            return True
+            if (problem := self._rebuild()) is not None:
+                self._on_unusable(problem)
+            return problem is None
+
+    def _rebuild(self) -> str | None:
+        """Returns why the files are unusable, if they are."""
+        try:
+            self._value = self._build()
+        except TlsFilesError as problem:
+            self._retry_at = time.monotonic() + RETRY_S
+            return str(problem)
+        self._retry_at = inf
+        self._on_reloaded()
+        return None

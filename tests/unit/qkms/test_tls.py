@@ -1,10 +1,12 @@
 """`qkms.tls` against Python's `ssl`: the same verdicts on certificates, and the hybrid group on top."""
 
+import errno
 import ssl
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
+from unittest.mock import patch
 
 import pytest
 from cryptography import x509
@@ -342,6 +344,20 @@ def test_reloader_keeps_the_previous_files_and_reports_once(tmp_path):
     replace(OLD_ROOT.pem.content)
     assert first.verify([GOOD.der])
     assert not reloader.get_current().verify([GOOD.der])
+
+
+def test_reloader_retries_after_a_transient_read_error(tmp_path, monkeypatch):
+    monkeypatch.setattr("qkms.tls_reload.RETRY_S", 0)
+    ca, new, problems = tmp_path / "ca.pem", tmp_path / "new.pem", []
+    ca.write_bytes(ROOT.pem.content)
+    reloader = Reloader([ca], lambda: tls.client_context([ca]), problems.append)
+    new.write_bytes(OLD_ROOT.pem.content)
+    new.rename(ca)
+    with patch("pathlib.Path.read_bytes", side_effect=OSError(errno.EIO, "I/O error")):
+        assert all(reloader.get_current().verify([GOOD.der]) for _ in range(2))
+    assert not reloader.get_current().verify([GOOD.der])
+    assert reloader.get_current() is reloader.get_current()
+    assert len(problems) == 1
 
 
 def test_legacy_client_sends_a_small_hello_and_still_gets_the_hybrid_group():

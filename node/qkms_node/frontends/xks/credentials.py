@@ -45,6 +45,7 @@ class Credentials:
         """Raises QkmsError CONFIG_INVALID if the file cannot be used."""
         self._path = path
         self._seen = stamp(path)
+        self._unread = False  # after an OSError, which may be transient
         self._known = self._read()
 
     def __len__(self) -> int:
@@ -52,17 +53,21 @@ class Credentials:
 
     def find(self, access_key_id: str) -> Credential | None:
         """The credential with this id."""
-        if (seen := stamp(self._path)) != self._seen:
+        seen = stamp(self._path)
+        if (changed := seen != self._seen) or self._unread:
             self._seen = seen
-            self._reload()
+            self._reload(changed)
         return self._known.get(access_key_id)
 
-    def _reload(self) -> None:
+    def _reload(self, changed: bool) -> None:
+        self._unread = False
         try:
             self._known = self._read()
         except QkmsError as error:
             if not isinstance(error.__cause__, FileNotFoundError):
-                log.warning("integration.credentials_unusable", file=str(self._path), problem=str(error))
+                self._unread = isinstance(error.__cause__, OSError)
+                if changed:
+                    log.warning("integration.credentials_unusable", file=str(self._path), problem=str(error))
                 return
             self._known = {}
         if not self._known:

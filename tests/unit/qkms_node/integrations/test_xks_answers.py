@@ -1,10 +1,12 @@
 """What AWS KMS is told when a request fails, what the audit has of it, and which credentials count."""
 
+import errno
 import json
 import ssl
 import time
 from asyncio import to_thread
 from contextlib import asynccontextmanager
+from unittest.mock import patch
 
 import pytest
 from structlog.testing import capture_logs
@@ -106,6 +108,15 @@ def test_only_a_damaged_file_keeps_the_previous_credentials(file, content, kept)
     with capture_logs() as logged:
         assert [credentials.find(KEY[0]) is not None for _ in range(2)] == [kept] * 2
     assert [line["event"] for line in logged] == [f"integration.credentials_{'unusable' if kept else 'withdrawn'}"]
+
+
+def test_withdrawal_survives_a_transient_read_error(file):
+    credentials = Credentials(file)
+    file.with_name("new.toml").touch()
+    file.with_name("new.toml").rename(file)
+    with capture_logs() as logged, patch("pathlib.Path.read_bytes", side_effect=OSError(errno.EIO, "I/O error")):
+        assert all(credentials.find(KEY[0]) for _ in range(2))
+    assert (len(logged), credentials.find(KEY[0])) == (1, None)
 
 
 def test_credentials_count_once_their_mode_is_corrected(file):
