@@ -13,7 +13,7 @@ A rule for some keys covers only actions on those keys. An action that concerns 
 except for listings, which decide separately for each key shown.
 
 Another CA chooses the names of its clients, so they are never admins, and only patterns that begin with
-`external:` allow them anything.
+`external:` allow them anything, even a login.
 
 Only allows can have conditions (context keys, grades, a rate limit). Unknown values do not satisfy them: an action
 without a context has no context keys. The order of rules is irrelevant: if several match, the decision names the
@@ -232,23 +232,24 @@ def grant_mismatch(rules: Rules, grant: Grant, call: Call, now_ms: int) -> str:
 
 
 def _by_rules(rules: Rules, call: Call) -> Decision:
-    is_admin = any_matches(rules.admins, call.principal) and not call.principal.startswith(EXTERNAL)
+    is_external = call.principal.startswith(EXTERNAL)
+    is_admin = any_matches(rules.admins, call.principal) and not is_external
     if is_admin and any_matches(MANAGES_ACCESS, call.action):
         return Decision(True, Reason.ADMIN, "configuration/admin")
     for rule in rules.near(call, allow=False):
         if not rule_mismatch(rule, call):
             return Decision(False, Reason.DENIED, rule.name)
-    limited = []
+    limited, by_default = [], call.action in ALLOWED_BY_DEFAULT and not is_external
     for rule in rules.near(call, allow=True):
         if rule_mismatch(rule, call):
             continue
         if rule.rate is None:
             return Decision(True, Reason.ALLOWED, rule.name)
-        if call.action not in ALLOWED_BY_DEFAULT or call.action in rule.actions:
+        if not by_default or call.action in rule.actions:
             limited.append(rule)
     if limited:
         return Decision(True, Reason.ALLOWED, limited[0].name, tuple(limited), call.principal)
-    if call.action in ALLOWED_BY_DEFAULT:
+    if by_default:
         return Decision(True, Reason.DEFAULT, "default")
     return Decision(False, Reason.NO_RULE)
 

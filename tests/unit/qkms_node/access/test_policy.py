@@ -241,3 +241,11 @@ def test_own_credentials_are_allowed_unless_denied(action: str) -> None:
     assert decided(Rule("r", ("ann",), ("tokens.*",), allow=False)) == (True, False)
     assert decided(Rule("r", ("ann",), ("*",), rate=Rate(1, 1))) == (True, False)
     assert decided(Rule("r", ("ann",), (action,), rate=Rate(1, 1))) == (True, True)
+
+
+@pytest.mark.parametrize("action", sorted(ALLOWED_BY_DEFAULT))
+def test_clients_of_other_cas_get_nothing_by_default(action):
+    call = Call("external:vault/array-1", action)
+    assert not decide(Rules((Rule("everybody", ("*",), ("*",)),)), call).allowed
+    limited = Rule("arrays", ("external:vault/*",), ("*",), rate=Rate(60, 1))
+    assert decide(Rules((limited,)), call).limits == (limited,)

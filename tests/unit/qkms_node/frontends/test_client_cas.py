@@ -38,6 +38,7 @@ NAMES = {
 RULES = (
     Rule(principals=("*", "*admin", "*/operator/*", NODE, OPERATOR), actions=("*",)),
     Rule(principals=("external:*/array-1", "external:etsi014/*"), actions=("*",)),
+    Rule(principals=("external:vault/*",), actions=("auth.login",)),
 )
 KEY = "A" * 20, "s" * 43
 
@@ -172,3 +173,10 @@ def kmip_message(operation):
     header = structure(Tag.REQUEST_HEADER, [structure(Tag.PROTOCOL_VERSION, numbers)])
     asked = [Item(Tag.OPERATION, Type.ENUMERATION, number), structure(Tag.REQUEST_PAYLOAD, payload)]
     return encode(structure(Tag.REQUEST_MESSAGE, [header, structure(Tag.BATCH_ITEM, asked)]))
+
+
+async def test_client_of_another_ca_needs_a_rule_to_log_in(tmp_path, pki):
+    vault = ListenerSection(listen=address(), client_namespace="vendor", **own_tls(pki))
+    async with serving(tmp_path, integrations=IntegrationsSection(vault=vault)):
+        refused = await request(vault.listen, context(pki, "node"), "POST", "/v1/auth/cert/login")
+        assert (refused.status_code, "may not auth.login" in refused.text) == (403, True)
