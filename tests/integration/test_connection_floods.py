@@ -12,6 +12,7 @@ import httpx
 import pytest
 
 import signed_by_aws
+from memory_cap import memory_cap
 from pykmip import ProxyKmipClient, enums
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_chaos.cluster.driver import Cluster
@@ -51,9 +52,8 @@ class Target:
             method, url, verify=self.context(face), timeout=patient(10), trust_env=False, **options
         )
 
-    def memory_mib(self):
-        scrape = self.request("metrics", "/metrics").text
-        return float(scrape.partition("\nprocess_resident_memory_bytes ")[2].split()[0]) / 2**20
+    def memory_cap(self, growth_mib):
+        return memory_cap(self.cluster.nodes["node-1"].pid, growth_mib)
 
     def serves_everybody(self):
         """Each on a new connection. Creating keys needs the journal and the audit, whose files rotate."""
@@ -117,7 +117,7 @@ def without_earlier_connections(target):
 
 
 def test_silent_connections_change_nothing(target):
-    with ExitStack() as held:
+    with target.memory_cap(60), ExitStack() as held:
         for name in (*OWN, "raft", "enrol", "rpc"):
             for _ in range(1_100):
                 held.enter_context(target.connect(name))
@@ -132,7 +132,7 @@ def test_silent_connections_change_nothing(target):
 
 
 def test_idle_tls_connections_lock_nobody_out(target):
-    with ExitStack() as held:
+    with target.memory_cap(60), ExitStack() as held:
         anonymous = target.context()
         for name in ("vault", "xks"):
             for _ in range(300):
@@ -142,12 +142,12 @@ def test_idle_tls_connections_lock_nobody_out(target):
 
 @pytest.mark.parametrize("name", ["vault", "kmip"])
 def test_unfinished_requests_are_refused_beyond_the_budget(target, name):
-    size, before, context = 1_000_000, target.memory_mib(), target.context("vault")
+    size, context = 1_000_000, target.context("vault")
     heads = {
         "vault": b"POST /v1/transit/random HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n" % size,
         "kmip": b"\x42\x00\x78\x01" + size.to_bytes(4),
     }
-    with ExitStack() as held:
+    with target.memory_cap(100), ExitStack() as held:
         connections = [held.enter_context(target.connect(name, context)) for _ in range(180)]
         for connection in connections:
             connection.sendall(heads[name])
@@ -155,5 +155,4 @@ def test_unfinished_requests_are_refused_beyond_the_budget(target, name):
         for connection in connections:
             with suppress(OSError):
                 connection.sendall(bytes(size - 1))
-        assert target.memory_mib() - before < 100
         target.request("northbound", "/api/v1/keys/sae:b/enc_keys", "etsi014").raise_for_status()

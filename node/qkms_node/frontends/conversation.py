@@ -18,8 +18,9 @@ ARRIVAL_S = 10.0
 """How long a request may take to arrive, from the moment that it is first found incomplete."""
 UNAUTHENTICATED_BYTES = 4 << 10
 """Largest body or message that is received from an unauthenticated peer."""
-UNCHARGED_BYTES = 32 << 10
-"""Smaller requests are not charged while they arrive: the limit of connections bounds them."""
+UNCHARGED_BYTES = 4 << 10
+"""Smaller requests are not charged here, so that urgent ones reach the pipeline when the budget is full."""
+PART_BYTES = 32 << 10
 
 _tasks: set[asyncio.Task[None]] = set()  # the event loop holds only weak references
 
@@ -27,9 +28,12 @@ _tasks: set[asyncio.Task[None]] = set()  # the event loop holds only weak refere
 class Conversation(Served, ABC):
     """One connection, served by one task. Reads on only while that task waits for input.
 
-    Unfinished requests and unread responses are charged to the `budget` of `payer`, a principal.
+    A request is charged to the `budget` of `payer`, a principal, until its response is written: at twice its size,
+    for the decoded copy. After that, what the peer has not read of the response is charged.
     """
 
+    filler = b""
+    """Bytes that are ignored between requests."""
     transport: Connection
     caller: Caller
     """The owner of the client certificate."""
@@ -37,7 +41,7 @@ class Conversation(Served, ABC):
     def __init__(self, budget: Budget) -> None:
         self.payer = ""
         self._budget = budget
-        self._charged = 0
+        self._charged = self._received = 0
         self.buffer = bytearray()
         self.draining = False
         self._loop = asyncio.get_running_loop()
@@ -50,37 +54,39 @@ class Conversation(Served, ABC):
         """Answers the request that begins in `buffer`. Returns whether another may follow."""
 
     async def receive(self) -> None:
-        """Waits until `buffer` has grown. Raises EOFError, and TimeoutError if the request takes too long."""
+        """Waits until `buffer` has grown. Raises EOFError, TimeoutError for a slow request, and like `charge`."""
         self._arrival_end = self._arrival_end or time.monotonic() + ARRIVAL_S
         async with asyncio.timeout(self._arrival_end - time.monotonic()):
             await self._expect_input()
+        self.charge()
 
     async def read(self, size: int) -> bytes:
-        """Takes the next `size` bytes. Raises like `receive` and `charge`."""
+        """Takes the next `size` bytes. Raises like `receive`."""
         buffer, parts = self.buffer, []
-        if len(buffer) < size:
-            try:
-                self.charge(size)
-                while len(buffer) < size:
-                    if len(buffer) > UNCHARGED_BYTES:  # a buffer that grows on takes more than was charged
-                        parts.append(bytes(buffer))
-                        size -= len(buffer)
-                        buffer.clear()
-                    await self.receive()
-            finally:
-                self.refund()
+        self.charge(size)
+        while len(buffer) < size:
+            if len(buffer) > PART_BYTES:  # a buffer that grows on takes more than was charged
+                parts.append(bytes(buffer))
+                size -= len(buffer)
+                buffer.clear()
+            await self.receive()
         parts.append(bytes(buffer) if len(buffer) == size else bytes(buffer[:size]))
         del buffer[:size]
         return b"".join(parts)
 
-    def charge(self, size: int) -> None:
-        """Reserves `size` bytes in all for the request that is arriving. Raises QkmsError RESOURCE_EXHAUSTED."""
-        if size > max(UNCHARGED_BYTES, self._charged):
-            self._budget.take(self.payer, size - self._charged)
-            self._charged = size
+    def charge(self, expected: int = 0) -> None:
+        """Charges what has arrived since this request began, and the rest of the next `expected` bytes.
+
+        Without a payer, only `expected` counts: the limit of unauthenticated connections bounds the rest.
+        Raises QkmsError RESOURCE_EXHAUSTED.
+        """
+        size = self._received + max(0, expected - len(self.buffer)) if self.payer else expected
+        if size > UNCHARGED_BYTES and 2 * size > self._charged:
+            self._budget.take(self.payer, 2 * size - self._charged)
+            self._charged = 2 * size
 
     def refund(self) -> None:
-        """Gives back what was charged. The pipeline charges a complete request itself."""
+        """Gives back what was charged."""
         if self._charged:
             self._budget.add(self.payer, -self._charged)
             self._charged = 0
@@ -97,8 +103,11 @@ class Conversation(Served, ABC):
     def data_received(self, data: bytes) -> None:
         """Buffers input; pauses if nobody waits for it."""
         self.buffer += data
+        self._received += len(data)
         if not self._wake():
             self.transport.pause_reading()
+            if self.payer:
+                self._count(2 * len(data))
 
     def eof_received(self) -> bool:
         """Keeps the connection open for the response."""
@@ -129,15 +138,23 @@ class Conversation(Served, ABC):
             self.transport.close()
 
     async def _run(self) -> None:
+        buffer = self.buffer
         try:
             while not self.draining:
                 self._idle, self._arrival_end = True, 0.0
-                if self.buffer:
+                if buffer:
                     await asyncio.sleep(0)  # pipelined requests must not hold the event loop
-                while not self.buffer:
-                    await self._expect_input()
-                self._idle = False
+                while not buffer or buffer[0] in self.filler:
+                    if buffer:
+                        buffer[:] = buffer.lstrip(self.filler)
+                        self.refund()
+                    elif self.draining:
+                        return
+                    else:
+                        await self._expect_input()
+                self._idle, self._received = False, len(buffer)
                 goes_on = await self.exchange()
+                self.refund()
                 if self._blocked:
                     await self._await_reader()
                 if not goes_on:
@@ -147,18 +164,21 @@ class Conversation(Served, ABC):
         except Exception as error:
             log.error("integration.failed", server=type(self).__name__, **fault(error))
         finally:
-            self.buffer.clear()
+            buffer.clear()
+            self.refund()
             self.transport.close()
 
     async def _await_reader(self) -> None:
         """Waits until the peer has taken the response, which counts against its next requests meanwhile."""
-        self._charged = self.transport.get_write_buffer_size()
-        self._budget.add(self.payer, self._charged)
-        try:
-            while self._blocked:
-                await self._expect_event()
-        finally:
-            self.refund()
+        self._count(self.transport.get_write_buffer_size() + len(self.buffer))
+        while self._blocked:
+            await self._expect_event()
+        self.refund()
+
+    def _count(self, size: int) -> None:
+        """Charges memory that is in use already, even beyond the budget."""
+        self._budget.add(self.payer, size)
+        self._charged += size
 
     def _expect_input(self) -> asyncio.Future[None]:
         if self._ended:

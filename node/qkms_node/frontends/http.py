@@ -29,7 +29,7 @@ MAX_HEADERS = MAX_QUERY_FIELDS = 100
 MAX_CHUNKS = 16_384
 
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
-_METHOD = re.compile(rb"(?:\r\n)?([A-Za-z_-]{1,32}) ")
+_METHOD = re.compile(rb"([A-Za-z_-]{1,32}) ")
 _CHUNKED_HEAD = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 _BLANK_LINE = b"\r\n\r\n"
 
@@ -95,6 +95,8 @@ class Frontend(Protocol):
 class HttpConnection(Conversation):
     """Serves requests of any method."""
 
+    filler = b"\r\n"
+
     def __init__(self, frontend: Frontend, budget: Budget) -> None:
         super().__init__(budget)
         self._frontend = frontend
@@ -125,7 +127,10 @@ class HttpConnection(Conversation):
         return goes_on
 
     def _claim_connection(self, principal: str) -> None:
-        self.payer = principal
+        if principal != self.payer:
+            self.refund()
+            self.payer = principal
+            self.charge()
         if not self.transport.authenticate(principal):
             self._keep_alive = False
             raise QkmsError(
@@ -136,6 +141,7 @@ class HttpConnection(Conversation):
 
     async def _read_head(self) -> bytes:
         buffer, searched = self.buffer, 0
+        self.charge()
         while (end := _END_OF_HEAD.search(buffer, searched, MAX_HEAD_BYTES)) is None:
             if len(buffer) >= MAX_HEAD_BYTES:
                 raise HttpError(431, f"the request's head is larger than {MAX_HEAD_BYTES} bytes")
@@ -164,7 +170,7 @@ class HttpConnection(Conversation):
             raise HttpError(505, "this listener speaks HTTP/1.1")
         if version == "1.1" and "host" not in headers:
             raise HttpError(400, "the request has no Host header")
-        self._length = _body_length(headers, version)
+        self._length = _body_length(head, headers, version)
         self._expects_continue = version == "1.1" and headers.get("expect", "").lower() == "100-continue"
         path, query = _split_target(parsed.target)
         self._keep_alive = version == "1.1" and "close" not in headers.get("connection", "").lower()
@@ -181,10 +187,7 @@ class HttpConnection(Conversation):
             if self._expects_continue and not self.buffer:
                 self.charge(self._length or 0)
                 self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-            try:
-                self._body = await (self._read_chunks() if self._length is None else self.read(self._length))
-            finally:
-                self.refund()
+            self._body = await (self._read_chunks() if self._length is None else self.read(self._length))
         return self._body
 
     async def _read_chunks(self) -> bytes:
@@ -196,7 +199,8 @@ class HttpConnection(Conversation):
             found = buffer.find(_BLANK_LINE)
             size = found + len(_BLANK_LINE) if found >= 0 else len(buffer) - len(_BLANK_LINE) + 1
             if size <= 0:
-                self.charge(len(chunks.body))
+                if not self.payer:
+                    self.charge(len(chunks.body))
                 await self.receive()
                 continue
             try:
@@ -249,12 +253,13 @@ class _Chunks:
         self.complete = True
 
 
-def _body_length(headers: Mapping[str, str], version: str) -> int | None:
+def _body_length(head: bytes, headers: Mapping[str, str], version: str) -> int | None:
     """None for a chunked body. llhttp has refused malformed, repeated and contradictory lengths."""
     coding = headers.get("transfer-encoding")
     if coding is None:
         return int(headers.get("content-length", "").lstrip("0") or 0)
-    if coding.lower() != "chunked" or version != "1.1" or "content-length" in headers:
+    repeated = head.lower().count(b"\ntransfer-encoding:") > 1  # `headers` has only the last
+    if repeated or coding.lower() != "chunked" or version != "1.1" or "content-length" in headers:
         raise HttpError(501, "the only transfer coding is chunked, in HTTP/1.1")
     return None
 

@@ -25,7 +25,7 @@ class Echo:
     max_body = MAX_BODY
 
     def __init__(self):
-        self.budget = Budget(8 << 20, 250_000, "bytes")
+        self.budget = Budget(8 << 20, 500_000, "bytes")
         self.begun, self.go_on = asyncio.Event(), asyncio.Event()
         self.served = 0
 
@@ -124,6 +124,7 @@ AMBIGUOUS = {
     "folded header": (HEAD + b"A: b\r\n Content-Length: 5\r\n\r\n", 400),
     "bare line feed": (HEAD + b"A: b\nContent-Length: 5\r\n\r\n", 400),
     "other coding": (HEAD + b"Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n", 501),
+    "two codings": (CHUNKED.replace(HEAD, HEAD + b"Transfer-Encoding: gzip\r\n") + b"0\r\n\r\n", 501),
     "chunks in 1.0": (CHUNKED.replace(b"1.1", b"1.0") + b"0\r\n\r\n", 501),
     "bad chunk": (CHUNKED + b"1\r\nabc\r\n0\r\n\r\n", 400),
     "unreadable address": (b"GET //[a HTTP/1.1\r\nHost: h\r\n\r\n", 400),
@@ -199,13 +200,61 @@ async def test_unread_responses_hold_back_further_requests(served, echo):
 )
 async def test_unfinished_bodies_are_charged_to_their_principal(served, echo, begun):
     writers = [(await sent(served, begun))[1] for _ in range(2)]
-    await until(lambda: echo.budget.used > 190_000)
+    await until(lambda: echo.budget.used > 390_000)
     assert (await response((await sent(served, begun))[0]))[0] == 429
     other = HEAD + b"User: bob\r\nContent-Length: 100000\r\n\r\n" + bytes(100_000)
     assert (await response((await sent(served, other))[0]))[0] == 200
     for writer in writers:
         writer.transport.abort()
     await until(lambda: echo.budget.used == 0)
+
+
+SLOW = b"POST /slow HTTP/1.1\r\nHost: h\r\n"
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        SLOW + b"A: " + b"b" * 10_000 + b"\r\n\r\n",
+        SLOW + b"Content-Length: 10000\r\n\r\n" + bytes(10_000),
+        SLOW + b"Transfer-Encoding: chunked\r\n\r\n2710\r\n" + bytes(10_000) + b"\r\n0\r\n\r\n",
+    ],
+    ids=["head", "body", "chunks"],
+)
+async def test_request_is_charged_until_it_is_answered(served, echo, data):
+    reader, _ = await sent(served, data)
+    await echo.begun.wait()
+    assert echo.budget.used == 2 * len(data)
+    echo.go_on.set()
+    assert ((await response(reader))[0], echo.budget.used) == (200, 0)
+
+
+async def test_pipelined_input_is_charged(served, echo):
+    reader, writer = await sent(served, HEAD + b"\r\n")
+    await response(reader)
+    writer.write(SLOW + b"\r\n")
+    await echo.begun.wait()
+    writer.write(HEAD + b"A: " + b"b" * 10_000)
+    await until(lambda: echo.budget.used > 20_000)
+    echo.go_on.set()
+    writer.transport.abort()
+    await until(lambda: echo.budget.used == 0)
+
+
+async def test_only_small_requests_pass_a_full_budget(served, echo):
+    echo.budget.add("bob", 8 << 20)
+    reader, writer = await sent(served, HEAD + b"Content-Length: 2000\r\n\r\n" + bytes(2_000))
+    assert (await response(reader))[0] == 200
+    writer.write(HEAD + b"A: " + b"b" * conversation.UNCHARGED_BYTES)
+    assert (await response(reader))[0] == 429
+
+
+async def test_blank_lines_between_requests_are_ignored(served, monkeypatch):
+    monkeypatch.setattr(conversation, "ARRIVAL_S", 0)
+    reader, _ = await sent(served, (HEAD + b"\r\n" * 4) * 2 + HEAD + b"\r\n" * 2)
+    assert [(await response(reader))[0] for _ in range(3)] == [200] * 3
+    await served.listener.stop(patient(30))
+    assert await reader.read() == b""
 
 
 async def test_peer_that_reads_nothing_is_dropped(served, monkeypatch):

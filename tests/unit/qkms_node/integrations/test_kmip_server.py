@@ -1,10 +1,11 @@
 """The KMIP server survives any bytes, and answers every message in its own form."""
 
+import asyncio
 import random
 
 import pytest
 
-from listening import listening
+from listening import listening, until
 from qkms_node.api.limiter import Budget
 from qkms_node.frontends.kmip.api import KmipApi
 from qkms_node.frontends.kmip.names import Operation, Tag
@@ -63,3 +64,22 @@ async def converse(reader, writer):
     writer.write(b"\x42\x00\x78\x01\xff\xff\xff\xff")
     assert await reader.read() == b""
     writer.close()
+
+
+async def test_message_is_charged_until_it_is_answered(api, tmp_path, monkeypatch):
+    budget, begun, go_on = Budget(1 << 20, 1 << 20, "bytes"), asyncio.Event(), asyncio.Event()
+
+    async def answer(_caller, _message):
+        begun.set()
+        await go_on.wait()
+        return b"!"
+
+    monkeypatch.setattr(api, "answer", answer)
+    async with listening(tmp_path, lambda: KmipConnection(api, budget)) as served:
+        reader, writer = await served.connect(served.client("disks"))
+        writer.write(b"\x42\x00\x78\x01" + (10_000).to_bytes(4) + bytes(10_000))
+        await begun.wait()
+        assert budget.used == 2 * 10_008
+        go_on.set()
+        assert await reader.read(1) == b"!"
+        await until(lambda: budget.used == 0)
