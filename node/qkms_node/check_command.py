@@ -150,7 +150,7 @@ def _listener_warnings(config: Config, listener: ListenerSettings) -> Iterator[s
     if tls is None:
         return
     if tls.trusts_nobody:
-        yield f"{listener.section}.client_ca: {tls.ca} is empty, so no client certificate is accepted"
+        yield f"{listener.section}.client_ca: {tls.ca} has no PEM certificate, so none is accepted"
     if tls.certificate != config.tls.certificate:
         end = earliest_expiry(tls.certificate)
         if end is not None and end - datetime.now(UTC) < SOON:

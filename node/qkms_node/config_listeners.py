@@ -1,9 +1,11 @@
 """Lists the listeners of a configuration, with the TLS settings of each."""
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from qkms.programs.pem import read_pem
 from qkms.tls import ClientCertificates, Context, server_context
 from qkms_node.access.identity import ExternalNames
 from qkms_node.config import Config
@@ -11,6 +13,7 @@ from qkms_node.config_tls import ListenerTls
 
 IDLE_S = {"crypto": 3_600.0, "vault": 120.0, "xks": 120.0, "kmip": 600.0, "etsi014": 3_600.0, "skip": 3_600.0}
 METRICS_IDLE_S = 120.0
+_CERTIFICATE = re.compile(rb"^-----BEGIN [A-Z0-9 ]*CERTIFICATE", re.MULTILINE)
 _CLIENT_CERTIFICATES: dict[str, ClientCertificates] = {
     "vault": "optional",  # a token is the other way to authenticate
     "xks": "none",  # AWS presents a certificate of its own CA if it is asked for one, and signs every request
@@ -29,6 +32,8 @@ class TlsSettings:
     legacy_ciphers: bool = False
     require_hybrid: bool = False
     external: ExternalNames | None = None
+    first_common_name: bool = False
+    """Whether a certificate with several common names is accepted as the first."""
 
     @property
     def paths(self) -> tuple[Path, ...]:
@@ -37,9 +42,9 @@ class TlsSettings:
 
     @property
     def trusts_nobody(self) -> bool:
-        """Whether the operator has withdrawn the last CA of a `client_ca`, by emptying or removing the file."""
+        """Whether the operator has withdrawn the last CA of a `client_ca`, whatever else is left in the file."""
         try:
-            return self.external is not None and not self.ca.read_bytes().strip()
+            return self.external is not None and not _CERTIFICATE.search(read_pem(self.ca))
         except OSError as error:
             return isinstance(error, FileNotFoundError)
 
@@ -78,7 +83,9 @@ def list_own_listeners(config: Config) -> dict[str, ListenerSettings]:
     found = []
     if (address := config.rpc.crypto_listen) is not None:
         files = (config.tls.ca, config.tls.certificate, config.tls.private_key)
-        tls = TlsSettings(*files, alpn=("h2",), require_hybrid=config.rpc.crypto_require_hybrid)
+        tls = TlsSettings(
+            *files, alpn=("h2",), require_hybrid=config.rpc.crypto_require_hybrid, first_common_name=True
+        )
         found.append(ListenerSettings("crypto", "rpc.crypto_listen", address, IDLE_S["crypto"], tls))
     if (metrics := config.metrics) is not None:
         found.append(ListenerSettings("metrics_local", "metrics.listen", metrics.listen, METRICS_IDLE_S))

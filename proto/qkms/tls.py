@@ -8,6 +8,7 @@ pyOpenSSL has no methods for groups and host names, and is slow per record. For 
 OpenSSL on pyOpenSSL's handles (docs/decisions/tls.md).
 """
 
+import _ssl
 import re
 import ssl
 from collections.abc import Sequence
@@ -22,7 +23,7 @@ from cryptography import x509
 from cryptography.hazmat.bindings.openssl.binding import Binding
 from OpenSSL import SSL, crypto
 
-from qkms.programs.pem import PemSource, as_file, read_pem
+from qkms.programs.pem import PemSource, PemText, as_file, read_pem
 from qkms.programs.redaction import redact
 
 HYBRID_GROUP = "X25519MLKEM768"
@@ -86,10 +87,25 @@ class Chain:
         """The peer's certificate. Raises one of `certificates.UNREADABLE`: OpenSSL accepts more."""
         return x509.load_der_x509_certificate(self.certificates[0])
 
+    @cached_property
+    def described(self) -> dict[str, Any]:
+        """The peer's certificate; see `describe_certificate`."""
+        return describe_certificate(self.certificates[0])
+
     @property
     def anchor(self) -> bytes:
         """The certificate from the CA file."""
         return self.certificates[-1]
+
+
+def describe_certificate(der: bytes) -> dict[str, Any]:
+    """Returns what `ssl.SSLSocket.getpeercert` would. Raises OSError and ValueError.
+
+    `ssl` decodes it, because `cryptography` refuses the sloppy DER of some appliances.
+    """
+    with as_file(PemText(ssl.DER_cert_to_PEM_cert(der).encode())) as file:
+        described: dict[str, Any] = _ssl._test_decode_cert(str(file))  # type: ignore[attr-defined,unused-ignore]
+    return described
 
 
 class Context:
@@ -135,6 +151,7 @@ def server_context(
     """
     context = _configure(minimum_version, _LEGACY_CIPHERS if legacy_ciphers else _CIPHERS, require_hybrid, _GROUPS)
     context.set_options(SSL.OP_NO_RENEGOTIATION)  # clients allow it: some servers ask for certificates that way
+    context.set_mode(SSL.MODE_RELEASE_BUFFERS)  # of idle connections
     context.set_verify(_VERIFY[client_certificates])
     if names := [name.encode() for name in alpn]:
         context.set_alpn_select_callback(
@@ -210,6 +227,10 @@ class Session:
 
     def receive(self, data: bytes) -> bytes:
         """Takes bytes from the peer and returns the plaintext that they complete. Raises TlsError."""
+        if len(data) > _BUFFER_BYTES:  # in parts, because a BIO never shrinks
+            return b"".join(
+                [self.receive(data[at : at + _BUFFER_BYTES]) for at in range(0, len(data), _BUFFER_BYTES)]
+            )
         if data and _lib.BIO_write(self._incoming, data, len(data)) != len(data):
             raise self._build_error()
         if not self.established and not self._shake_hands():

@@ -3,14 +3,12 @@
 asyncio, uvloop, aiohttp and httpx's async client use only `wrap_bio` of a context.
 """
 
-import _ssl
 import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Self
 
-from qkms.programs.pem import PemText, as_file
 from qkms.tls import Context, Session, TlsError
 
 _READ_BYTES = 65536
@@ -99,7 +97,7 @@ class AdaptedSession:
     def getpeercert(self, binary_form: bool = False) -> dict[str, Any] | bytes | None:
         if (chain := self.tls.peer) is None:
             return None
-        return chain.certificates[0] if binary_form else describe_certificate(chain.certificates[0])
+        return chain.certificates[0] if binary_form else chain.described
 
     def selected_alpn_protocol(self) -> str | None:
         return self.tls.alpn
@@ -127,16 +125,6 @@ class AdaptedSession:
         if self._incoming.eof:
             return ssl.SSLEOFError(ssl.SSL_ERROR_EOF, "the peer closed the connection")
         return ssl.SSLWantReadError(ssl.SSL_ERROR_WANT_READ, "more bytes are needed")
-
-
-def describe_certificate(der: bytes) -> dict[str, Any]:
-    """Returns what `ssl.SSLSocket.getpeercert` would. Raises OSError.
-
-    `ssl` decodes it, because `cryptography` refuses the sloppy DER of some appliances.
-    """
-    with as_file(PemText(ssl.DER_cert_to_PEM_cert(der).encode())) as file:
-        described: dict[str, Any] = _ssl._test_decode_cert(str(file))  # type: ignore[attr-defined,unused-ignore]
-    return described
 
 
 def shake_hands_over(sock: socket.socket, session: Session) -> bytes:

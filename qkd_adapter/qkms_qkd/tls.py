@@ -9,7 +9,8 @@ from pathlib import Path
 
 from qkms import tls
 from qkms.tls import TlsFilesError as TlsFilesError
-from qkms.tls_adapter import AdaptedContext, describe_certificate
+from qkms.tls import describe_certificate
+from qkms.tls_adapter import AdaptedContext
 from qkms_qkd.identity import identities, normal_identity
 
 _SHOWN = 8

@@ -11,13 +11,11 @@ from dataclasses import dataclass
 from typing import Literal
 from urllib.parse import quote
 
-from cryptography import x509
-
 from qkms.access_patterns import EXTERNAL
-from qkms.certificates import UNREADABLE
 from qkms.tls import Chain
 from qkms_node.errors import Unidentified
 from qkms_node.ledger.patterns import any_matches
+from qkms_qkd.identity import PeerCertificate, sae_id
 
 _SPIFFE = "spiffe://"
 MAX_NAME = 128
@@ -46,10 +44,16 @@ def principal(auth_context: Mapping[str, Iterable[bytes]]) -> str:
     return _cluster_principal(uris, names)
 
 
-def certificate_principal(chain: Chain, external: ExternalNames | None) -> str:
-    """The principal of a client certificate; `external` if a `client_ca` issued it. Raises Unidentified."""
+def certificate_principal(chain: Chain, external: ExternalNames | None, *, first_name: bool = False) -> str:
+    """The principal of a client certificate; `external` if a `client_ca` issued it. Raises Unidentified.
+
+    `first_name`: of several common names the first counts, as in grpcio. Otherwise none does.
+    """
     if external is None:
-        return _cluster_principal(_read_names(chain, "san_uri"), _read_names(chain, "cn"))
+        described = _describe(chain)
+        uris = [value for kind, value in described.get("subjectAltName", ()) if kind == "URI"]
+        names = [value for part in described.get("subject", ()) for kind, value in part if kind == "commonName"]
+        return _cluster_principal(uris, names if first_name or len(names) == 1 else ())
     name = certificate_name(chain, external.field)
     if not any_matches(external.allowed, name):
         raise _refused(f"names {name!r}, which is not among this listener's client_names")
@@ -61,24 +65,16 @@ def certificate_name(chain: Chain, field: NameField) -> str:
 
     Raises Unidentified.
     """
-    names = _read_names(chain, field)
-    if not names or (field == "cn" and len(names) > 1) or not 0 < len(names[0]) <= MAX_NAME:
+    name = sae_id(_describe(chain), field)
+    if not name or len(name) > MAX_NAME:
         raise _refused(f"does not have one name of up to {MAX_NAME} characters in the field {field}")
-    return names[0]
+    return name
 
 
-def _read_names(chain: Chain, field: NameField) -> list[str]:
+def _describe(chain: Chain) -> PeerCertificate:
     try:
-        leaf = chain.leaf
-        if field == "serial":
-            return [f"{leaf.serial_number:X}"]
-        if field == "cn":
-            return [str(name.value) for name in leaf.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
-        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        return names.get_values_for_type(x509.DNSName if field == "san_dns" else x509.UniformResourceIdentifier)
-    except x509.ExtensionNotFound:
-        return []
-    except UNREADABLE:
+        return chain.described
+    except (OSError, ValueError):
         raise _refused("cannot be read") from None
 
 
@@ -94,7 +90,7 @@ def _cluster_principal(uris: Iterable[str], common_names: Sequence[str]) -> str:
 
 def _check_common_name(name: str) -> str:
     if not name:
-        raise _refused("names no principal; it needs a SPIFFE URI as subject alternative name, or a common name")
+        raise _refused("names no principal; it needs a SPIFFE URI as subject alternative name, or one common name")
     if name.lower().startswith(_SPIFFE):
         raise _refused("has a SPIFFE id as its common name; it must be a URI among the subject alternative names")
     if name.startswith(EXTERNAL):

@@ -3,6 +3,8 @@
 from collections import Counter, defaultdict
 from typing import Generic, TypeVar
 
+from qkms.access_patterns import EXTERNAL
+
 C = TypeVar("C")
 
 MAX_UNAUTHENTICATED = 1_024
@@ -14,6 +16,8 @@ class ConnectionLimit(Generic[C]):
 
     Unauthenticated connections make room for new ones. Authenticated ones stay, and one principal may have three
     quarters of the limit. With `keeps_authenticated` off, every connection makes room.
+
+    Another CA can issue any number of names, so all principals of one external namespace count as one.
     """
 
     def __init__(self, limit: int, *, keeps_authenticated: bool = True) -> None:
@@ -41,6 +45,8 @@ class ConnectionLimit(Generic[C]):
         """Counts a connection for `principal` from now on. Returns False if that has its share already."""
         if not self._keeps_authenticated or connection not in self._unauthenticated[listener]:
             return True
+        if principal.startswith(EXTERNAL):
+            principal = principal.partition("/")[0]
         if self._counts[principal] >= self.share:
             return False
         del self._unauthenticated[listener][connection]

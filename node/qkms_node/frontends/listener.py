@@ -182,9 +182,10 @@ class Listener:
     def _identify(self, chain: Chain | None, group: str) -> Caller:
         if chain is None:
             return Caller(self._name, problem="there is no client certificate", tls_group=group)
-        assert self.settings.tls is not None
+        tls = self.settings.tls
+        assert tls is not None
         try:
-            principal, problem = certificate_principal(chain, self.settings.tls.external), ""
+            principal, problem = certificate_principal(chain, tls.external, first_name=tls.first_common_name), ""
         except Unidentified as error:
             principal, problem = "", error.message
         issuer = hashlib.sha256(chain.anchor).hexdigest()

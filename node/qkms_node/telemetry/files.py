@@ -1,20 +1,23 @@
 """Metrics of files and the disk they are on: when certificates expire, and the size of the disk."""
 
+import re
 import shutil
+import ssl
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 
-from cryptography import x509
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from qkms.certificates import UNREADABLE
 from qkms.programs.pem import read_pem
+from qkms.tls import describe_certificate
 from qkms_node.config import Config
 from qkms_node.config_listeners import list_own_listeners
 from qkms_node.telemetry.state import gauge
+
+_CERTIFICATE = re.compile(r"^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----", re.MULTILINE)
 
 
 class FileState(Collector):
@@ -55,7 +58,8 @@ class FileState(Collector):
 def earliest_expiry(path: Path) -> datetime | None:
     """The earliest end of validity among the certificates of a PEM file: a chain is only valid as a whole."""
     try:
-        found = x509.load_pem_x509_certificates(read_pem(path))
-    except (OSError, *UNREADABLE):
+        found = map(ssl.PEM_cert_to_DER_cert, _CERTIFICATE.findall(read_pem(path).decode()))
+        end = min(ssl.cert_time_to_seconds(describe_certificate(der)["notAfter"]) for der in found)
+    except (OSError, ValueError):
         return None
-    return min(certificate.not_valid_after_utc for certificate in found)
+    return datetime.fromtimestamp(end, UTC)

@@ -129,10 +129,10 @@ def with_section(home: Path, section: str, fields: str) -> Config:
 def test_a_client_ca_is_checked(home: Path) -> None:
     config, file = with_section(home, "integrations.kmip", 'client_ca = "vendor.pem"'), home / "vendor.pem"
     assert "integrations.kmip.client_ca" in "".join(errors(config))
-    file.write_text("no certificate")
+    file.write_text("-----BEGIN CERTIFICATE-----\ndamaged")
     assert "vendor.pem" in "".join(errors(config))
     file.write_text("")
-    assert (list(errors(config)), "vendor.pem is empty" in "".join(warnings(config))) == ([], True)
+    assert (list(errors(config)), "vendor.pem has no PEM" in "".join(warnings(config))) == ([], True)
     file.write_bytes(config.tls.ca.read_bytes())
     assert (list(errors(config)), list(warnings(config))) == ([], [])
 

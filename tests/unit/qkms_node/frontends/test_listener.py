@@ -168,11 +168,11 @@ async def test_removing_a_ca_closes_its_connections(tmp_path):
         assert not await echoes(await served.connect(served.client("bob", other)))
 
 
-@pytest.mark.parametrize("removed", [False, True])
-async def test_last_client_ca_can_be_withdrawn(tmp_path, removed):
+@pytest.mark.parametrize("left", [None, "", "# Vendor CA\n", "# -----BEGIN CERTIFICATE-----\n# MIIB\n"])
+async def test_last_client_ca_can_be_withdrawn(tmp_path, left):
     async with listening(tmp_path, Echo, external=ExternalNames("test", "cn", ("*",))) as served:
         reader, _ = await opened(served, "alice")
-        served.ca.unlink() if removed else served.ca.write_text("")
+        served.ca.unlink() if left is None else served.ca.write_text(left)
         assert await is_closed(reader)
         assert not await echoes(await served.connect(served.client("alice")))
 
@@ -205,3 +205,15 @@ async def test_failed_handshakes_are_logged_at_a_limited_rate(tmp_path, monkeypa
     assert (logged[0]["listener"], logged[0]["peer"].partition(":")[0]) == ("test", "127.0.0.1")
     assert "unable to get local issuer certificate" in logged[0]["reason"]
     assert logged[1]["reason"] == "http request"
+
+
+def test_names_of_another_ca_have_one_share_of_the_connections():
+    limit = ConnectionLimit(8)
+
+    def admits(connection, principal):
+        return limit.add("kmip", connection) is None and limit.authenticate("kmip", connection, principal)
+
+    assert [admits(number, f"external:kmip/array-{number}") for number in range(7)] == [True] * 6 + [False]
+    assert admits(7, "alice")
+    limit.remove("kmip", 0)
+    assert admits(8, "external:kmip/array-8")
