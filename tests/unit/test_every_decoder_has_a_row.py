@@ -77,7 +77,7 @@ ELSEWHERE = {
         *("qkms_node.assembly.signers", "qkms_chaos.cluster.driver", "qkms_node.health_command"),
     },
     "certificates in the configuration, read by `qkms_node.tls_files` before": {
-        *("qkms_node.check_command", "qkms_node.telemetry.files"),
+        "qkms_node.check_command",
     },
     "signed by the cluster's CA and checked where it is used": {"qkms_node.service.cluster.certificates"},
 }

@@ -146,10 +146,7 @@ class Conversation(Served, ABC):
                     await asyncio.sleep(0)  # pipelined requests must not hold the event loop
                 while not buffer or buffer[0] in self.filler:
                     if buffer:
-                        buffer[:] = buffer.lstrip(self.filler)
-                        self.refund()
-                    elif self.draining:
-                        return
+                        self._skip_filler()
                     else:
                         await self._expect_input()
                 self._idle, self._received = False, len(buffer)
@@ -167,6 +164,12 @@ class Conversation(Served, ABC):
             buffer.clear()
             self.refund()
             self.transport.close()
+
+    def _skip_filler(self) -> None:
+        self.buffer[:] = self.buffer.lstrip(self.filler)
+        self.refund()
+        if self.draining:
+            self.drain()
 
     async def _await_reader(self) -> None:
         """Waits until the peer has taken the response, which counts against its next requests meanwhile."""
