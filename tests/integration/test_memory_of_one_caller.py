@@ -177,6 +177,17 @@ async def test_unfinished_requests_stay_within_the_budget(node, listener):
 
 
 @BOTH
+async def test_memory_is_linear_below_the_budget(node, listener):
+    client = await node.connect(listener)
+    for _ in range(3):
+        with memory_cap(node.pid, 10):  # twice what they are
+            for _ in range(10):
+                client.start("Encrypt", struct.pack(">BL", 0, 500_001) + bytes(500_000), finish=False)
+            await client.send()
+    assert not client.count_refusals()
+
+
+@BOTH
 async def test_unread_responses_stay_within_the_budget(node, listener):
     clients = [await node.connect(listener) for _ in range(40)]
     batch = message(pb.BatchRequest(calls=[pb.CryptoCall(random_bytes=RANDOM)] * 256).SerializeToString())

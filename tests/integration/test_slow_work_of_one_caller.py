@@ -7,9 +7,9 @@ from contextlib import AsyncExitStack
 import grpc
 import pytest
 
+from memory_cap import memory_cap
 from qkms.v1 import audit_pb2, audit_pb2_grpc, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms.wrapping import Method
-from qkms_chaos.bench.machine import memory
 from qkms_chaos.cluster.waits import patient
 from qkms_node.pki import Identity
 
@@ -17,7 +17,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 NODE = "node-1"
 KEYS = {"aes": "AES_256_GCM", "rsa": "RSA_4096_PSS_SHA256", "slh": "SLH_DSA_SHA2_192F"}
-MAX_GROWTH_BYTES = 64 << 20
 
 
 @pytest.fixture(scope="module")
@@ -91,15 +90,13 @@ async def fill_queue(start, count):
 )
 async def test_others_are_served_while_a_queue_is_full(single, callers, start, count, generates):
     flooder, other = callers
-    pid = single.cluster.member(NODE).pid
-    before = memory(pid).resident_bytes
-    flood = await fill_queue(lambda: start(flooder), count)
-    assert any(["queue for" in await call.details() for call in flood if call.done()])
-    await asyncio.gather(other.sign("rsa"), other.sign("slh"), other.query())
-    if generates:
-        await other.create("RSA_3072_PSS_SHA256")
-    assert sum(not call.done() for call in flood) > 10
-    assert memory(pid).resident_bytes - before < MAX_GROWTH_BYTES
+    with memory_cap(single.cluster.member(NODE).pid, 64):
+        flood = await fill_queue(lambda: start(flooder), count)
+        assert any(["queue for" in await call.details() for call in flood if call.done()])
+        await asyncio.gather(other.sign("rsa"), other.sign("slh"), other.query())
+        if generates:
+            await other.create("RSA_3072_PSS_SHA256")
+        assert sum(not call.done() for call in flood) > 10
     for call in flood:
         call.cancel()
 

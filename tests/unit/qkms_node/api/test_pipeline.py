@@ -1,6 +1,9 @@
 """The pipeline shares the event loop, checks a call again after it has waited, and always delivers."""
 
 import asyncio
+import itertools
+import re
+import sys
 import threading
 
 import pytest
@@ -120,3 +123,38 @@ async def test_a_chosen_nonce_needs_the_permission_to_decrypt(node):
     assert await node.kmip.attempt(encrypt, (*encrypt, nonce), caller=BOB) == [None, Reason.PERMISSION_DENIED]
     await node.admin.update_policy("bob", [Rule(("keys.export",))])
     assert await node.kmip.attempt((*encrypt, nonce), caller=BOB) == [None]
+
+
+@pytest.mark.parametrize("protocol", ["grpc", "vault", "kmip"])
+async def test_the_work_of_a_batch_is_linear_in_its_items(node, protocol):
+    """Counts the lines that the node's code executes, which does not depend on the machine."""
+    uid = await node.kmip.create(attribute("Activation Date", 1, Type.TIME))
+    item = pb.CryptoCall(encrypt={"name": f"keys/{uid.value}"})
+    send, limit = {
+        "grpc": (
+            lambda n: crypto_pb2_grpc.CryptoServiceStub(node.crypto).Batch(pb.BatchRequest(calls=[item] * n)),
+            256,
+        ),
+        "vault": (lambda n: node.transit(f"encrypt/{uid.value}", batch_input=[{"plaintext": ""}] * n), 1_000),
+        "kmip": (lambda n: node.kmip.send(*[(Operation.ENCRYPT, uid)] * n), 100),
+    }[protocol]
+
+    async def count_lines(items):
+        events = itertools.count()
+
+        def trace(frame, *_):
+            if re.search("qkms_node/(api|frontends|access|service/crypto)/", frame.f_code.co_filename):
+                next(events)
+                return trace
+            return None
+
+        previous = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            await send(items)
+        finally:
+            sys.settrace(previous)
+        return next(events) / items
+
+    await send(1)
+    assert await count_lines(limit) < 1.2 * await count_lines(limit // 4)
