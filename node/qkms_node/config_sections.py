@@ -191,7 +191,7 @@ class LimitsSection(Section, frozen=True):
     """Shorter automatic rotation periods are refused."""
     max_concurrent_calls: Annotated[int, msgspec.Meta(ge=1)] = 2_000
     """Further concurrent calls are refused; one principal gets three quarters."""
-    max_buffered_mib: Annotated[int, msgspec.Meta(ge=32)] = 256
+    max_buffered_mib: Annotated[int, msgspec.Meta(ge=64)] = 256
     """Memory for requests and responses, in MiB; one principal gets a quarter."""
     max_requests: Annotated[int, msgspec.Meta(ge=1)] = 20_000_000
     """Maximum number of requests in the ledger, where each is remembered for a day."""

@@ -141,11 +141,11 @@ class Objects:
 
     async def encrypt(self, caller: Caller, request: Data) -> Data:
         """Encrypts with AES-GCM."""
-        return await self._call(caller, self._kmip.encrypt, request, len(request.data))
+        return await self._call(caller, self._kmip.encrypt, request)
 
     async def decrypt(self, caller: Caller, request: Data) -> bytes:
         """Decrypts with AES-GCM."""
-        return await self._call(caller, self._kmip.decrypt, request, len(request.data))
+        return await self._call(caller, self._kmip.decrypt, request)
 
     async def activate(self, caller: Caller, uid: str) -> None:
         """Makes an object active. Raises QkmsError if it was before."""

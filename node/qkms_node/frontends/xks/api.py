@@ -109,7 +109,7 @@ class XksApi:
         if found["method"] not in self._methods:
             raise XksError(404, "InvalidUriPathException", f"there is no method {found['method']}")
         operation, decode, encode = self._methods[found["method"]]
-        call = Call(caller, operation, KeyRequest(found["key"], "", ()), len(request.body))
+        call = Call(caller, operation, KeyRequest(found["key"], "", ()))
         call.traceparent = request.headers.get("traceparent", "")
         try:
             body = _body(request.body)
