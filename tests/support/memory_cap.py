@@ -23,6 +23,6 @@ def memory_cap(pid, growth_mib):
     try:
         yield
         grown_mib = (memory(pid).peak_bytes - before) / MIB
-        assert grown_mib < growth_mib
+        assert grown_mib < growth_mib, f"the process grew by {grown_mib:.0f} MiB"
     finally:
         resource.prlimit(pid, resource.RLIMIT_DATA, limits)

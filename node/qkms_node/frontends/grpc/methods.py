@@ -88,9 +88,9 @@ class Methods:
         body = _serialize(await self._pipeline.run(call))
         if trailers:
             context.set_trailing_metadata(trailers)
-        if len(body) > STREAM_WINDOW:  # grpcio keeps it until the client has read it
-            self._bytes.add(call.caller.principal, len(body))
-            give_back = partial(self._bytes.add, call.caller.principal, -len(body))
+        if len(body) > STREAM_WINDOW:  # grpcio keeps it, and a copy, until the client has read it
+            self._bytes.add(call.caller.principal, 2 * len(body))
+            give_back = partial(self._bytes.add, call.caller.principal, -2 * len(body))
             context.add_done_callback(lambda _: give_back())  # type: ignore[arg-type]
         return body
 
