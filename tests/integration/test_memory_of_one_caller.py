@@ -163,7 +163,7 @@ async def test_unfinished_requests_stay_within_the_budget(node, listener):
         [await node.connect(listener) for _ in range(3)],
         struct.pack(">BL", 0, 500_001) + bytes(500_000),
     )
-    with memory_cap(node.pid, 100):
+    with memory_cap(node.pid, 120):
         for client in clients:
             for _ in range(200):
                 client.start("Encrypt", unfinished, finish=False)

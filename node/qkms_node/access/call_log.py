@@ -1,7 +1,7 @@
 """Audit log of calls: one record for each call to this node, durable before the call is answered.
 
 Records wait in a queue. One thread writes all waiting records and syncs the file once, so that many calls share
-one fsync; a single record may be written at once (`_at_once`). While the file cannot be written, `failure` says
+one fsync; a quick disk is written at once (`_at_once`). While the file cannot be written, `failure` says
 why, and the thread retries every second. With `refuse`, calls are then refused with AUDIT_UNAVAILABLE. Otherwise
 they are served, their records are lost, and the next record written says how many.
 
@@ -27,7 +27,8 @@ log = structlog.get_logger(__name__)
 PROBE_S = 1.0
 MAX_WAITING = 20_000
 QUICK_S = 0.0005
-"""Up to this time for its last sync, a disk is quick."""
+"""Up to this time for its last sync, a disk is quick; for many records, up to MAX_QUICK times as long."""
+MAX_QUICK, RECORDS_PER_QUICK = 4, 8
 
 Record = Mapping[str, Any]
 
@@ -86,7 +87,7 @@ class CallLog:
         with self._wake:
             self._tell_refusals()
             records = [record for record in records if not self._refusals.counts(record)]
-        if not records or (wait and len(records) == 1 and self._at_once(records[0])):
+        if not records or (wait and self._at_once(records)):
             return None
         written = self._loop.create_future() if wait else None
         with self._wake:
@@ -100,17 +101,18 @@ class CallLog:
                 self._wake.notify()
         return written
 
-    def _at_once(self, record: Record) -> bool:
-        """Writes a record on the event loop if nothing else is to be written and the disk is quick.
+    def _at_once(self, records: Sequence[Record]) -> bool:
+        """Writes records on the event loop if nothing else is to be written and the disk is quick.
 
-        Handing a single record over to the other thread takes longer than the sync of such a disk.
+        The other thread would contend with the loop for the GIL, which takes longer than the sync of such a disk.
         """
-        if self._sync_s > QUICK_S or self._waiting or self._closing or self.failure:
+        quick_s = QUICK_S * min(MAX_QUICK, 1 + len(records) / RECORDS_PER_QUICK)
+        if self._sync_s > quick_s or self._waiting or self._closing or self.failure:
             return False
         if not self._disk.acquire(blocking=False):
             return False
         try:
-            self._append([record])
+            self._append(records)
         except OSError as error:
             self._fail(f"{error.strerror or error}")  # the thread tries again, and tells whether it worked
             return False
@@ -168,7 +170,7 @@ class CallLog:
         if waiters and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(_resolve, waiters, self.failure)
 
-    def _append(self, records: list[Record]) -> None:
+    def _append(self, records: Sequence[Record]) -> None:
         lines, head = [], self._files.head
         for fields in records:
             line, head = append(head, _encode(fields))

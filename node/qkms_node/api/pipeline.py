@@ -226,7 +226,8 @@ class Pipeline:
             raise call.error
         if call.operation.audited is Audited.BEFORE_RESPONSE:
             self._audit.require()
-        self._limit(call)
+        if call.bytes:  # the items of a batch have none
+            self._limit(call)
 
     def _limit(self, call: AnyCall) -> None:
         limiter, principal = self.limiter, call.caller.principal
@@ -234,9 +235,8 @@ class Pipeline:
             if not call.is_item:
                 limiter.calls.take(principal)
                 call.slot = limiter.calls
-            if call.bytes:
-                limiter.bytes.take(principal, call.bytes)
-                call.held_bytes = call.bytes
+            limiter.bytes.take(principal, call.bytes)
+            call.held_bytes = call.bytes
         except QkmsError:
             self._release(call)
             if not call.operation.urgent:

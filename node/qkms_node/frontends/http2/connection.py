@@ -216,6 +216,8 @@ class Connection(Served):
 
     def _count_bytes(self) -> None:
         """Brings the caller's budget up to date."""
+        if not (self._counted or self._buffering or self._blocked or self._sending.waiting_bytes):
+            return
         held = self._sending.waiting_bytes + (self.transport.get_write_buffer_size() if self._blocked else 0)
         if self._buffering:
             held += sum(STREAM_BYTES + len(stream.body) for stream in self._buffering.values())

@@ -5,7 +5,9 @@ RSA-OAEP in the request, if it is ACTIVE or DEACTIVATED.
 """
 
 import os
-from collections.abc import Collection, Mapping
+import time
+from collections.abc import Collection, Iterator, Mapping
+from functools import cached_property
 
 from qkms.ciphertext import RANDOM_BYTES, ciphertext_version
 from qkms.errors import CiphertextMalformed, CiphertextRejected
@@ -21,6 +23,7 @@ from qkms_node.service.keys.versions import Usable
 
 MAX_BYTES = 65_536
 DATA_KEY_BYTES = 32
+NONCES_AT_ONCE, NONCES_S = 64, 0.004
 
 Context = Mapping[str, str]
 
@@ -42,7 +45,7 @@ class Encryption(KeyUseCases):
         used = self._versions.to_protect(selection, ENCRYPTION, "encrypt")
         require_context(used, context)
         if isinstance(used.scheme, SealingScheme):
-            return _encrypt(used, plaintext, context, aad), used.version, effective
+            return self._encrypt(used, plaintext, context, aad), used.version, effective
         _require_unbound(used.key.algorithm, context, aad)
         try:
             ciphertext = self._compute(
@@ -100,7 +103,7 @@ class Encryption(KeyUseCases):
         require_context(target, context, "; decrypt the data and encrypt it again with a context")
         self._guard.still(principal, "crypto.rewrap", key_id, context, int(target.version.grade))
         if target.version.version != number:
-            ciphertext = _encrypt(target, plaintext, context, aad)
+            ciphertext = self._encrypt(target, plaintext, context, aad)
         return ciphertext, number, target.version, effective
 
     def data_key(
@@ -115,7 +118,7 @@ class Encryption(KeyUseCases):
         used = self._versions.to_protect(selection, SEALING, "generate data key")
         require_context(used, context)
         plaintext = os.urandom(size)
-        return plaintext, _encrypt(used, plaintext, context, b""), used.version, effective
+        return plaintext, self._encrypt(used, plaintext, context, b""), used.version, effective
 
     def derive(
         self, principal: str, key_id: str, number: int, context: Context, length: int, wanted: Wanted | None
@@ -143,6 +146,13 @@ class Encryption(KeyUseCases):
             raise InvalidField("length", f"is {length}; it must be 1 to {MAX_BYTES}")
         return os.urandom(length)
 
+    def _encrypt(self, used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
+        return used.derived.cipher(context).seal(used.version.version, plaintext, aad, next(self._nonces))
+
+    @cached_property
+    def _nonces(self) -> Iterator[bytes]:
+        return _draw_nonces()
+
 
 def require_context(used: Usable[Scheme], context: Mapping[str, str], advice: str = "") -> None:
     """Checks for the context that the key requires. Not for decryption: older data may lack it."""
@@ -156,8 +166,17 @@ def missing_pairs(key: KeyRecord, context: Collection[str]) -> list[str]:
     return [name for name in key.required_context or () if name not in context]
 
 
-def _encrypt(used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
-    return used.derived.cipher(context).seal(used.version.version, plaintext, aad, os.urandom(RANDOM_BYTES))
+def _draw_nonces() -> Iterator[bytes]:
+    """Draws many at once, because each system call hands the GIL to the audit thread and back.
+
+    They expire soon, so that the clones of a virtual machine do not share them.
+    """
+    while True:
+        expires_s, block = time.monotonic() + NONCES_S, os.urandom(NONCES_AT_ONCE * RANDOM_BYTES)
+        for at in range(0, len(block), RANDOM_BYTES):
+            if at and time.monotonic() > expires_s:
+                break
+            yield block[at : at + RANDOM_BYTES]
 
 
 def _named(ciphertext: bytes) -> int:

@@ -2,9 +2,11 @@
 
 import asyncio
 import itertools
+import os
 import re
 import sys
 import threading
+from types import SimpleNamespace
 
 import pytest
 import structlog
@@ -24,6 +26,7 @@ from qkms_node.frontends.http2 import calls
 from qkms_node.frontends.kmip.names import Operation, Reason, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.keys.algorithms import SIGNATURES
+from qkms_node.service.crypto import encryption
 
 CALLER, RANDOM = Caller("rpc", ALICE.uri), pb.RandomBytesRequest(length=1)
 TRACE = "0af7651916cd43dd8448eb211c80319c"
@@ -158,3 +161,17 @@ async def test_the_work_of_a_batch_is_linear_in_its_items(node, protocol):
 
     await send(1)
     assert await count_lines(limit) < 1.2 * await count_lines(limit // 4)
+
+
+def test_nonces_are_distinct_and_not_kept(monkeypatch):
+    now, drawn = [0.0], []
+    monkeypatch.setattr(encryption, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr(
+        encryption, "os", SimpleNamespace(urandom=lambda size: drawn.append(size) or os.urandom(size))
+    )
+    nonces = encryption._draw_nonces()
+    assert len({nonce for nonce in itertools.islice(nonces, 100) if len(nonce) == 24}) == 100
+    assert len(drawn) == 2
+    now[0] += 1
+    next(nonces)
+    assert len(drawn) == 3
