@@ -430,8 +430,10 @@ class Connection(Served):
             self._expect_more(number_)
         elif flags & Flag.END_STREAM:
             self._complete(stream)
-        else:
+        elif self._buffering:
             self._keep(stream, STREAM_BYTES)
+        else:  # its message usually follows at once; otherwise `_count_bytes` counts it
+            self._buffering[number_] = stream
 
     def _complete(self, stream: Stream) -> None:
         stream.complete = True

@@ -1,4 +1,4 @@
-"""A single record is written at once on a quick disk, and in turn with the others on any other."""
+"""Records are written at once on a quick disk, and in turn with the others on any other."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -29,6 +29,11 @@ def record(number):
     return {"call": number, "code": "OK"}
 
 
+async def durable(writing):
+    if writing is not None:
+        await writing
+
+
 def written(folder: Path) -> list[object]:
     lines = [line.text for line in lines_after(folder, "calls", 0)]
     check_chain(START, lines)
@@ -54,7 +59,7 @@ async def test_records_of_either_way_form_one_chain(
         last = log.write([record(number + 2)])
         if last is not None and number % 2:
             await last
-    await log.write([record(60), record(61)])
+    await durable(log.write([record(60), record(61)]))
     assert written(tmp_path) == list(range(62))
 
 
@@ -84,6 +89,6 @@ async def test_a_record_that_cannot_be_written_at_once_refuses_its_call_unless_a
 
 
 async def test_records_are_ascii(log: CallLog, tmp_path: Path) -> None:
-    await log.write([record("Zoë"), record("\ud800")])
+    await durable(log.write([record("Zoë"), record("\ud800")]))
     assert written(tmp_path) == ["Zoë", "\ud800"]
     assert all(line.text.isascii() for line in lines_after(tmp_path, "calls", 0))
