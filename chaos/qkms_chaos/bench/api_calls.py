@@ -37,6 +37,8 @@ class Calls:
 
     def __init__(self, plain: Target, direct: Target, pids: Sequence[int], keys: Sequence[str]) -> None:
         self._plain, self._direct, self._pids, self._keys = plain, direct, pids, keys
+        self.runner = asyncio.Runner()
+        """One event loop for all loads: grpcio reports an error if a late event finds its loop closed."""
 
     def single(self, plaintext: bytes, outstanding: int, seconds: float) -> Cost:
         """Encrypts with one gRPC call each."""
@@ -99,7 +101,7 @@ class Calls:
                 answered += await work(client, caller)
             return answered
 
-        return asyncio.run(run())
+        return self.runner.run(run())
 
 
 @contextmanager
@@ -124,4 +126,6 @@ def calls_to_a_cluster(folder: Path, keys: Sequence[str]) -> Iterator[Calls]:
                 return Target(cluster.member(node).pid, only)
 
             pids = [cluster.member(node).pid for node in cluster.nodes]
-            yield Calls(target(plain), target(direct), pids, keys)
+            calls = Calls(target(plain), target(direct), pids, keys)
+            with calls.runner:
+                yield calls
