@@ -28,6 +28,7 @@ RULES = (
     Rule(principals=(ALICE.uri,), actions=("*",)),
     Rule(principals=(CAROL.uri,), actions=("tokens.revoke",)),
     Rule(principals=("*", "external:*"), actions=("crypto.random",)),
+    Rule(principals=("external:*",), actions=("auth.login",)),
 )
 MINUTE, HOUR = timedelta(minutes=1), timedelta(hours=1)
 LOGIN, LOOKUP, RENEW, REVOKE = (
