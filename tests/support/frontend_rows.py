@@ -149,6 +149,16 @@ def _read_status(status):
     return info.reason
 
 
+async def _stream(stub, request, attempts=10):
+    """grpc.aio loses the status of a stream that is refused before its write completes; then this asks again."""
+    try:
+        return [response.answer async for response in stub.Stream(iter([request]))]
+    except grpc.aio.AioRpcError as error:
+        if attempts == 1 or "SendMessageOperation" not in (error.debug_error_string() or ""):
+            raise
+    return await _stream(stub, request, attempts - 1)
+
+
 async def _grpc(way, method, kind, use, node, subject):
     request, path = (
         build_request(method, subject, kind, use),
@@ -160,8 +170,7 @@ async def _grpc(way, method, kind, use, node, subject):
         if way.endswith("batch"):
             [answer] = (await stub.Batch(crypto_pb2.BatchRequest(calls=[BY_PATH[path].call(request)]))).answers
         elif way.endswith("stream"):
-            requests = [crypto_pb2.StreamRequest(call=BY_PATH[path].call(request))]
-            [answer] = [response.answer async for response in stub.Stream(iter(requests))]
+            [answer] = await _stream(stub, crypto_pb2.StreamRequest(call=BY_PATH[path].call(request)))
         else:
             call = channel.unary_stream(path)(request.SerializeToString())
             await call.read()
