@@ -151,7 +151,10 @@ def test_unfinished_requests_are_refused_beyond_the_budget(target, name):
         connections = [held.enter_context(target.connect(name, context)) for _ in range(180)]
         for connection in connections:
             connection.sendall(heads[name])
-        assert b"RESOURCE_EXHAUSTED" in connections[-1].recv(4_096)
+        # The node reads those in any order, but all of them before it ends another handshake.
+        late = held.enter_context(target.connect(name, context))
+        late.sendall(heads[name])
+        assert b"RESOURCE_EXHAUSTED" in late.recv(4_096)
         for connection in connections:
             with suppress(OSError):
                 connection.sendall(bytes(size - 1))
