@@ -9,7 +9,7 @@ import pytest
 from xdist.scheduler import LoadFileScheduling
 
 from other_programs import OPTIONAL
-from qkms_chaos.cluster.waits import VARIABLE
+from qkms_dev.cluster.waits import VARIABLE
 
 SHARED = "tests/integration/shared_cluster"
 

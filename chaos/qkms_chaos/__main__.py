@@ -7,23 +7,23 @@ from pathlib import Path
 import click
 from rich.console import Console
 
+from qkms.cli.parameters import DiskPath
+from qkms.cli.program import Program
 from qkms_chaos.bench.api import bench_api_command
 from qkms_chaos.bench.capacity import bench_capacity_command
 from qkms_chaos.bench.command import bench_consensus_command, bench_snapshots_command
 from qkms_chaos.bench.keys import bench_keys_command
 from qkms_chaos.bench.services import bench_services_command
 from qkms_chaos.checking.command import check_command
-from qkms_chaos.cluster.failures import FAILURES, end_with
-from qkms_chaos.cluster.layout import MAX_NODES
 from qkms_chaos.planted.command import planted_command
 from qkms_chaos.scenarios.cap_command import cap_table_command
 from qkms_chaos.scenarios.command import list_command, run_all_command, run_command
 from qkms_chaos.simulation.command import simulate
-from qkms_chaos.tour.demo import demo as run_demo
-from qkms_chaos.tour.steps import DoesNotHold
-from qkms_chaos.up import up as run_up
-from qkms_client.cli.parameters import DiskPath
-from qkms_client.cli.program import Program
+from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.layout import MAX_NODES
+from qkms_dev.demo.run import demo as run_demo
+from qkms_dev.demo.steps import DoesNotHold
+from qkms_dev.up import up as run_up
 
 DEFAULT_FOLDER = Path("var/cluster")
 EXIT_INTERRUPTED = 130
@@ -65,12 +65,7 @@ def up(folder: Path, nodes: int | None) -> None:
     \b
     example:  qkms-chaos up --dir var/five --nodes 5
     """
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    console = Console()
-    try:
-        run_up(console, folder, nodes)
-    except FAILURES as error:
-        end_with(console, error)
+    run_up(folder, nodes)
 
 
 @main.command()

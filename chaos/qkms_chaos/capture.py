@@ -19,7 +19,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import BinaryIO, NamedTuple
 
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 
 _ETH_P_ALL, _ETH_P_IP = 0x0003, 0x0800
 _SOL_PACKET, _PACKET_STATISTICS = 263, 6

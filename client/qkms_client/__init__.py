@@ -15,42 +15,18 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+import qkms  # noqa: F401  Installs `qkms.aliases`.
+
 # gRPC reads this when it is first imported; without it, no client works after a fork.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "1")
 
 if TYPE_CHECKING:
-    from qkms_client.access_types import (
-        AccessRole,
-        AccessToken,
-        AuditAnchor,
-        AuditChain,
-        AuditRecord,
-        AuditVerdict,
-        Explanation,
-        Grant,
-        Policy,
-        RateLimit,
-        Rule,
-        Tenant,
-    )
     from qkms_client.aio.client import AsyncClient
     from qkms_client.aio.watch import AsyncKeyWatch
     from qkms_client.consistency import STALE_OK, Consistency, at_least, bounded, linearizable
     from qkms_client.errors import OutcomeUnknown, QkmsError
-    from qkms_client.invitation import Invitation
-    from qkms_client.pending import PendingSession
     from qkms_client.profile import Profile, load_profile
     from qkms_client.retirement import Retirement
-    from qkms_client.secret import (
-        DataKey,
-        Decapsulated,
-        Decrypted,
-        DerivedKey,
-        Encapsulated,
-        EstablishedSession,
-        ExportedMaterial,
-        IssuedToken,
-    )
     from qkms_client.sync.client import Client
     from qkms_client.sync.watch import KeyWatch
     from qkms_client.types import (
@@ -86,6 +62,32 @@ if TYPE_CHECKING:
         Staging,
         Verification,
         VersionState,
+    )
+    from qkms_client.types.access import (
+        AccessRole,
+        AccessToken,
+        AuditAnchor,
+        AuditChain,
+        AuditRecord,
+        AuditVerdict,
+        Explanation,
+        Grant,
+        Policy,
+        RateLimit,
+        Rule,
+        Tenant,
+    )
+    from qkms_client.types.invitation import Invitation
+    from qkms_client.types.pending import PendingSession
+    from qkms_client.types.secret import (
+        DataKey,
+        Decapsulated,
+        Decrypted,
+        DerivedKey,
+        Encapsulated,
+        EstablishedSession,
+        ExportedMaterial,
+        IssuedToken,
     )
 
 __all__ = [
@@ -160,18 +162,8 @@ __all__ = [
 ]
 
 _MODULES = (
-    *(
-        "errors",
-        "types",
-        "access_types",
-        "consistency",
-        "profile",
-        "secret",
-        "invitation",
-        "retirement",
-        "pending",
-    ),
-    *("sync.client", "sync.watch", "aio.client", "aio.watch"),
+    *("errors", "types", "types.access", "consistency", "profile", "types.secret", "types.invitation"),
+    *("retirement", "types.pending", "sync.client", "sync.watch", "aio.client", "aio.watch"),
 )
 """Where the names are, the quickest to load first."""
 

@@ -12,13 +12,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from qkms_client.arguments import Octets, checked
-from qkms_client.call import Rules
+from qkms_client.codec.arguments import Octets, checked
 from qkms_client.consistency import Consistency
-from qkms_client.flow import Flow
 from qkms_client.flows import crypto, kem, signing
-from qkms_client.secret import DataKey, Decapsulated, Decrypted, DerivedKey, Encapsulated
+from qkms_client.transport.call import Rules
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Encrypted, Key, Mac, PublicKey, Rewrapped, Signature, Verification
+from qkms_client.types.secret import DataKey, Decapsulated, Decrypted, DerivedKey, Encapsulated
 
 T_co = TypeVar("T_co", covariant=True)
 

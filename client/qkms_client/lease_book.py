@@ -9,9 +9,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from threading import Lock
 
-from qkms.ciphertext import Cipher
-from qkms_client.enums import Grade
+from qkms.crypto.ciphertext import Cipher
 from qkms_client.sync.forking import CALLS
+from qkms_client.types.enums import Grade
 
 MAX_LEASES = 4_096
 RENEW_SHARE = 0.5

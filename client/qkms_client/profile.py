@@ -26,12 +26,12 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
-from qkms.certificates import UNREADABLE
-from qkms.programs.files import Stamp, stamp
-from qkms.programs.paths import refuse_secret
-from qkms.programs.pem import PemSource, PemText, is_pem, read_pem
-from qkms.programs.redaction import redact
-from qkms.programs.saved_text import plain
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.atomic import Stamp, stamp
+from qkms.fs.paths import refuse_secret
+from qkms.fs.pem import PemSource, PemText, is_pem, read_pem
+from qkms.fs.redaction import redact
+from qkms.fs.text import plain
 from qkms_client.errors import ProfileInvalid
 
 VARIABLE = "QKMS_PROFILE"

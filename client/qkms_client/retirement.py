@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from qkms_client.access_types import AuditRecord
 from qkms_client.types import KeyVersion
+from qkms_client.types.access import AuditRecord
 
 QUIET = timedelta(days=1)
 """Default for how long a disabled version must go unused before its destruction."""

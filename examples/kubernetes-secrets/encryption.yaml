@@ -1,4 +1,4 @@
-# For --encryption-provider-config of an API server: docs/kubernetes.md.
+# For --encryption-provider-config of an API server: docs/integrations/kubernetes.md.
 apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources:

@@ -1,4 +1,4 @@
-# Encrypts the secrets of Kubernetes under the key `etcd`: docs/kubernetes.md.
+# Encrypts the secrets of Kubernetes under the key `etcd`: docs/integrations/kubernetes.md.
 # A static pod: copy it to /etc/kubernetes/manifests on each machine with an API server.
 apiVersion: v1
 kind: Pod

@@ -1,4 +1,4 @@
-# Three nodes. Their Secrets come first: see docs/deployment.md.
+# Three nodes. Their Secrets come first: see docs/operate/deploy.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -115,7 +115,7 @@ spec:
           failureThreshold: 5
         resources:
           requests: {cpu: 500m, memory: 512Mi}
-          limits: {memory: 2Gi}  # docs/capacity.md: the ledger is in memory
+          limits: {memory: 2Gi}  # docs/operate/capacity.md: the ledger is in memory
         securityContext: *confined
         volumeMounts:
         - {name: data, mountPath: /var/lib/qkms}

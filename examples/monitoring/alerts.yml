@@ -10,7 +10,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: no node knows a leader, so nothing can be changed"
-          runbook: "qkms status; docs/disks.md#losing-a-majority-of-the-nodes"
+          runbook: "qkms status; docs/operate/troubleshooting.md#losing-a-majority-of-the-nodes"
 
       - alert: QkmsWritesRefused
         expr: max by (job) (qkms_health{check="write"}) == 0
@@ -18,7 +18,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: every node refuses changes"
-          runbook: "qkms status; docs/consistency.md#availability-during-partitions"
+          runbook: "qkms status; docs/internals/consistency.md#availability-during-partitions"
 
       - alert: QkmsErrorsFrequent
         # Errors that are not the caller's.
@@ -30,7 +30,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of all calls fail through the fault of the cluster"
-          runbook: "qkms status; docs/api.md#common-errors"
+          runbook: "qkms status; docs/develop/grpc.md#common-errors"
 
       - alert: QkmsRootBelowPolicy
         expr: max by (job, policy) (qkms_root_below_policy) == 1
@@ -38,7 +38,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the root has no QKD, although the policy is {{ $labels.policy }}"
-          runbook: "qkms status; docs/links.md#a-root-below-the-policy"
+          runbook: "qkms status; docs/qkd/alarms.md#a-root-below-the-policy"
 
       - alert: QkmsRootOld
         # 15 days more than root.rotation_period_ms, which is 30 days by default.
@@ -47,7 +47,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the root epoch has not been replaced for {{ $value | humanizeDuration }}"
-          runbook: "qkms root show; docs/links.md#policy"
+          runbook: "qkms root show; docs/qkd/alarms.md#policy"
 
   - name: qkms-nodes
     rules:
@@ -57,7 +57,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: metrics cannot be read: the node is down, or refuses Prometheus"
-          runbook: "qkms status; docs/operations.md#when-something-fails"
+          runbook: "qkms status; docs/operate/members.md#when-something-fails"
 
       - alert: QkmsNodeSealed
         expr: max by (job, instance) (qkms_sealed) == 1
@@ -65,7 +65,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the node is sealed and serves no keys"
-          runbook: "qkms unseal; docs/operations.md#the-root"
+          runbook: "qkms unseal; docs/operate/members.md#the-root"
 
       - alert: QkmsNodeLags
         expr: qkms_staleness_seconds > 10 or qkms_raft_apply_lag > 10000
@@ -73,7 +73,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the node's state is behind the rest of the cluster"
-          runbook: "qkms cluster members; docs/disks.md#a-failing-disk"
+          runbook: "qkms cluster members; docs/operate/troubleshooting.md#a-failing-disk"
 
       - alert: QkmsDiskFull
         expr: qkms_disk_low == 1
@@ -81,7 +81,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the disk is so full that the node does not lead any more"
-          runbook: "qkms status; docs/disks.md#low-disk-space"
+          runbook: "qkms status; docs/operate/troubleshooting.md#low-disk-space"
 
       - alert: QkmsDiskLow
         expr: qkms_disk_free_bytes / qkms_disk_size_bytes < 0.1
@@ -89,7 +89,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the disk are free"
-          runbook: "qkms-node archive-audit; docs/disks.md#low-disk-space"
+          runbook: "qkms-node archive-audit; docs/operate/troubleshooting.md#low-disk-space"
 
       - alert: QkmsConnectionsMany
         expr: process_open_fds{job=~"qkms.*"} / process_max_fds > 0.6
@@ -97,7 +97,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the possible files and connections are open"
-          runbook: "qkms status; docs/capacity.md#connections"
+          runbook: "qkms status; docs/operate/capacity.md#connections"
 
       - alert: QkmsAuditFails
         expr: qkms_audit_writable == 0 or increase(qkms_audit_records_lost_total[10m]) > 0
@@ -105,7 +105,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the node cannot write its audit log"
-          runbook: "qkms audit head; docs/access.md#audit"
+          runbook: "qkms audit head; docs/operate/access.md#audit"
 
       - alert: QkmsAuditNotArchived
         expr: qkms_audit_archive_fails == 1
@@ -113,7 +113,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: old audit files cannot be archived and fill the disk"
-          runbook: "qkms status; docs/monitoring.md#the-audit-archive"
+          runbook: "qkms status; docs/operate/monitoring.md#the-audit-archive"
 
       - alert: QkmsCertificateExpires
         # Nodes renew their own certificates earlier, when a third of the 90 days is left.
@@ -122,7 +122,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the certificate {{ $labels.certificate }} {{ $labels.kme }} expires in {{ $value | humanizeDuration }}"
-          runbook: "qkms status; docs/operations.md#members"
+          runbook: "qkms status; docs/operate/members.md#members"
 
       - alert: QkmsCaExpires
         expr: qkms_certificate_expiry_timestamp_seconds{certificate=~"ca|.+_ca"} - time() < 180 * 86400
@@ -130,7 +130,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a CA certificate ({{ $labels.certificate }} {{ $labels.kme }}) expires in {{ $value | humanizeDuration }}"
-          runbook: "qkms status; docs/operations.md#a-new-cluster"
+          runbook: "qkms status; docs/operate/members.md#a-new-cluster"
 
       - alert: QkmsClockWrong
         expr: qkms_clock_wrong == 1
@@ -138,7 +138,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the clock differs by more than a minute from those of most nodes"
-          runbook: "qkms status; docs/operations.md#when-something-fails"
+          runbook: "qkms status; docs/operate/members.md#when-something-fails"
 
   - name: qkms-links
     # Thresholds are those of [qkd.alarms]. Severities: 3 warning, 4 minor, 5 major, 6 critical.
@@ -149,14 +149,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: KME {{ $labels.kme }} delivers no keys for {{ $labels.peer }}"
-          runbook: "qkms links alarms; docs/links.md#alarms"
+          runbook: "qkms links alarms; docs/qkd/alarms.md#alarms"
 
       - alert: QkmsQberHigh
         expr: max by (job, instance, peer, kme) (qkms_link_alarm{alarm=~"qber_high|qber_rise"}) >= 5
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the error rate of the link to {{ $labels.peer }} is high; somebody may be listening"
-          runbook: "qkms links watch; docs/links.md#detecting-an-eavesdropper"
+          runbook: "qkms links watch; docs/qkd/alarms.md#detecting-an-eavesdropper"
 
       - alert: QkmsStoreLow
         expr: max by (job, instance, peer, kme) (qkms_link_alarm{alarm="store_low"}) >= 4
@@ -164,4 +164,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: KME {{ $labels.kme }} has few keys left for {{ $labels.peer }}"
-          runbook: "qkms links; docs/links.md#when-a-store-is-exhausted"
+          runbook: "qkms links; docs/qkd/alarms.md#when-a-store-is-exhausted"

@@ -1,4 +1,4 @@
-# Scrapes every node of a cluster over TLS, and loads the alerts. docs/monitoring.md has the steps before that.
+# Scrapes every node of a cluster over TLS, and loads the alerts. docs/operate/monitoring.md has the steps before that.
 
 global:
   scrape_interval: 15s

@@ -1,1 +1,3 @@
 """The qkms cluster node."""
+
+import qkms  # noqa: F401  Installs `qkms.aliases`.

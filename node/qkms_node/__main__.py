@@ -8,11 +8,11 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
-from qkms.programs.arguments import STREAM, DurationArgument, parse_disk_path
-from qkms.programs.ending import ended
-from qkms_node.config import Config, load
-from qkms_node.config_fields import ConfigError
-from qkms_node.health_aspects import ASPECTS, LIVE
+from qkms.cli.arguments import STREAM, DurationArgument, parse_disk_path
+from qkms.cli.exits import ended
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.node import Config, load
+from qkms_node.telemetry.health_aspects import ASPECTS, LIVE
 
 EPILOG = """\
 examples:
@@ -109,7 +109,7 @@ def _main() -> None:
         _join(arguments)
         return
     if arguments.command == "init":
-        from qkms_node.init_command import init
+        from qkms_node.cli.init import init
 
         print(init(arguments))
         return
@@ -121,7 +121,7 @@ def _main() -> None:
         print(f"qkms-node: {error}", file=sys.stderr)
         sys.exit(2)
     if arguments.command == "serve":
-        from qkms_node.serve_command import serve
+        from qkms_node.cli.serve import serve
 
         serve(config, arguments.config)
     elif arguments.command == "check":
@@ -138,11 +138,11 @@ def _said(arguments: argparse.Namespace, config: Config) -> Iterable[str]:
     """
     match arguments.command:
         case "health":
-            from qkms_node.health_command import ask_health
+            from qkms_node.cli.health import ask_health
 
             return [ask_health(config, arguments.aspect)]
         case "unseal":
-            from qkms_node.unseal_command import unseal
+            from qkms_node.cli.unseal import unseal
 
             return [unseal(config, arguments.secret_file, arguments.secret_fd)]
         case "inspect-journal":
@@ -150,28 +150,28 @@ def _said(arguments: argparse.Namespace, config: Config) -> Iterable[str]:
 
             return list_journal(config.node.data_dir / "raft")
         case "accept-loss":
-            from qkms_node import loss_command
+            from qkms_node.cli import accept_loss
 
-            return [loss_command.run(config.node.data_dir, sure=arguments.yes)]
+            return [accept_loss.run(config.node.data_dir, sure=arguments.yes)]
         case "archive-audit":
-            from qkms_node import archive_command
+            from qkms_node.cli import archive_audit
 
-            return [archive_command.run(config, arguments.to, arguments.keep_days)]
+            return [archive_audit.run(config, arguments.to, arguments.keep_days)]
         case _:
-            from qkms_node import survivor_command
+            from qkms_node.cli import continue_alone
 
-            return [survivor_command.run(config, sure=arguments.yes)]
+            return [continue_alone.run(config, sure=arguments.yes)]
 
 
 def _check(path: Path, config: Config) -> None:
-    from qkms_node import check_command
+    from qkms_node.cli import check
 
-    wrong = list(check_command.errors(config))
+    wrong = list(check.errors(config))
     for error in wrong:
         print(f"qkms-node: {path}: {error}", file=sys.stderr)
     if wrong:
         sys.exit(2)
-    for warning in check_command.warnings(config):
+    for warning in check.warnings(config):
         print(f"qkms-node: {path}: warning: {warning}", file=sys.stderr)
     print(f"{path}: valid; node {config.node.id} of cluster {config.cluster.id}")
 
@@ -229,7 +229,7 @@ def _typed_token() -> str:
 
 
 def _join(arguments: argparse.Namespace) -> None:
-    from qkms_node.joining import Place, join, review_config
+    from qkms_node.setup.join import Place, join, review_config
 
     token = _typed_token() if arguments.token == STREAM else arguments.token
     place = Place(

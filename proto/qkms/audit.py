@@ -27,7 +27,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PublicKey
 
-from qkms import labels
+from qkms.crypto import labels
 
 HEAD_BYTES = 32
 KEY_ID_BYTES = 16

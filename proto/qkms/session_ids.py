@@ -15,7 +15,7 @@ Any other id belongs to the first principal that opens it, and should be random.
 
 import hashlib
 
-from qkms import labels
+from qkms.crypto import labels
 
 _MARK = 0x716B6D
 _FORM = 0xF << 76 | (0b11 << 24 | 0xFFFFFF) << 38

@@ -4,7 +4,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from qkms.programs.arguments import STREAM
+from qkms.cli.arguments import STREAM
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

@@ -13,12 +13,12 @@ import grpc
 import pytest
 
 import unhurried
-from qkms_chaos.cluster.config import Overrides
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.layout import Layout, open_layout
-from qkms_chaos.cluster.network import Network
-from qkms_chaos.cluster.world import World, world_of
-from qkms_node.pki import Identity
+from qkms.pki.development import Identity
+from qkms_dev.cluster.config import Overrides
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.layout import Layout, open_layout
+from qkms_dev.cluster.network import Network
+from qkms_dev.cluster.world import World, world_of
 
 
 @contextmanager

@@ -10,12 +10,12 @@ from click.testing import CliRunner
 from tests.integration.test_founding import first_port
 from tests.integration.test_member_runbooks import Site
 
-from qkms_chaos.cluster.config import overlay_file
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_client import Client, load_profile
 from qkms_client.cli.main import main
-from qkms_node.config import load
-from qkms_node.service.member_file import load_members, member_file
+from qkms_dev.cluster.config import overlay_file
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_node.config.node import load
+from qkms_node.service.cluster.member_file import load_members, member_file
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -11,11 +11,11 @@ import pytest
 from cryptography import x509
 from tests.integration.conftest import MakeWorld
 
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
+from qkms.pki.development import Identity
 from qkms_client import Client, load_profile
 from qkms_client import errors as e
-from qkms_node.pki import Identity
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

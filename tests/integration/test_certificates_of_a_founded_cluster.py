@@ -13,11 +13,11 @@ import pytest
 from tests.integration.test_founding import BIN, first_port, run
 
 import unhurried
-from qkms.programs.authority import Authority
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
+from qkms.pki.authority import Authority
 from qkms_client import Client, load_profile
 from qkms_client import errors as e
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -11,9 +11,10 @@ from dataclasses import replace
 import pytest
 from tests.integration.conftest import MakeWorld
 
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
-from qkms_client import AsyncClient, Client, Profile, load_profile, wire
+from qkms_client import AsyncClient, Client, Profile, load_profile
+from qkms_client.transport import channel_options
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -50,7 +51,9 @@ def test_a_node_that_hangs_costs_no_full_attempt_and_is_used_again_when_well(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Without gRPC's pings, which would end the first call after some seconds whatever the client does.
-    monkeypatch.setattr(wire, "_OPTIONS", tuple(o for o in wire._OPTIONS if "keepalive" not in o[0]))
+    monkeypatch.setattr(
+        channel_options, "_OPTIONS", tuple(o for o in channel_options._OPTIONS if "keepalive" not in o[0])
+    )
     attempt_s = patient(60)
     preferred = world.observer.wait_leader()
     process = world.cluster.nodes[preferred]

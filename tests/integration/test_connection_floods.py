@@ -15,13 +15,13 @@ import signed_by_aws
 from memory_cap import memory_cap
 from pykmip import ProxyKmipClient, enums
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.faces import write_faces
-from qkms_chaos.cluster.layout import open_layout
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_client import Client, load_profile
-from qkms_node.descriptors import raise_limit
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.frontends import write_faces
+from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_node.frontends.descriptors import raise_limit
 
 pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 

@@ -18,8 +18,8 @@ import yaml
 from containers import Image, Mount, build, missing
 from documented_commands import Block, problem_of
 from pods import Pod, connected
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient
 
 ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
@@ -28,8 +28,8 @@ NODES = ("qkms-0", "qkms-1", "qkms-2")
 
 
 def documented(*words: str) -> list[list[str]]:
-    """The commands of docs/deployment.md that contain these words, from the program's name on."""
-    page = (ROOT / "docs" / "deployment.md").read_text()
+    """The commands of docs/operate/deploy.md that contain these words, from the program's name on."""
+    page = (ROOT / "docs" / "operate/deploy.md").read_text()
     lines = Block("", "".join(re.findall(r"```bash\n(.*?)```", page, re.DOTALL))).lines
     ours = [re.search(r"(?<!tag )\bqkms(-node)? (--profile|init|health|status).*", f"{line} ") for line in lines]
     return [shlex.split(found[0]) for found in ours if found and all(word in found[0] for word in words)]

@@ -19,19 +19,19 @@ from google.protobuf.field_mask_pb2 import FieldMask
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from qkms.kem import HybridPrivateKey
+from qkms.crypto.kem import HybridPrivateKey
+from qkms.crypto.wrapping import Method, wrap
+from qkms.pki.development import Identity
 from qkms.v1 import key_pb2 as keys
 from qkms.v1 import policy_pb2 as policies
 from qkms.v1 import session_pb2 as sessions
-from qkms.wrapping import Method, wrap
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client import PendingSession, linearizable
-from qkms_client.relayed import answer_message, offer_message
+from qkms_client.sessions.relayed import answer_message, offer_message
 from qkms_client.types import NodeStatus
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.world import World
 from qkms_node.api.catalog import SERVICES
-from qkms_node.csr import make_csr
-from qkms_node.pki import Identity
+from qkms_node.pki.csr import make_csr
 from qkms_node.service.root_epochs.rewrapper import CHECK_AGAIN_MS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

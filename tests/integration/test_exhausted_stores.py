@@ -17,13 +17,13 @@ from click.testing import CliRunner
 
 import unhurried
 from link_users import link_of, open_beside
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
-from qkms_client.access_types import AuditChain
 from qkms_client.cli.main import main
 from qkms_client.errors import StoreExhausted
 from qkms_client.sync.watch import KeyWatch
 from qkms_client.types import EventType, Grade, Link, LinkState
+from qkms_client.types.access import AuditChain
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import Link as QkdLink
 

@@ -15,16 +15,16 @@ import tomli_w
 
 import faulty_kme
 import unhurried
-from qkms_chaos.cluster.layout import Layout
-from qkms_chaos.cluster.network import HOST, Loopback
-from qkms_chaos.cluster.observe import describe_root
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
+from qkms.pki.development import Identity
 from qkms_client import Client, Profile
 from qkms_client.types import Grade, LinkState, NodeStatus, Role
-from qkms_node.pki import Identity
+from qkms_dev.cluster.layout import Layout
+from qkms_dev.cluster.network import HOST, Loopback
+from qkms_dev.cluster.observe import describe_root
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

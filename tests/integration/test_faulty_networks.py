@@ -6,13 +6,13 @@ from contextlib import contextmanager
 import pytest
 from tests.integration.conftest import MakeWorld
 
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_chaos.faults import namespaces
 from qkms_chaos.faults.network import CLIENTS, FaultyNetwork, Unsupported, between
 from qkms_chaos.faults.opening import NETWORKS
 from qkms_client.errors import QkmsError
 from qkms_client.types import LinkState
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient
 
 pytestmark = pytest.mark.cluster
 

@@ -9,12 +9,12 @@ import pytest
 
 from qkms import tls
 from qkms.addresses import split_address
-from qkms.tls_adapter import shake_hands_over
-from qkms_chaos.cluster.network import HOST, Loopback
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
+from qkms.pki.development import Identity
+from qkms.tls.adapter import shake_hands_over
 from qkms_client import AsyncClient, Client, Profile
-from qkms_node.pki import Identity
+from qkms_dev.cluster.network import HOST, Loopback
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from wiretap import X25519MLKEM768, Wiretap, negotiated_group
 
 pytestmark = pytest.mark.cluster

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,8 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 
 pytestmark = pytest.mark.cluster
 

@@ -6,11 +6,11 @@ from contextlib import AbstractContextManager
 import pytest
 
 import unhurried
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
-from qkms_client.access_types import AuditChain
 from qkms_client.errors import GradeTooLow, RootNotReady
 from qkms_client.types import Grade
+from qkms_client.types.access import AuditChain
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 from refusal import wait_refused
 
 pytestmark = pytest.mark.cluster

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.layout import open_layout
-from qkms_chaos.cluster.process import ProcessDied
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.process import ProcessDied
 
 pytestmark = pytest.mark.cluster
 

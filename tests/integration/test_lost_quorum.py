@@ -7,9 +7,9 @@ import sys
 import pytest
 from tests.integration.conftest import MakeWorld
 
-from qkms_chaos.cluster.waits import NotYet, wait_for
 from qkms_client import errors as e
-from qkms_client.access_types import AuditChain
+from qkms_client.types.access import AuditChain
+from qkms_dev.cluster.waits import NotYet, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -1,4 +1,4 @@
-"""The remedies for a member that moves and for one that is dead, typed as docs/operations.md shows them.
+"""The remedies for a member that moves and for one that is dead, typed as docs/operate/members.md shows them.
 
 A service with the old list of nodes works all the time, and sees no error.
 """
@@ -18,11 +18,11 @@ import pytest
 from tests.integration.test_founding import first_port
 
 import unhurried
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_client import Client, load_profile
 from qkms_client.errors import QkmsError
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

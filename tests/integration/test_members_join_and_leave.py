@@ -10,12 +10,12 @@ import pytest
 from tests.integration.conftest import MakeWorld
 
 import unhurried
-from qkms_chaos.cluster.layout import Layout
-from qkms_chaos.cluster.observe import Observer
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client import Client, Member, MemberRole, Profile, bounded, linearizable
 from qkms_client import errors as e
+from qkms_dev.cluster.layout import Layout
+from qkms_dev.cluster.observe import Observer
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -14,12 +14,12 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from eventually import eventually
 from memory_cap import memory_cap
+from qkms.pki.development import Identity
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.http2 import frames as f
 from qkms_node.frontends.http2.sending import message
-from qkms_node.pki import Identity
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -13,10 +13,10 @@ import pytest
 from tests.integration.conftest import MakeWorld
 
 from documented_commands import ROOT
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_client.access_types import Rule
-from qkms_node.pki import Identity
+from qkms.pki.development import Identity
+from qkms_client.types.access import Rule
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = pytest.mark.cluster
 

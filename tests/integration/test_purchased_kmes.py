@@ -16,14 +16,14 @@ from cryptography import x509
 
 import faulty_kme
 import unhurried
-from qkms_chaos.cluster.config import overlay_file
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.world import World
+from qkms.pki.development import Identity
 from qkms_client.types import Grade
-from qkms_node.pki import Identity
+from qkms_dev.cluster.config import overlay_file
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.world import World
 from vendor_pki import Pair, Vendor
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

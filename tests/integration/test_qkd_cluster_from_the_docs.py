@@ -14,8 +14,8 @@ import pytest
 import tomli_w
 from tests.integration.test_installation import uv
 
-from qkms_chaos.cluster.config import overlay_file
 from qkms_client.cli.failure import REFUSED
+from qkms_dev.cluster.config import overlay_file
 from walkthrough import Shell, read_blocks, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -41,7 +41,7 @@ def shell(programs, tmp_path):
 
 
 def read_operations(heading):
-    return "".join(read_blocks("operations.md", heading))
+    return "".join(read_blocks("operate/members.md", heading))
 
 
 def renumber(text, site):
@@ -64,7 +64,7 @@ def start_nodes(shell, sites, grade):
 
 def start_simulated_kmes(shell, sites):
     """Follows kme.md, with a fourth site for the member that operations.md adds."""
-    certificates, text, serve = read_blocks("kme.md", "KMEs for a new cluster")
+    certificates, text, serve = read_blocks("qkd/simulator.md", "KMEs for a new cluster")
     shell.run(certificates + renumber(split_commands(certificates)[1], 4))
     network = tomllib.loads(text)
     network["sites"].append(tomllib.loads(renumber(tomli_w.dumps(network["sites"][0]), 4)))
@@ -86,7 +86,7 @@ def start_vendor_kmes(shell):
         names = f"-subj /CN=kme-{n} -addext subjectAltName=IP:10.0.0.{n},URI:spiffe://vendor/kme/kme-{n}"
         shell.run(f"{request} {names} -keyout kme-{n}.key -out kme-{n}.csr", "vendor")
         sign_as_vendor(shell, f"vendor/kme-{n}")
-    network = tomllib.loads(shell.localize(read_blocks("kme.md", "KMEs for a new cluster")[1]))
+    network = tomllib.loads(shell.localize(read_blocks("qkd/simulator.md", "KMEs for a new cluster")[1]))
     network["tls"] = {"ca": "ca.pem", "certificate": "{site}.pem", "private_key": "{site}.key"}
     (shell.folder / "vendor/network.toml").write_text(tomli_w.dumps(network))
     shell.run("qkms-kme serve --network vendor/network.toml")
@@ -143,7 +143,7 @@ def test_attaching_vendor_kmes_to_a_running_cluster(shell):
     shell.run("echo -n earlier | qkms encrypt first > earlier")
     start_vendor_kmes(shell)
 
-    request, split_p12, settings, restart, use = read_blocks("attach-kme.md", "In five steps")
+    request, split_p12, settings, restart, use = read_blocks("qkd/attach-kme.md", "In five steps")
     for n in SITES:
         home = f"host-{n}/node-{n}"
         shell.run(renumber(request, n), home)
@@ -167,7 +167,7 @@ def test_attaching_vendor_kmes_to_a_running_cluster(shell):
     assert shell.run(use).endswith("secret")
     assert "QKD+PQC" in shell.run("qkms keys versions quantum")
     assert shell.run("qkms decrypt first < earlier") == "earlier"
-    [conformance] = read_blocks("attach-kme.md", "Testing the KME first")
+    [conformance] = read_blocks("qkd/attach-kme.md", "Testing the KME first")
     shell.run(conformance, "host-1/node-1")
 
 

@@ -10,13 +10,13 @@ from click.testing import CliRunner
 from tests.integration.conftest import MakeWorld
 
 import unhurried
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
-from qkms_client.access_types import AuditChain
 from qkms_client.cli.main import main
 from qkms_client.errors import QberTooHigh, RelaysRefused, RootNotReady
 from qkms_client.types import Grade
+from qkms_client.types.access import AuditChain
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 from refusal import wait_refused
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -8,10 +8,10 @@ import pytest
 from tests.integration.conftest import MakeWorld
 
 import released
-from qkms_chaos.cluster.config import overlay_file
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_node.ledger.cluster_version import SUPPORTED
+from qkms_dev.cluster.config import overlay_file
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_node.ledger.members.cluster_version import SUPPORTED
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

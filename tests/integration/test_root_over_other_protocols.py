@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 import unhurried
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.world import World
 from qkms_client.types import Grade
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

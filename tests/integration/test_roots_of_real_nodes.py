@@ -15,10 +15,10 @@ from tests.integration.conftest import MakeWorld
 
 import softhsm
 from qkms_chaos.canary import search_tree
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client import errors as e
 from qkms_client.cli.main import main
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 from refusal import wait_refused
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -8,10 +8,10 @@ import grpc
 import pytest
 
 from memory_cap import memory_cap
+from qkms.crypto.wrapping import Method
+from qkms.pki.development import Identity
 from qkms.v1 import audit_pb2, audit_pb2_grpc, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
-from qkms.wrapping import Method
-from qkms_chaos.cluster.waits import patient
-from qkms_node.pki import Identity
+from qkms_dev.cluster.waits import patient
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -11,10 +11,10 @@ from tests.integration.conftest import MakeWorld
 
 import released
 from pykmip import KmipOperationFailure, ProxyKmipClient, enums
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.faces import write_faces
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_client import Client, VersionState, errors, load_profile
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.frontends import write_faces
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 

@@ -12,15 +12,15 @@ import pytest
 import tomli_w
 
 import unhurried
-from qkms_chaos.cluster.config import overlay_file
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.cluster.world import World
+from qkms.pki.development import Identity
 from qkms_client.types import Grade, Link
-from qkms_node.pki import Identity
+from qkms_dev.cluster.config import overlay_file
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from processes import at_work_on
-from qkms_chaos.cluster.layout import Layout, open_layout
-from qkms_chaos.cluster.observe import Observer
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.tour.steps import STEPS
 from qkms_client import Client, load_profile
+from qkms_dev.cluster.layout import Layout, open_layout
+from qkms_dev.cluster.observe import Observer
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.demo.steps import STEPS
 
 pytestmark = pytest.mark.cluster
 

@@ -5,12 +5,12 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Client
 from qkms_client.agent.agent import Agent
 from qkms_client.agent.rotation import AgreedKey, Tunnel
 from qkms_client.agent.target import Target, TargetFailed
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 OFFERING, JOINING = "spiffe://qkms.dev/service/a", "spiffe://qkms.dev/service/b"
 PERIOD_S = 1.0  # by the ends' clock, which only the test advances

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 
 PERIOD_S = "20"
 """Long enough for an attempt, which may take half of it, to succeed on a busy machine."""

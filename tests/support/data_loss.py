@@ -3,8 +3,8 @@
 import io
 import shutil
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client.testing.server import NODE_ID, MemoryServer
+from qkms_dev.cluster.waits import patient
 
 PASSPHRASE = b"a passphrase of these tests"
 

@@ -24,7 +24,7 @@ from qkms_client.agent.main import main as qkms_agent
 from qkms_client.cli.main import main as qkms
 
 ROOT = Path(__file__).resolve().parents[2]
-DOCUMENTS = (ROOT / "README.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").glob("*.md")))
+DOCUMENTS = (ROOT / "README.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").glob("*/*.md")))
 SOURCES = ("proto", "node", "qkd_adapter", "client", "chaos")
 
 CLICK: dict[str, click.Group] = {"qkms": qkms, "qkms-agent": qkms_agent, "qkms-chaos": qkms_chaos}

@@ -20,7 +20,7 @@ from typing import Any
 import click
 from aiohttp import ClientSession, web
 
-from qkms_qkd.identity import sae_id
+from qkms_qkd.http.identity import sae_id
 from qkms_qkd.serving.web import peer_certificate
 
 DEVIATIONS = (

@@ -14,13 +14,13 @@ from botocore.credentials import Credentials
 
 from kmip_node import Kmip
 from local_node import ALICE, ANYTHING, BOB, LocalNode, local_node
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient
-from qkms_node.config_integrations import IntegrationsSection, XksSection
-from qkms_node.config_quantum import NorthboundSection
-from qkms_node.config_sections import EnrolSection, MetricsSection
-from qkms_node.config_tls import ListenerSection
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.integrations import IntegrationsSection, XksSection
+from qkms_node.config.qkd import NorthboundSection
+from qkms_node.config.sections import EnrolSection, MetricsSection
+from qkms_node.config.tls import ListenerSection
 from signed_by_aws import CALLER
 
 ACCESS_KEY = "A" * 20, "s" * 43

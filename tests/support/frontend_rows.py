@@ -17,11 +17,11 @@ from google.rpc import error_details_pb2, status_pb2
 
 from kmip_node import SYMMETRIC, creation, named
 from local_node import ALICE, BOB
-from qkms.carrying import BY_PATH
-from qkms.kem import HybridPrivateKey
-from qkms.session import NONCE_BYTES, SUITE, TAG_BYTES
+from qkms.batchable import BY_PATH
+from qkms.crypto.kem import HybridPrivateKey
+from qkms.crypto.session import NONCE_BYTES, SUITE, TAG_BYTES
+from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2
-from qkms.wrapping import Method, WrappingPrivateKey
 from qkms_node.api.catalog import SERVICES
 from qkms_node.frontends.kmip.names import KEY_COMPROMISE, RAW, Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure

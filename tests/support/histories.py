@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from ledger_world import NODES, World, new, request, seeded
 from qkms_chaos.checking.history import Op, Outcome, Value
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.ledger.state import Refusal
-from qkms_node.ledger.usage import Use, version_for
 
 KEY = "k1"
 DAY_MS = 24 * 3600 * 1000

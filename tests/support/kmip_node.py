@@ -5,11 +5,11 @@ import ssl
 from contextlib import asynccontextmanager
 
 from local_node import ALICE, BOB, local_node
-from qkms_chaos.cluster.ports import free_ports
 from qkms_client import AsyncClient
-from qkms_node.config_integrations import IntegrationsSection
-from qkms_node.config_sections import Rule
-from qkms_node.config_tls import ListenerSection
+from qkms_dev.cluster.ports import free_ports
+from qkms_node.config.integrations import IntegrationsSection
+from qkms_node.config.sections import Rule
+from qkms_node.config.tls import ListenerSection
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from ledger_world import World, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 MANY = 80
 # Few runs catch most regressions; many find unexpected cases.

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
-from qkms_node.ledger.root_records import EnvelopeRecord
+from qkms_node.ledger.roots.records import EnvelopeRecord
 from qkms_node.ledger.state import State
 
 HOUR_MS = 3600 * 1000

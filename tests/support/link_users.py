@@ -1,12 +1,12 @@
 """QKD links of a running cluster: as seen by a node, and as used by another client of the same KME."""
 
-from qkms_chaos.cluster.waits import NotYet
-from qkms_chaos.cluster.world import World
 from qkms_client import types
-from qkms_node.config import load
+from qkms_dev.cluster.waits import NotYet
+from qkms_dev.cluster.world import World
+from qkms_node.config.node import load
+from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.link import Link
-from qkms_qkd.link_factory import LinkSource, open_link
-from qkms_qkd.tls import TlsFiles
+from qkms_qkd.links.factory import LinkSource, open_link
 
 
 def link_of(world: World, node: str, peer: str) -> types.Link:

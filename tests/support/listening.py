@@ -11,11 +11,11 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from eventually import eventually
-from qkms_node.config_listeners import ListenerSettings, TlsSettings
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms_node.config.listeners import ListenerSettings, TlsSettings
 from qkms_node.frontends.connection import Served
 from qkms_node.frontends.connection_limit import ConnectionLimit
 from qkms_node.frontends.listener import Listener
-from qkms_node.pki import Authority, Identity
 from qkms_node.telemetry.connections import ConnectionMetrics
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -27,12 +27,12 @@ class Listening:
 
     listener: Listener
     port: int
-    authority: Authority
+    authority: DevelopmentPki
     ca: Path
     registry: CollectorRegistry
     writers: list[asyncio.StreamWriter] = field(default_factory=list)
 
-    def client(self, name: str = "", authority: Authority | None = None) -> ssl.SSLContext:
+    def client(self, name: str = "", authority: DevelopmentPki | None = None) -> ssl.SSLContext:
         """A context that trusts the listener, with the certificate of the service `name` if there is one."""
         context = ssl.create_default_context(cafile=self.authority.certificate_path)
         if name:
@@ -56,7 +56,7 @@ async def listening(
     folder: Path, protocol: Callable[[], Served], limit: int = 100, idle_s: float = 600, **tls: Any
 ) -> AsyncIterator[Listening]:
     """Serves `protocol`. `tls`: fields of TlsSettings."""
-    authority, registry, ca = Authority(folder / "pki"), CollectorRegistry(), folder / "trusted.pem"
+    authority, registry, ca = DevelopmentPki(folder / "pki"), CollectorRegistry(), folder / "trusted.pem"
     own = authority.issue(Identity("node", "node-1"))
     ca.write_bytes(own.ca.read_bytes())
     files = TlsSettings(ca, own.certificate, own.private_key, **tls)

@@ -13,14 +13,16 @@ import grpc
 import grpc.aio
 
 from eventually import eventually
+from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms.v1 import key_pb2, key_pb2_grpc
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
 from qkms_client.profile import Profile
-from qkms_node.config import Config
-from qkms_node.config_integrations import IntegrationsSection
-from qkms_node.config_quantum import NorthboundSection, RootSection
-from qkms_node.config_sections import (
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.assembly.node import Node
+from qkms_node.config.integrations import IntegrationsSection
+from qkms_node.config.node import Config
+from qkms_node.config.qkd import NorthboundSection, RootSection
+from qkms_node.config.sections import (
     AccessSection,
     AuditSection,
     CaSection,
@@ -39,8 +41,6 @@ from qkms_node.config_sections import (
 )
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.model.replica import StateMachine
-from qkms_node.node import Node
-from qkms_node.pki import Authority, Identity, Material
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_store.roots import RootStore
 
@@ -54,7 +54,7 @@ class LocalNode:
     """The parts of a node that tests need: address, CA, replica and others."""
 
     address: str
-    authority: Authority
+    authority: DevelopmentPki
     replica: LocalReplica
     config: Config
     stop: Callable[[], Coroutine[Any, Any, None]]
@@ -83,7 +83,7 @@ class LocalNode:
         )
 
     def channel(
-        self, identity: Identity = ALICE, authority: Authority | None = None, address: str = ""
+        self, identity: Identity = ALICE, authority: DevelopmentPki | None = None, address: str = ""
     ) -> grpc.aio.Channel:
         """A channel as `identity`, with a certificate of this node's CA or another one. Default: to `address`."""
         material = (authority or self.authority).issue(identity)
@@ -184,7 +184,7 @@ async def local_node(
 
     `ledger`: chunks of the initial state, as after a restart with a journal.
     """
-    authority = Authority(folder / "pki")
+    authority = DevelopmentPki(folder / "pki")
     material = authority.issue(Identity("node", "node-1"))
     settings = config(
         folder,

@@ -8,14 +8,14 @@ from uuid import uuid4
 
 from google.protobuf.message import Message
 
-from qkms import session as schedule
-from qkms.kem import HybridPrivateKey
-from qkms.session import Initiator, Parameters, Party, Responder, SessionKeys
+from qkms.crypto import session as schedule
+from qkms.crypto.kem import HybridPrivateKey
+from qkms.crypto.session import Initiator, Parameters, Party, Responder, SessionKeys
 from qkms.v1 import session_pb2 as pb
-from qkms_client import relayed
 from qkms_client.errors import SessionNotEstablished
-from qkms_client.flow import Pause, Send
-from qkms_client.methods import method_of
+from qkms_client.sessions import relayed
+from qkms_client.transport.flow import Pause, Send
+from qkms_client.transport.methods import method_of
 
 LOOKS = 20
 KeysFlow = Generator[Any, Any, SessionKeys]

@@ -9,9 +9,9 @@ from typing import Any
 
 from aiohttp import web
 
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.etsi014.client import Etsi014Link
-from qkms_qkd.identity import sae_id
+from qkms_qkd.http.identity import sae_id
 from qkms_qkd.serving.web import peer_certificate
 from vendor_pki import Pair, Vendor
 

@@ -5,9 +5,9 @@ from typing import cast
 
 import grpc
 
-from qkms_chaos.cluster.waits import NotYet, wait_for
 from qkms_client.errors import QkmsError, Retryable
-from qkms_client.status import error_of
+from qkms_client.transport.status import error_of
+from qkms_dev.cluster.waits import NotYet, wait_for
 
 
 class NotRefused(Exception):

@@ -6,7 +6,7 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-from qkms_chaos.cluster.process import Process
+from qkms_dev.cluster.process import Process
 
 ROOT = Path(__file__).parents[2]
 

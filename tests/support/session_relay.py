@@ -17,19 +17,19 @@ from uuid import uuid4
 
 from google.protobuf.message import Message
 
-from qkms.session import TAG_BYTES
+from qkms.crypto.session import TAG_BYTES
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import common_pb2
 from qkms.v1 import session_pb2 as pb
 from qkms_client import EstablishedSession, Grade, PendingSession
 from qkms_client import errors as e
-from qkms_client.authentication import Authenticator
-from qkms_client.call import Rules
-from qkms_client.flow import Event, Flow, Pause, Send, Tell
 from qkms_client.flows.sessions import join_session, open_session
 from qkms_client.profile import Profile
-from qkms_client.routing import Router
-from qkms_client.tokens import RevisionToken
-from qkms_node.pki import Authority, Identity
+from qkms_client.sessions.authentication import Authenticator
+from qkms_client.transport.call import Rules
+from qkms_client.transport.flow import Event, Flow, Pause, Send, Tell
+from qkms_client.transport.revisions import RevisionToken
+from qkms_client.transport.routing import Router
 
 PAYMENTS, LEDGER = "spiffe://qkms.dev/service/payments", "spiffe://qkms.dev/service/ledger"
 Alter = Callable[[pb.Session, str], None]
@@ -170,11 +170,11 @@ class End:
 
 
 @cache
-def authority(name: str = "cluster") -> Authority:
+def authority(name: str = "cluster") -> DevelopmentPki:
     """A CA that exists until the tests end."""
     folder = Path(tempfile.mkdtemp())
     atexit.register(shutil.rmtree, folder)
-    return Authority(folder, name)
+    return DevelopmentPki(folder, name)
 
 
 def profile(service: str, ca: str = "cluster") -> Profile:

@@ -9,7 +9,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 
 CALLER = {
     "awsPrincipalArn": "arn:aws:iam::123456789012:user/Alice",

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from qkms_chaos.cluster.config import overlay_file
+from qkms_dev.cluster.config import overlay_file
 
 RAFT: dict[str, object] = {
     "election_timeout_min_ms": 3_000,

@@ -8,10 +8,10 @@ import textwrap
 from pathlib import Path
 
 from documented_commands import ROOT, Block
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_client.cli.failure import UNAVAILABLE, UNKNOWN
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 _FENCED = re.compile(r"^( *)```\w*\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 

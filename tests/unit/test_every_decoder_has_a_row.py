@@ -15,7 +15,14 @@ from decoders import DECODERS
 from decoders.table import Decoder
 
 ROOT = Path(__file__).resolve().parents[2]
-DISTRIBUTIONS = ("proto/qkms", "node/qkms_node", "qkd_adapter/qkms_qkd", "client/qkms_client", "chaos/qkms_chaos")
+DISTRIBUTIONS = (
+    "proto/qkms",
+    "node/qkms_node",
+    "qkd_adapter/qkms_qkd",
+    "client/qkms_client",
+    "chaos/qkms_dev",
+    "chaos/qkms_chaos",
+)
 
 DECODING = {
     *("loads", "from_bytes", "fromhex", "unpack", "unpack_from", "FromString", "ParseFromString", "urlsplit"),
@@ -38,28 +45,33 @@ ELSEWHERE = {
     "key material, ciphertexts, signatures, MACs: test_schemes": {
         *("qkms_node.keys.kem", "qkms_node.keys.rsa", "qkms_node.keys.scheme", "qkms_node.keys.signing"),
     },
-    "durations as options: test_durations": {"qkms_client.cli.parameters", "qkms_client.cli.periods"},
+    "durations as options: test_durations": {"qkms.cli.parameters", "qkms_client.cli.periods"},
     "numbers of an already decoded key: test_rsa_soundness": {"qkms_node.keys.rsa_soundness"},
-    "used by `qkms_node.keys.forms`, which has rows; also test_der": {"qkms.der"},
-    "used by `qkms_client.decode`, which has rows": {"qkms_client.mapping"},
+    "used by `qkms_node.keys.forms`, which has rows; also test_der": {"qkms.crypto.der"},
+    "used by `qkms_client.codec.decode`, which has rows": {"qkms_client.codec.mapping"},
     "constants, or data created by this process": {
         "qkms_client.testing.server",
-        *("qkms.session_ids", "qkms_node.keys.identifiers", "qkms_node.ledger.tables", "qkms_node.ledger.tallies"),
         *(
-            "qkms_node.ledger.queues",
-            "qkms_node.ledger.provenance_rules",
+            "qkms.session_ids",
+            "qkms_node.keys.identifiers",
+            "qkms_node.ledger.store.tables",
+            "qkms_node.ledger.store.counted",
+        ),
+        *(
+            "qkms_node.ledger.store.queues",
+            "qkms_node.ledger.roots.provenance",
             "qkms_node.service.root_epochs.rewrapper",
-            "qkms_node.pki",
+            "qkms.pki.development",
         ),
     },
     "unsealed with the node's own seal before decoding": {
         *("qkms_node.service.audit.audit_key", "qkms_node.service.root_store.roots", "qkms_qkd.prefetch.rows"),
     },
-    "URLs of KMEs: test_founding, test_kme_checks": {"qkms_node.init_command", "qkms_node.kme_checks"},
+    "URLs of KMEs: test_founding, test_kme_checks": {"qkms_node.cli.init", "qkms_node.config.kme_checks"},
     "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},
-    "the member file: test_member_file": {"qkms_node.service.member_file"},
-    "ledger rows, checked by the snapshot": {"qkms_node.ledger.restore_rules"},
-    "between a node and its own worker processes": {"qkms_node.service.work_messages"},
+    "the member file: test_member_file": {"qkms_node.service.cluster.member_file"},
+    "ledger rows, checked by the snapshot": {"qkms_node.ledger.roots.restore"},
+    "between a node and its own worker processes": {"qkms_node.service.work.messages"},
     "this KME's own database": {
         *("qkms_qkd.kme.fault_switches", "qkms_qkd.kme.link_store", "qkms_qkd.kme.network.shares"),
     },
@@ -74,18 +86,18 @@ ELSEWHERE = {
     "frames around KMIP messages: test_kmip_server": {"qkms_node.frontends.kmip.server"},
     "decoded by gRPC, which handles invalid messages": {
         *("qkms_client.aio.carrier", "qkms_client.aio.runner", "qkms_client.sync.runner"),
-        *("qkms_node.assembly.signers", "qkms_chaos.cluster.driver", "qkms_node.health_command"),
+        *("qkms_node.assembly.signers", "qkms_dev.cluster.driver", "qkms_node.cli.health"),
     },
-    "certificates in the configuration, read by `qkms_node.tls_files` before": {
-        "qkms_node.check_command",
+    "certificates in the configuration, read by `qkms_node.pki.tls_files` before": {
+        "qkms_node.cli.check",
     },
     "signed by the cluster's CA and checked where it is used": {"qkms_node.service.cluster.certificates"},
 }
 # Benchmarks, simulations, faults and encryptors read data written by themselves, the kernel, or a node under test.
 TOOLS = (
     *("qkms_chaos.bench", "qkms_chaos.simulation"),
-    *("qkms_chaos.capture", "qkms_chaos.cluster.config", "qkms_chaos.cluster.faces"),
-    "qkms_chaos.cluster.northbound",
+    *("qkms_chaos.capture", "qkms_dev.cluster.config", "qkms_dev.cluster.frontends"),
+    "qkms_chaos.workload.encryptors",
 )
 
 

@@ -12,9 +12,9 @@ import pytest
 
 from documented_commands import ROOT, unknown_in
 from local_node import create_key, local_node
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
-from qkms_node.config_sections import MetricsSection
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import MetricsSection
 
 MONITORING = ROOT / "examples" / "monitoring"
 ALERTS = MONITORING / "alerts.yml"

@@ -7,13 +7,13 @@ from typing import Any, NamedTuple
 import click
 import pytest
 
+from qkms.cli.arguments import DurationArgument, parse_disk_path
+from qkms.cli.parameters import DiskPath, Duration
 from qkms.durations import UNIT_SECONDS
-from qkms.programs.arguments import DurationArgument, parse_disk_path
 from qkms_chaos.__main__ import main as chaos
 from qkms_client.agent.main import main as agent
 from qkms_client.cli.main import main as qkms
 from qkms_client.cli.options import ConsistencyType, FileName
-from qkms_client.cli.parameters import DiskPath, Duration
 from qkms_node.__main__ import parser as node_parser
 from qkms_qkd.kme.__main__ import parser as kme_parser
 

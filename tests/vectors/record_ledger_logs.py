@@ -18,8 +18,8 @@ import pytest
 import ledger_world
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
-from qkms_node.ledger.snapshot import digest
 from qkms_node.ledger.state import State
+from qkms_node.ledger.store.snapshot import digest
 
 Entry = tuple[int, bytes, str]  # time, command, and both names of what happened
 

@@ -18,6 +18,7 @@ import click
 from rich.console import Console
 from rich.table import Table
 
+from qkms.cli.parameters import DiskPath, Duration
 from qkms_chaos.bench import profiling
 from qkms_chaos.bench.api_calls import calls_to_a_cluster
 from qkms_chaos.bench.api_servers import CRYPTO, PEER, TARGETS, TRANSIT, Target, single_node, transit_target
@@ -25,8 +26,7 @@ from qkms_chaos.bench.api_work import DATA, KEYS, WORK
 from qkms_chaos.bench.figures import Cost, median_cost
 from qkms_chaos.bench.load import CallsRefused
 from qkms_chaos.bench.vault import Vault, VaultFailed, installed
-from qkms_chaos.cluster.failures import FAILURES, end_with
-from qkms_client.cli.parameters import DiskPath, Duration
+from qkms_dev.cluster.failures import FAILURES, end_with
 
 CLUSTER = "cluster"
 PARTS = (*WORK, CLUSTER)

@@ -10,18 +10,18 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from qkms.ciphertext import Cipher
+from qkms.crypto.ciphertext import Cipher
 from qkms_chaos.bench.figures import Cost
 from qkms_chaos.bench.machine import cpu_s
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.layout import open_layout
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.world import world_of
 from qkms_client import AsyncClient, Grade, Profile, QkmsError, load_profile
 from qkms_client.batch import Item
 from qkms_client.flows.leasing import renew
 from qkms_client.lease_book import Lease
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.world import world_of
 
 
 @dataclass(frozen=True)

@@ -6,17 +6,17 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 
+from qkms.pki.development import Identity
 from qkms.tls import client_context
 from qkms_chaos.bench.api_work import KEYS, Work
 from qkms_chaos.bench.figures import Cost
 from qkms_chaos.bench.load import Endpoint, Request, measure
-from qkms_chaos.cluster.config import EVERY_NODE
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.layout import open_layout
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.world import world_of
-from qkms_node.pki import Identity
+from qkms_dev.cluster.config import EVERY_NODE
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.world import world_of
 
 PEER, TRANSIT, CRYPTO = TARGETS = ("vault", "transit", "crypto")
 SERVICE = Identity("service", "payments")

@@ -24,9 +24,9 @@ from rich.table import Table
 from qkms_chaos.bench import ledger_fill as fill
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
-from qkms_node.ledger.queues import Queue
 from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.state import EVENT_HISTORY, State
+from qkms_node.ledger.store.queues import Queue
 from qkms_node.service.scratch_files import Scratch
 
 BEGIN_MS = 1_700_000_000_000

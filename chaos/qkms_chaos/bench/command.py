@@ -10,6 +10,7 @@ from dataclasses import asdict
 import click
 from rich.console import Console
 
+from qkms.cli.parameters import Duration
 from qkms_chaos.bench import snapshot_report
 from qkms_chaos.bench.consensus import PARTS, Part, bench_consensus
 from qkms_chaos.bench.etcd import EtcdFailed
@@ -18,10 +19,9 @@ from qkms_chaos.bench.measurements import NotReplicated
 from qkms_chaos.bench.members import MemberFailed
 from qkms_chaos.bench.report import goals, show
 from qkms_chaos.bench.snapshots import bench_snapshots
-from qkms_chaos.cluster.failures import end_with
-from qkms_chaos.cluster.process import ProcessDied
-from qkms_chaos.cluster.waits import WaitExpired
-from qkms_client.cli.parameters import Duration
+from qkms_dev.cluster.failures import end_with
+from qkms_dev.cluster.process import ProcessDied
+from qkms_dev.cluster.waits import WaitExpired
 
 FAILURES = (EtcdFailed, Unreadable, NotReplicated, MemberFailed, ProcessDied, WaitExpired, OSError)
 SECONDS = 2.0

@@ -20,7 +20,7 @@ from qkms_chaos.bench.etcd import Etcd
 from qkms_chaos.bench.figures import Load, median_load
 from qkms_chaos.bench.members import Members
 from qkms_chaos.bench.report import Result
-from qkms_chaos.tour.narrator import Narrator
+from qkms_dev.demo.narrator import Narrator
 
 Part = Literal["writes", "reads", "etcd", "idle", "failover", "recovery"]
 PARTS: tuple[Part, ...] = ("writes", "reads", "etcd", "idle", "failover", "recovery")

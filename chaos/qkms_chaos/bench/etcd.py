@@ -15,9 +15,9 @@ import httpx
 
 from qkms_chaos.bench import h2load
 from qkms_chaos.bench.figures import Load, load_of
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, wait_for
 
 PROGRAMS = ("etcd", "h2load")
 PUT = "/etcdserverpb.KV/Put"

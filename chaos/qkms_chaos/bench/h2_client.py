@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import hpack
 
-from qkms.programs.pem import as_file
+from qkms.fs.pem import as_file
 from qkms_client import Profile
 from qkms_node.frontends.http2 import frames as h2
 from qkms_node.frontends.http2.sending import message

@@ -20,12 +20,12 @@ from rich.table import Table
 
 from qkms_chaos.bench.figures import Latencies, latencies_of
 from qkms_chaos.bench.machine import describe, memory
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.failures import FAILURES, end_with
-from qkms_chaos.cluster.layout import open_layout
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.cluster.world import World, world_of
 from qkms_client import AsyncClient, load_profile
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.world import World, world_of
 
 VERSIONS = 3
 OUTSTANDING = 128

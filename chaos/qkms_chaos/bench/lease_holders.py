@@ -16,7 +16,7 @@ from qkms.addresses import split_address
 from qkms.v1 import crypto_pb2 as pb
 from qkms_chaos.bench.h2_client import Link, headers, tls_of
 from qkms_client import Profile
-from qkms_node.descriptors import raise_limit
+from qkms_node.frontends.descriptors import raise_limit
 
 AT_ONCE = 16
 """Connections that are being established at the same time."""

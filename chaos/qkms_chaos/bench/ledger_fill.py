@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
-from qkms_node.ledger.session_records import AnswerRecord, OfferRecord
-from qkms_node.ledger.snapshot import TABLES
+from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord
 from qkms_node.ledger.state import State
+from qkms_node.ledger.store.snapshot import TABLES
 
 CLUSTER = "bench"
 LATER_MS = 30 * 24 * 3600 * 1000  # nothing comes due during the measurement

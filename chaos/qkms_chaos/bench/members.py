@@ -15,11 +15,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms_chaos.bench import member as member_program
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import TETHER
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_node.pki import Authority, Identity
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import TETHER
+from qkms_dev.cluster.waits import NotYet, wait_for
 
 COUNT = 3
 PATIENCE_S = 60.0
@@ -133,7 +133,7 @@ class Members:
         folder.mkdir(parents=True)
         names = [f"node-{number}" for number in range(1, count + 1)]
         addresses = {n: f"127.0.0.1:{p}" for n, p in zip(names, free_ports(count), strict=True)}
-        authority = Authority(folder / "pki")
+        authority = DevelopmentPki(folder / "pki")
         self.all = [Member(name, folder / f"{name}.json", program) for name in names]
         for name in names:
             tls = authority.issue(Identity("node", name))

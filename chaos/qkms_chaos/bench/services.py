@@ -12,16 +12,16 @@ import click
 from rich.console import Console
 from rich.table import Table
 
+from qkms.cli.parameters import Duration
 from qkms_chaos.bench.lease_holders import Node, Plan, Tally, simulate
 from qkms_chaos.bench.machine import cpu_s, memory
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.failures import FAILURES, end_with
-from qkms_chaos.cluster.layout import open_layout
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.world import world_of
 from qkms_client import load_profile
-from qkms_client.cli.parameters import Duration
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.world import world_of
 
 PROCESSES = 2
 KEY = "bench"

@@ -23,13 +23,13 @@ from qkms_chaos.bench.ledger_fill import CLUSTER, count, filled
 from qkms_chaos.bench.members import Member, Members
 from qkms_chaos.bench.rounds import Gaps
 from qkms_chaos.bench.snapshot_report import Held, Phase, SnapshotResult
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.tour.narrator import Narrator
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.demo.narrator import Narrator
 from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.model.settings import Limits
 from qkms_node.consensus.snapshot.snapshot_file import Meta
 from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
-from qkms_node.ledger.snapshot import snapshot
+from qkms_node.ledger.store.snapshot import snapshot
 
 PATIENCE_S = 600.0
 QUIET_S = 10.0

@@ -15,14 +15,14 @@ from typing import Any
 
 import httpx
 
+from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms.tls import client_context
 from qkms_chaos.bench.figures import Cost
 from qkms_chaos.bench.load import Endpoint, measure, post
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet
-from qkms_node.pki import Authority, Identity, Material
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet
 
 PROGRAMS = ("vault", "bao")
 TIMEOUT_S = 60.0
@@ -49,7 +49,7 @@ class Vault:
         self._folder, self._keys, self.token = folder, keys, ""
         port, cluster_port = free_ports(2)
         self._address = f"{HOST}:{port}"
-        material = Authority(folder / "pki").issue(Identity("node", "vault"))
+        material = DevelopmentPki(folder / "pki").issue(Identity("node", "vault"))
         self._ca = material.ca
         config = folder / "server.json"
         config.write_text(json.dumps(_configuration(folder, material, self._address, f"{HOST}:{cluster_port}")))

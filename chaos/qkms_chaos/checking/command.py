@@ -5,13 +5,13 @@ import sys
 
 import click
 
-from qkms.programs.arguments import describe_input
+from qkms.cli.arguments import describe_input
+from qkms.cli.parameters import Duration
 from qkms_chaos.checking.history import HistoryInvalid, parse
 from qkms_chaos.checking.judgements import judgements
 from qkms_chaos.checking.linearizability import BUDGET
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import FileName
-from qkms_client.cli.parameters import Duration
 
 EXIT_BROKEN, EXIT_UNDECIDED = 1, 4
 

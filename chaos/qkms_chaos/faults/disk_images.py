@@ -2,8 +2,8 @@
 
 import shutil
 
-from qkms_chaos.cluster.layout import Layout
 from qkms_chaos.faults.network import Unsupported
+from qkms_dev.cluster.layout import Layout
 
 
 class DiskImages:

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from functools import partial
 
 from qkms_chaos.checking.history import Op, Outcome, Recorder
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client.errors import MemberNotReady
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.world import World
 
 PROMOTED_S = 20.0
 

@@ -17,11 +17,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from types import TracebackType
 
-from qkms_chaos.cluster.layout import Layout
-from qkms_chaos.cluster.network import Loopback
-from qkms_chaos.cluster.waits import patient
 from qkms_chaos.faults.kinds import Slow
 from qkms_chaos.faults.network import CLIENTS, Pair, Unsupported
+from qkms_dev.cluster.layout import Layout
+from qkms_dev.cluster.network import Loopback
+from qkms_dev.cluster.waits import patient
 
 SUBNET = "10.213"
 BRIDGE_PLACE = 254

@@ -14,8 +14,6 @@ from dataclasses import dataclass
 import httpx
 
 from qkms_chaos.checking.history import Recorder
-from qkms_chaos.cluster.waits import NotYet, WaitExpired, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_chaos.faults import kinds
 from qkms_chaos.faults.disk_images import DiskImages
 from qkms_chaos.faults.faulty_disk import FaultyDisk
@@ -23,6 +21,8 @@ from qkms_chaos.faults.member_changes import MemberChanges
 from qkms_chaos.faults.network import CLIENTS, FaultyNetwork, Unsupported, between
 from qkms_chaos.faults.schedule import Step
 from qkms_client.errors import QkmsError
+from qkms_dev.cluster.waits import NotYet, WaitExpired, wait_for
+from qkms_dev.cluster.world import World
 
 FIND_LEADER_S = 1.0
 ASKED_S = 5.0

@@ -11,8 +11,8 @@ from itertools import permutations
 from types import TracebackType
 from typing import Protocol, Self
 
-from qkms_chaos.cluster.layout import Layout
-from qkms_chaos.cluster.network import Network
+from qkms_dev.cluster.layout import Layout
+from qkms_dev.cluster.network import Network
 
 CLIENTS = "clients"
 Pair = tuple[str, str]

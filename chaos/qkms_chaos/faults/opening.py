@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 
-from qkms_chaos.cluster.layout import Layout
 from qkms_chaos.faults.kinds import Fault
 from qkms_chaos.faults.namespaces import NamespaceNetwork
 from qkms_chaos.faults.network import FaultyNetwork
 from qkms_chaos.faults.toxiproxy import ToxiproxyNetwork
+from qkms_dev.cluster.layout import Layout
 
 NETWORKS: dict[str, Callable[[Layout], FaultyNetwork]] = {
     ToxiproxyNetwork.kind: ToxiproxyNetwork,

@@ -14,11 +14,11 @@ from typing import Any
 
 from toxiproxy import Proxy
 
-from qkms_chaos.cluster.layout import Layout
-from qkms_chaos.cluster.network import HOST, Loopback
-from qkms_chaos.cluster.ports import free_ports
 from qkms_chaos.faults.network import CLIENTS, Pair, pairs_of
 from qkms_chaos.faults.toxiproxy_server import ToxiproxyServer
+from qkms_dev.cluster.layout import Layout
+from qkms_dev.cluster.network import HOST, Loopback
+from qkms_dev.cluster.ports import free_ports
 
 UPSTREAM, DOWNSTREAM = "upstream", "downstream"
 

@@ -18,11 +18,11 @@ import toxiproxy.server
 from toxiproxy import Proxy, Toxiproxy
 from toxiproxy.api import APIConsumer
 
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient
 from qkms_chaos.faults.network import Unsupported
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient
 
 PROGRAM = "toxiproxy-server"
 TOOLS = Path(__file__).resolve().parents[3] / ".tools" / "bin"

@@ -74,7 +74,7 @@ BUGS = {
     ),
     "disabled-version-decrypts": Planted(
         "a disabled version still decrypts",
-        f"{NODE}/ledger/transitions.py",
+        f"{NODE}/ledger/keys/transitions.py",
         "DECRYPTS = frozenset({S.ACTIVE, S.DEACTIVATED})",
         "DECRYPTS = frozenset({S.ACTIVE, S.DEACTIVATED, S.SUSPENDED})",
         "split-brain-writes",
@@ -88,7 +88,7 @@ BUGS = {
     ),
     "activates-before-validation": Planted(
         "a staged version is activated before a quorum has opened it",
-        f"{NODE}/ledger/staging_rules.py",
+        f"{NODE}/ledger/keys/staging.py",
         "    if not staging.validate_ms:\n        raise",
         "    if False:\n        raise",
         "staging-under-partition",
@@ -104,7 +104,7 @@ BUGS = {
     ),
     "qkd-key-delivered-again": Planted(
         "a key that an encryptor has already collected is delivered again",
-        f"{NODE}/ledger/sae_rules.py",
+        f"{NODE}/ledger/sessions/sae_keys.py",
         "        given = replace(record, collected=record.collected | {command.slave: request_id})\n",
         "        given = record\n",
         "northbound-once",
@@ -112,7 +112,7 @@ BUGS = {
     ),
     "root-key-taken-again": Planted(
         "a used QKD key is accepted again, for a root and by the node that draws it",
-        f"{NODE}/ledger/root_rules.py",
+        f"{NODE}/ledger/roots/rules.py",
         "        if key_id in state.qkd_key_epochs:\n",
         "        if False:\n",
         "kme-lies",
@@ -143,7 +143,7 @@ BUGS = {
     ),
     "effect-without-audit": Planted(
         "the disabling of a version is missing from the audit",
-        f"{NODE}/ledger/audit_rules.py",
+        f"{NODE}/ledger/access/audit.py",
         "    request = command.request if isinstance(command, Asked) else None\n    _add(",
         "    request = command.request if isinstance(command, Asked) else None\n"
         "    if command.__struct_config__.tag == 'disable_version':\n"

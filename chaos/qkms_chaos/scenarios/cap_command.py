@@ -5,10 +5,10 @@ from pathlib import Path
 
 import click
 
+from qkms.cli.parameters import DiskPath
 from qkms_chaos.checking.history import HistoryInvalid
 from qkms_chaos.scenarios.cap import table
 from qkms_chaos.scenarios.saved import Record, RunInvalid, saved_runs
-from qkms_client.cli.parameters import DiskPath
 
 BEGIN, END = "<!-- cap-table: written by `qkms-chaos cap-table` -->", "<!-- end of cap-table -->"
 

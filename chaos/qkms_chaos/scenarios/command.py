@@ -12,8 +12,7 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from qkms_chaos.cluster.failures import FAILURES, end_with
-from qkms_chaos.cluster.layout import LayoutError
+from qkms.cli.parameters import DiskPath, Duration
 from qkms_chaos.faults.network import Unsupported
 from qkms_chaos.faults.opening import NETWORKS
 from qkms_chaos.faults.schedule import Step, decode
@@ -28,7 +27,8 @@ from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import FileName
-from qkms_client.cli.parameters import DiskPath, Duration
+from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.layout import LayoutError
 
 SCENARIOS: Mapping[str, Scenario | Measured] = {
     **network.SCENARIOS,

@@ -10,9 +10,6 @@ from pathlib import Path
 
 from qkms_chaos.checking.history import Recorder
 from qkms_chaos.checking.judgement import Judgement
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.layout import open_layout
-from qkms_chaos.cluster.world import World, world_of
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.faults.opening import NETWORKS
 from qkms_chaos.scenarios.report import REPORT, replay_command, report
@@ -25,6 +22,9 @@ from qkms_chaos.workload.killings import killed, killings
 from qkms_chaos.workload.northbound import northbound_once
 from qkms_chaos.workload.revocation import revocation_under_partition
 from qkms_chaos.workload.rotation import CLIENTS, LOAD, rotation_under_load
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.world import World, world_of
 
 MAX_STALENESS_S = 3.0
 KEYS_PER_S = 10_000 / 60

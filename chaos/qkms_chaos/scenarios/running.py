@@ -11,10 +11,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from qkms.pki.development import Identity
 from qkms_chaos.checking.history import Recorder
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.layout import Layout, open_layout
-from qkms_chaos.cluster.world import world_of
 from qkms_chaos.faults.faulty_clock import FaultyClock
 from qkms_chaos.faults.faulty_disk import CompilerMissing, FaultyDisk, build_shim
 from qkms_chaos.faults.nemesis import Nemesis
@@ -28,7 +26,9 @@ from qkms_chaos.scenarios.secrecy import plant, with_secrecy
 from qkms_chaos.scenarios.verdict import Verdict, judged
 from qkms_chaos.workload.canaries import exported
 from qkms_chaos.workload.faulted import FaultedRun, run_faulted
-from qkms_node.pki import Identity
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.layout import Layout, open_layout
+from qkms_dev.cluster.world import world_of
 
 SCHEDULE = "schedule.json"
 CERTIFICATE_S = 16.0

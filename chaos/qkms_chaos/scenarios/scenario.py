@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from qkms_chaos.checking.history import Op
-from qkms_chaos.cluster.config import Overrides
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.load import Load
+from qkms_dev.cluster.config import Overrides
 
 NODES = ("node-1", "node-2", "node-3")
 

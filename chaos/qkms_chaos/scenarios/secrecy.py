@@ -13,10 +13,10 @@ from pathlib import Path
 from qkms_chaos.canary import Hit, search, search_tree
 from qkms_chaos.capture import Capture, CaptureNotAllowedError
 from qkms_chaos.checking.judgement import Judgement
-from qkms_chaos.cluster.layout import Layout
-from qkms_chaos.cluster.world import World
 from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.canaries import CANARY_KEY, Canaries, make_canaries
+from qkms_dev.cluster.layout import Layout
+from qkms_dev.cluster.world import World
 
 NAME = "files and Raft traffic contain no secret in clear"
 FIGURE = "Raft traffic searched, bytes"

@@ -8,12 +8,12 @@ from typing import Any
 from qkms_chaos.checking.history import Op
 from qkms_chaos.checking.judgement import Judgement
 from qkms_chaos.checking.judgements import judgements, without_watches
-from qkms_chaos.cluster.world import World
 from qkms_chaos.faults.nemesis import Happened
 from qkms_chaos.scenarios.scenario import Scenario
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.load import MAX_STALENESS
 from qkms_client.errors import QkmsError
+from qkms_dev.cluster.world import World
 
 PROMISE, ONE_STATE = "the scenario's promise", "all nodes reached the same state"
 

@@ -14,12 +14,12 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 
 from qkms_chaos.checking.history import Outcome, Recorder
-from qkms_chaos.cluster.waits import WaitExpired
-from qkms_chaos.cluster.world import World
 from qkms_chaos.faults.kinds import HealNetwork, Isolate
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.workload.caller import Answer, Caller
 from qkms_client import AsyncClient, Profile, load_profile
+from qkms_dev.cluster.waits import WaitExpired
+from qkms_dev.cluster.world import World
 
 BACKLOG_BYTES = 10 * 1000 * 1000
 WRITABLE_S, CAUGHT_UP_S = 2.0, 5.0

@@ -16,10 +16,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from qkms_chaos.cluster.northbound import Answer, encryptor_of
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
+from qkms_chaos.workload.encryptors import Answer, encryptor_of
 from qkms_client.errors import QkmsError
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 
 MATERIAL_BYTES = 32
 CANARY_KEY = "canary"

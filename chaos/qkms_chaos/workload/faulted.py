@@ -11,8 +11,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from qkms_chaos.checking.history import Op, Recorder
-from qkms_chaos.cluster.waits import WaitExpired
-from qkms_chaos.cluster.world import World, world_of
 from qkms_chaos.faults.nemesis import Happened, Nemesis
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.workload.clients import create_keys, last_looks, run_clients, watchers_of
@@ -22,6 +20,8 @@ from qkms_chaos.workload.root_steps import RootStep, root_steps
 from qkms_chaos.workload.watching import Watcher, begin_all, finish_all
 from qkms_client import load_profile
 from qkms_client.types import Grade, NodeStatus
+from qkms_dev.cluster.waits import WaitExpired
+from qkms_dev.cluster.world import World, world_of
 
 Told = Callable[[str], None]
 HEAL_TIMEOUT_S = 60.0

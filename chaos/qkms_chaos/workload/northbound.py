@@ -12,15 +12,15 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from qkms_chaos.checking.history import Recorder
-from qkms_chaos.cluster.northbound import Encryptor, allow, encryptor_of
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
 from qkms_chaos.faults.kinds import Revive
 from qkms_chaos.faults.nemesis import Happened, Nemesis
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.workload.deliveries import Attempt, breaches
+from qkms_chaos.workload.encryptors import Encryptor, allow, encryptor_of
 from qkms_chaos.workload.root_steps import ACTIVATED, root_steps
 from qkms_client import Rule
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 
 SAES = ("sae:once-1", "sae:once-2")
 CLIENTS = 16

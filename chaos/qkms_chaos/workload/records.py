@@ -4,9 +4,9 @@ import time
 from collections.abc import Sequence
 
 from qkms_chaos.checking.history import Op, Outcome, Recorder
-from qkms_chaos.cluster.waits import NotYet, WaitExpired, wait_for
 from qkms_client import AuditChain, Client
 from qkms_client.errors import QkmsError
+from qkms_dev.cluster.waits import NotYet, WaitExpired, wait_for
 
 PAGE = 1000
 SETTLED_S = 10.0

@@ -15,8 +15,6 @@ from datetime import timedelta
 
 from qkms_chaos.checking.history import Op, Outcome, Recorder
 from qkms_chaos.checking.uses import revoked
-from qkms_chaos.cluster.waits import POLL_S, WaitExpired, patient
-from qkms_chaos.cluster.world import World
 from qkms_chaos.faults.kinds import HealNetwork, Isolate
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.workload.clients import create_keys, last_looks
@@ -24,6 +22,8 @@ from qkms_chaos.workload.load import OWN, Load
 from qkms_chaos.workload.load_client import LoadClient
 from qkms_chaos.workload.records import read_records
 from qkms_client import AsyncClient, QkmsError, load_profile
+from qkms_dev.cluster.waits import POLL_S, WaitExpired, patient
+from qkms_dev.cluster.world import World
 
 KEY = "revoked-under-partition"
 ATTEMPT_S = 1.0

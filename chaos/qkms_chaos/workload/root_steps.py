@@ -7,8 +7,8 @@ this machine's. The audit does not say which node confirmed or rejected a root e
 import time
 from dataclasses import dataclass
 
-from qkms_chaos.cluster.world import World
-from qkms_client.access_types import AuditChain
+from qkms_client.types.access import AuditChain
+from qkms_dev.cluster.world import World
 
 ACTIVATED, ABORTED, REJECTED, REPLACED = "activate_root", "abort_root", "reject_share", "replace_share"
 FELL_BACK, RESUMED = "qkd_fell_back", "qkd_resumed"

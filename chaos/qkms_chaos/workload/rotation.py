@@ -15,8 +15,6 @@ from datetime import timedelta
 
 from qkms_chaos.checking.history import Op, Outcome, Recorder, Value, fingerprint
 from qkms_chaos.checking.key_model import number
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.workload.caller import Answer, Caller
 from qkms_chaos.workload.clients import create_keys, last_looks
@@ -24,7 +22,9 @@ from qkms_chaos.workload.load import LINEARIZABLE, OWN, Load
 from qkms_chaos.workload.load_client import LoadClient, Sealed, opening
 from qkms_chaos.workload.records import read_records
 from qkms_client import AsyncClient, Profile, QkmsError, batch, load_profile
-from qkms_client.secret import Decrypted
+from qkms_client.types.secret import Decrypted
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 
 CLIENTS = 32
 KEYS = ("rotating-1", "rotating-2", "rotating-3", "rotating-4")

@@ -15,7 +15,7 @@ from typing import BinaryIO
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from qkms.hkdf import expand, extract
+from qkms.crypto.hkdf import expand, extract
 from qkms_client.age.stanzas import MAX_LINE, MAX_LINES, Stanza, decoded, read_stanza, unpadded
 from qkms_client.errors import FileRejected
 

@@ -10,7 +10,6 @@ from contextlib import suppress
 from datetime import timedelta
 
 from qkms_client.agent.rotation import Tunnel, Turn, older_session_id, session_id
-from qkms_client.authentication import runs_older_release
 from qkms_client.errors import (
     OutcomeUnknown,
     QkmsError,
@@ -21,10 +20,11 @@ from qkms_client.errors import (
     SessionNotFound,
     SessionRejected,
 )
-from qkms_client.pending import PendingSession
-from qkms_client.secret import EstablishedSession
+from qkms_client.sessions.authentication import runs_older_release
 from qkms_client.sync.client import Client
 from qkms_client.types import Grade, SessionState
+from qkms_client.types.pending import PendingSession
+from qkms_client.types.secret import EstablishedSession
 
 OLDER_S = 1.0
 """How long to offer a session to an agent of an older release, each time the other end has not joined."""

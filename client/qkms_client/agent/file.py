@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from qkms.programs.files import write_durably
+from qkms.fs.atomic import write_durably
 from qkms_client.agent.rotation import AgreedKey
 from qkms_client.agent.target import Target, TargetFailed
 

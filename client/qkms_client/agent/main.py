@@ -10,6 +10,9 @@ from typing import Any
 
 import click
 
+from qkms.cli.parameters import DiskPath, Duration
+from qkms.cli.program import Program
+from qkms.cli.signals import set_on_signals
 from qkms_client.agent.agent import Agent
 from qkms_client.agent.file import ENCODINGS, FileTarget
 from qkms_client.agent.reports import Told
@@ -20,11 +23,8 @@ from qkms_client.agent.wireguard import WireGuardTarget
 from qkms_client.cli.failure import UNAVAILABLE, UNKNOWN, exit_code, explanation
 from qkms_client.cli.options import GRADES, shared_option
 from qkms_client.cli.output import print_lines
-from qkms_client.cli.parameters import DiskPath, Duration
-from qkms_client.cli.program import Program
 from qkms_client.errors import QkmsError
 from qkms_client.profile import load_profile
-from qkms_client.signals import set_on_signals
 from qkms_client.sync.client import Client
 
 MIN_PERIOD_S, MAX_PERIOD_S = 5.0, 86_400.0

@@ -11,10 +11,10 @@ names, rotation and attempt: they are not secret, but only the offering end may 
 from dataclasses import dataclass
 from uuid import UUID, uuid5
 
-from qkms import labels
-from qkms.hkdf import expand
+from qkms.crypto import labels
+from qkms.crypto.hkdf import expand
 from qkms.session_ids import owned_id
-from qkms_client.secret import EstablishedSession
+from qkms_client.types.secret import EstablishedSession
 
 KEY_BYTES = 32
 _NAMESPACE = UUID("6d1f3a4e-6a0e-5c1b-9a39-7a4f0f5d2c11")

@@ -13,12 +13,12 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from qkms.carrying import BY_PATH, MAX_BATCH_BYTES, SERVICE, Carried
+from qkms.batchable import BY_PATH, MAX_BATCH_BYTES, SERVICE, Carried
 from qkms.v1 import crypto_pb2 as pb
-from qkms_client.carried import event_of
+from qkms_client.codec.batch_items import event_of
 from qkms_client.errors import DeadlineExceeded, Unavailable
-from qkms_client.flow import Event, Send
-from qkms_client.status import error_of
+from qkms_client.transport.flow import Event, Send
+from qkms_client.transport.status import error_of
 
 MANY = 8
 """Number of concurrent calls to a node above which further calls use a stream."""

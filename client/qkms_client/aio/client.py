@@ -20,7 +20,7 @@ from qkms_client.aio.sessions import AsyncSessionCalls
 from qkms_client.aio.signing import AsyncSigningCalls
 from qkms_client.aio.tenants import AsyncTenantCalls
 from qkms_client.aio.tokens import AsyncTokenCalls
-from qkms_client.arguments import checked_calls
+from qkms_client.codec.arguments import checked_calls
 from qkms_client.profile import load_profile
 
 

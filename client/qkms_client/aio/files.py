@@ -8,7 +8,7 @@ from typing import BinaryIO
 from qkms_client.age import files
 from qkms_client.age.payload import FILE_KEY_BYTES
 from qkms_client.aio.crypto import AsyncCryptoCalls
-from qkms_client.names import key_name
+from qkms_client.codec.names import key_name
 from qkms_client.types import Key
 
 

@@ -3,12 +3,11 @@
 from datetime import timedelta
 from uuid import UUID
 
-from qkms_client import invitation
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.base import new_request_id
 from qkms_client.flows import members as flows
-from qkms_client.invitation import Invitation
-from qkms_client.types import Member, MemberChange
+from qkms_client.transport.base import new_request_id
+from qkms_client.types import Member, MemberChange, invitation
+from qkms_client.types.invitation import Invitation
 
 
 class AsyncMemberCalls(AsyncRunner):

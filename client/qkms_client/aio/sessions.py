@@ -5,12 +5,12 @@ from datetime import timedelta
 from uuid import UUID
 
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.authentication import Authenticator
-from qkms_client.base import new_request_id
 from qkms_client.flows import sessions as flows
-from qkms_client.pending import PendingSession
-from qkms_client.secret import EstablishedSession
+from qkms_client.sessions.authentication import Authenticator
+from qkms_client.transport.base import new_request_id
 from qkms_client.types import Grade, Session
+from qkms_client.types.pending import PendingSession
+from qkms_client.types.secret import EstablishedSession
 
 
 class AsyncSessionCalls(AsyncRunner):

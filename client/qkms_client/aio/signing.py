@@ -3,11 +3,11 @@
 from collections.abc import Iterable
 
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.arguments import Octets
+from qkms_client.codec.arguments import Octets
 from qkms_client.consistency import Consistency
 from qkms_client.flows import jwks, kem, signing
-from qkms_client.secret import Decapsulated, Encapsulated
 from qkms_client.types import Key, Mac, PublicKey, Signature, Verification
+from qkms_client.types.secret import Decapsulated, Encapsulated
 
 
 class AsyncSigningCalls(AsyncRunner):

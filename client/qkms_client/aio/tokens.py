@@ -8,14 +8,14 @@ from datetime import timedelta
 from uuid import UUID
 
 from qkms.v1 import policy_pb2 as pb
-from qkms_client.access_checks import validate_principal
-from qkms_client.access_types import AccessToken
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.base import new_request_id
+from qkms_client.codec.access_checks import validate_principal
 from qkms_client.consistency import Consistency, duration
 from qkms_client.errors import NotCommitted, QkmsError
 from qkms_client.flows import policy as flows
-from qkms_client.secret import IssuedToken
+from qkms_client.transport.base import new_request_id
+from qkms_client.types.access import AccessToken
+from qkms_client.types.secret import IssuedToken
 
 
 class AsyncTokenCalls(AsyncRunner):

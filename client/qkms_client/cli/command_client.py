@@ -4,10 +4,10 @@ from typing import Any, TypeVar
 
 from qkms_client.cli.effects import Effect, Effects
 from qkms_client.cli.failure import REPEATED
-from qkms_client.flow import Event, Flow, Send, Step
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
 from qkms_client.sync.runner import Stream
+from qkms_client.transport.flow import Event, Flow, Send, Step
 
 T = TypeVar("T")
 

@@ -11,10 +11,10 @@ from typing import BinaryIO
 
 import click
 
-from qkms.programs.arguments import STREAM, describe_input
-from qkms.programs.saved_text import plain
+from qkms.cli.arguments import STREAM, describe_input
+from qkms.fs.text import plain
 from qkms_client.cli.output import print_json, print_record, warn
-from qkms_client.cli.outputs import FileOutput, Output
+from qkms_client.cli.output_files import FileOutput, Output
 
 _STDIN_USED = f"{__name__}.stdin_used"
 _ANOTHER_PAIR = re.compile(r"[,;&\s][\w./:-]+=")

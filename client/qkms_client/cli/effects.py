@@ -5,8 +5,8 @@ from dataclasses import dataclass
 
 import click
 
+from qkms.cli.program import status_of, told
 from qkms_client.cli.failure import DONE_UNSEEN, NOT_WRITTEN, UNKNOWN, repetition
-from qkms_client.cli.program import status_of, told
 
 
 @dataclass

@@ -9,7 +9,7 @@ import click
 
 @dataclass(frozen=True)
 class Place:
-    """Where a command is, below `qkms_client.cli`, and what the list of commands says about it."""
+    """Where a command is, below `qkms_client.cli.commands`, and what the list of commands says about it."""
 
     module: str
     function: str
@@ -26,7 +26,7 @@ class Commands(MutableMapping[str, click.Command]):
     def __getitem__(self, name: str) -> click.Command:
         if name not in self._loaded:
             place = self.places[name]
-            self._loaded[name] = getattr(import_module(f"qkms_client.cli.{place.module}"), place.function)
+            self._loaded[name] = getattr(import_module(f"qkms_client.cli.commands.{place.module}"), place.function)
         return self._loaded[name]
 
     def __setitem__(self, name: str, command: click.Command) -> None:

@@ -2,17 +2,17 @@
 
 import click
 
+from qkms.cli.program import Program
 from qkms_client.cli import options
-from qkms_client.cli.audit import audit
+from qkms_client.cli.commands.audit import audit
 from qkms_client.cli.effects import cut_short, effects
 from qkms_client.cli.failure import EXIT_CODES, exit_code, explanation
 from qkms_client.cli.loading import Commands, Place, list_of
-from qkms_client.cli.program import Program
 from qkms_client.errors import QkmsError
 
 PLACES = {
     "status": Place("cluster", "status", "Show the state of every node."),
-    "keys": Place("all_of_keys", "keys", "Create, show, rotate and watch keys."),
+    "keys": Place("keys", "keys", "Create, show, rotate and watch keys."),
     "encrypt": Place("crypto", "encrypt", "Encrypt up to 64 KiB with a key's primary version."),
     "decrypt": Place("crypto", "decrypt", "Decrypt the output of encrypt or datakey."),
     "datakey": Place("crypto", "datakey", "Generate a data key to encrypt large data locally."),

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from qkms.cli.parameters import DiskPath, Duration
 from qkms.durations import parse_duration
 from qkms_client.cli.effects import effects
 from qkms_client.cli.output import warn
-from qkms_client.cli.parameters import DiskPath, Duration
 from qkms_client.cli.periods import Period
-from qkms_client.enums import Grade
+from qkms_client.types.enums import Grade
 
 if TYPE_CHECKING:
     from qkms_client.consistency import Consistency

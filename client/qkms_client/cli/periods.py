@@ -5,9 +5,9 @@ from typing import Any
 
 import click
 
+from qkms.cli.parameters import Duration
 from qkms.durations import describe_duration, is_bare_number
 from qkms_client.cli.output import warn
-from qkms_client.cli.parameters import Duration
 
 DAY_S = 86_400
 SHORT_ROTATION_S = 3_600

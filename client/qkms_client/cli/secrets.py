@@ -11,14 +11,14 @@ from typing import Any, TypeVar
 
 import click
 
+from qkms.cli.arguments import STREAM, describe_input
+from qkms.crypto.recovery import PREFIX, read_share
 from qkms.errors import SharesRejected
-from qkms.programs.arguments import STREAM, describe_input
-from qkms.programs.passphrases import (
+from qkms.fs.passphrases import (
     describe_pitfall,
     parse_passphrase,
 )
-from qkms.programs.saved_text import keep_ascii
-from qkms.recovery import PREFIX, read_share
+from qkms.fs.text import keep_ascii
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import FileName
 from qkms_client.cli.output import warn
@@ -62,7 +62,7 @@ def share_files(command: Command) -> Command:
 
 
 def read_secret(source: str | None, what: str, *, confirm: bool = False) -> bytes:
-    """Reads `source` or a prompt, for `qkms.programs.passphrases`; `confirm`: asks twice. Raises UsageError."""
+    """Reads `source` or a prompt, for `qkms.fs.passphrases`; `confirm`: asks twice. Raises UsageError."""
     if source in (None, STREAM) and sys.stdin.isatty():
         typed: str = click.prompt(what, hide_input=True, confirmation_prompt=confirm, err=True)
         return typed.encode()

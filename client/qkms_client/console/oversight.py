@@ -2,10 +2,10 @@
 
 from nicegui import ui
 
-from qkms_client.access_types import AuditChain, Rule, Tenant
 from qkms_client.console.frame import MOST, first, frame, heading, listing, problem, refusals
 from qkms_client.console.watching import Watch
 from qkms_client.errors import QkmsError
+from qkms_client.types.access import AuditChain, Rule, Tenant
 
 
 def add_pages(watch: Watch) -> None:

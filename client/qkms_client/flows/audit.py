@@ -5,11 +5,11 @@ from datetime import datetime
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from qkms.v1 import audit_pb2 as pb
-from qkms_client import access_types as t
-from qkms_client import decode_access as decode
-from qkms_client.call import Rules, call
+from qkms_client.codec import decode_access as decode
 from qkms_client.consistency import Consistency
-from qkms_client.flow import Flow
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow
+from qkms_client.types import access as t
 
 
 def audit_filter(

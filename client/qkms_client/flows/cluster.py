@@ -2,10 +2,10 @@
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import qkd_pb2
-from qkms_client import decode
-from qkms_client.call import Rules, call
+from qkms_client.codec import decode
 from qkms_client.errors import OutcomeUnknown
-from qkms_client.flow import Flow
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow
 from qkms_client.types import EpochState, Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
 
 

@@ -6,11 +6,9 @@ of the agreement stays in the PendingSession, so that a repeated call also recog
 
 from dataclasses import dataclass
 
-from qkms import session as schedule
-from qkms.session import TAG_BYTES, Party
+from qkms.crypto import session as schedule
+from qkms.crypto.session import TAG_BYTES, Party
 from qkms.v1 import session_pb2 as pb
-from qkms_client.authentication import Authenticator, runs_older_release
-from qkms_client.call import Rules, call
 from qkms_client.errors import (
     InvalidField,
     OutcomeUnknown,
@@ -19,9 +17,11 @@ from qkms_client.errors import (
     SessionNotEstablished,
     SessionRejected,
 )
-from qkms_client.flow import Flow, Pause
-from qkms_client.pending import Agreed, PendingSession
+from qkms_client.sessions.authentication import Authenticator, runs_older_release
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import SessionState
+from qkms_client.types.pending import Agreed, PendingSession
 
 FIRST_POLL_S = 0.05
 MAX_POLL_S = 0.5

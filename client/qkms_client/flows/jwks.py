@@ -3,12 +3,12 @@
 from collections.abc import Iterable
 
 from qkms_client import errors as e
-from qkms_client.call import Rules
 from qkms_client.consistency import Consistency
-from qkms_client.flow import Flow, Pause
 from qkms_client.flows import batch
 from qkms_client.flows.keys import list_versions
 from qkms_client.flows.signing import get_public_key
+from qkms_client.transport.call import Rules
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Key, VersionState
 
 VERIFYING = (VersionState.ACTIVE, VersionState.DEACTIVATED)

@@ -1,14 +1,14 @@
 """Key encapsulation with keys."""
 
 from qkms.v1 import crypto_pb2 as pb
-from qkms_client import decode
-from qkms_client.arguments import Octets
-from qkms_client.call import Rules, call
+from qkms_client.codec import decode
+from qkms_client.codec.arguments import Octets
+from qkms_client.codec.names import key_name, needed_version
 from qkms_client.consistency import Consistency
-from qkms_client.flow import Flow
-from qkms_client.names import key_name, needed_version
-from qkms_client.secret import Decapsulated, Encapsulated
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Key
+from qkms_client.types.secret import Decapsulated, Encapsulated
 
 
 def encapsulate(

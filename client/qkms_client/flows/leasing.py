@@ -1,9 +1,9 @@
 """LeaseKey: the key of one context, for use in this process."""
 
 from qkms.v1 import crypto_pb2 as pb
-from qkms_client.call import Rules, call
-from qkms_client.flow import Flow
 from qkms_client.lease_book import Context, Lease
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow
 
 
 def lease(

@@ -6,11 +6,11 @@ from datetime import timedelta
 from google.protobuf.duration_pb2 import Duration
 
 from qkms.v1 import cluster_pb2 as pb
-from qkms_client import decode, invitation
-from qkms_client.call import Rules, call
+from qkms_client.codec import decode
 from qkms_client.errors import QkmsError
-from qkms_client.flow import Flow
-from qkms_client.types import Member, MemberChange
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow
+from qkms_client.types import Member, MemberChange, invitation
 
 
 def list_members(rules: Rules, node: str | None, timeout: float | None) -> Flow[list[Member]]:

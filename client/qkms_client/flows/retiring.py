@@ -6,15 +6,15 @@ Each call reads the state from the cluster and takes the next step if it is due,
 from datetime import datetime, timedelta
 
 from qkms.v1 import key_pb2 as pb
-from qkms_client.access_types import AuditChain, AuditRecord
-from qkms_client.call import Rules
+from qkms_client.codec.names import version_name
 from qkms_client.errors import AuditUnavailable, VersionIsPrimary, VersionNotFound
-from qkms_client.flow import Flow
 from qkms_client.flows.audit import audit_filter, audit_page
 from qkms_client.flows.keys import change_version, get_key, list_versions
-from qkms_client.names import version_name
 from qkms_client.retirement import Retirement
+from qkms_client.transport.call import Rules
+from qkms_client.transport.flow import Flow
 from qkms_client.types import Key, KeyVersion, VersionState
+from qkms_client.types.access import AuditChain, AuditRecord
 
 _PAGE = 1000
 _ON_ITS_WAY = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 from typing import BinaryIO
 from uuid import uuid4
 
-from qkms.backup import handover as restore_handover
-from qkms.backup import passphrase_backup_key
-from qkms.errors import SealedRejected
-from qkms.kem import HybridPublicKey
-from qkms.passphrase import SALT_BYTES, Argon2Parameters
-from qkms.recovery import (
+from qkms.crypto.backup import handover as restore_handover
+from qkms.crypto.backup import passphrase_backup_key
+from qkms.crypto.hybrid_encryption import open_sealed_to, seal_to
+from qkms.crypto.kem import HybridPublicKey
+from qkms.crypto.passphrase import SALT_BYTES, Argon2Parameters
+from qkms.crypto.recovery import (
     SECRET_BYTES,
     SET_ID_BYTES,
     SHARED_BYTES,
@@ -26,18 +26,18 @@ from qkms.recovery import (
     sealed_root,
     share_text,
 )
-from qkms.sealed import open_sealed_to, seal_to
+from qkms.errors import SealedRejected
 from qkms.v1 import cluster_pb2 as pb
-from qkms_client import decode, mapping
-from qkms_client.arguments import Octets
-from qkms_client.backup_file import OpenedBackup
-from qkms_client.call import Rules, call
+from qkms_client.codec import decode, mapping
+from qkms_client.codec.arguments import Octets
 from qkms_client.errors import AnswerNotUnderstood, RecoveryFailed, Sealed
-from qkms_client.flow import Flow, OpenStream, Pause, Receive
-from qkms_client.methods import method_of
-from qkms_client.recovery_shares import joined
-from qkms_client.root_types import RecoveryInfo, RecoveryShares, RestoreResult
+from qkms_client.formats.backup_file import OpenedBackup
+from qkms_client.formats.recovery_shares import joined
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow, OpenStream, Pause, Receive
+from qkms_client.transport.methods import method_of
 from qkms_client.types import SealStatus
+from qkms_client.types.roots import RecoveryInfo, RecoveryShares, RestoreResult
 
 PART_BYTES = 192 * 1024
 

@@ -12,21 +12,22 @@ from datetime import timedelta
 from functools import partial
 from uuid import UUID
 
-from qkms import session as schedule
-from qkms.kem import KemRejected
-from qkms.session import Parameters, Party
+from qkms.crypto import session as schedule
+from qkms.crypto.kem import KemRejected
+from qkms.crypto.session import Parameters, Party
 from qkms.v1 import session_pb2 as pb
-from qkms_client import decode, mapping, relayed
-from qkms_client.authentication import Authenticator, runs_older_release
-from qkms_client.call import Rules, call
+from qkms_client.codec import decode, mapping
+from qkms_client.codec.names import session_id as canonical
 from qkms_client.consistency import duration
 from qkms_client.errors import SessionNotFound, SessionRejected
-from qkms_client.flow import Flow, Tell
 from qkms_client.flows import confirming
-from qkms_client.names import session_id as canonical
-from qkms_client.pending import Agreed, PendingSession
-from qkms_client.secret import EstablishedSession
+from qkms_client.sessions import relayed
+from qkms_client.sessions.authentication import Authenticator, runs_older_release
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow, Tell
 from qkms_client.types import Grade, Session
+from qkms_client.types.pending import Agreed, PendingSession
+from qkms_client.types.secret import EstablishedSession
 
 
 def open_session(

@@ -12,12 +12,12 @@ from datetime import timedelta
 
 from qkms.v1 import common_pb2
 from qkms.v1 import key_pb2 as pb
-from qkms_client import decode, mapping
-from qkms_client.call import Rules
+from qkms_client.codec import decode, mapping
 from qkms_client.errors import AnswerNotUnderstood, QkmsError, TooStale
-from qkms_client.flow import Event, Flow, OpenStream, Pause, Receive
-from qkms_client.methods import method_of
-from qkms_client.retry import Verdict, verdict
+from qkms_client.transport.call import Rules
+from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
+from qkms_client.transport.methods import method_of
+from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.types import KeyEvent
 
 MAX_LAG = timedelta(seconds=15)

@@ -5,13 +5,13 @@ from collections.abc import Iterable, Iterator
 from uuid import UUID
 
 from qkms.v1 import policy_pb2 as pb
-from qkms_client.access_checks import validate_principals, validate_rules
-from qkms_client.access_types import AccessRole, Policy, Rule
-from qkms_client.base import new_request_id
+from qkms_client.codec.access_checks import validate_principals, validate_rules
+from qkms_client.codec.decode_access import rules_out
 from qkms_client.consistency import Consistency
-from qkms_client.decode_access import rules_out
 from qkms_client.flows import policy as flows
 from qkms_client.sync.runner import Runner
+from qkms_client.transport.base import new_request_id
+from qkms_client.types.access import AccessRole, Policy, Rule
 
 
 class AccessCalls(Runner):

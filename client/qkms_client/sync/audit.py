@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from datetime import datetime
 from uuid import UUID
 
-from qkms_client.access_types import AuditAnchor, AuditChain, AuditHeads, AuditKey, AuditRecord, AuditVerdict
-from qkms_client.base import new_request_id
 from qkms_client.consistency import Consistency
 from qkms_client.flows import audit as flows
 from qkms_client.sync.runner import Runner
+from qkms_client.transport.base import new_request_id
+from qkms_client.types.access import AuditAnchor, AuditChain, AuditHeads, AuditKey, AuditRecord, AuditVerdict
 
 
 class AuditCalls(Runner):

@@ -4,7 +4,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from qkms_client.arguments import checked_calls
+from qkms_client.codec.arguments import checked_calls
 from qkms_client.profile import load_profile
 from qkms_client.sync.access import AccessCalls
 from qkms_client.sync.audit import AuditCalls

@@ -4,19 +4,19 @@
 from contextlib import suppress
 from uuid import UUID
 
+from qkms.crypto.wrapping import Method
 from qkms.v1 import key_pb2 as pb
-from qkms.wrapping import Method
-from qkms_client.arguments import Octets
-from qkms_client.base import new_request_id
+from qkms_client.codec.arguments import Octets
+from qkms_client.codec.names import key_name, version_name
 from qkms_client.consistency import Consistency
 from qkms_client.errors import PermissionDenied, PrivateKeyInvalid
 from qkms_client.flows import keys as flows
 from qkms_client.flows import transport
-from qkms_client.names import key_name, version_name
-from qkms_client.private_keys import is_der, to_pkcs8
-from qkms_client.secret import ExportedMaterial
+from qkms_client.formats.private_keys import is_der, to_pkcs8
 from qkms_client.sync.runner import Runner
+from qkms_client.transport.base import new_request_id
 from qkms_client.types import Activation, ImportParameters, Key, KeyVersion
+from qkms_client.types.secret import ExportedMaterial
 
 
 class LifecycleCalls(Runner):
@@ -133,8 +133,8 @@ class LifecycleCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> ImportParameters:
-        """Returns a one-time public key to wrap material with (`qkms.wrapping.wrap`). It replaces the previous
-        one.
+        """Returns a one-time public key to wrap material with (`qkms.crypto.wrapping.wrap`). It replaces the
+        previous one.
         """
         identifier = new_request_id(request_id)
         return self._run(transport.get_import_parameters(self._rules, key, method, identifier, timeout))
@@ -182,7 +182,7 @@ class LifecycleCalls(Runner):
         timeout: float | None = None,
     ) -> KeyVersion:
         """Imports a private key from the content of a PEM or DER file, encrypted or not; see
-        `qkms_client.private_keys`.
+        `qkms_client.formats.private_keys`.
 
         Raises PrivateKeyInvalid before the key is sent, and the same errors as import_wrapped.
         """

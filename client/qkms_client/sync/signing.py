@@ -3,12 +3,12 @@
 # Generated from aio/signing.py by `make sync-client`: edit that file.
 from collections.abc import Iterable
 
-from qkms_client.arguments import Octets
+from qkms_client.codec.arguments import Octets
 from qkms_client.consistency import Consistency
 from qkms_client.flows import jwks, kem, signing
-from qkms_client.secret import Decapsulated, Encapsulated
 from qkms_client.sync.runner import Runner
 from qkms_client.types import Key, Mac, PublicKey, Signature, Verification
+from qkms_client.types.secret import Decapsulated, Encapsulated
 
 
 class SigningCalls(Runner):

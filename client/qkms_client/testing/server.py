@@ -18,18 +18,18 @@ from typing import Any, Self, TypeVar
 
 import msgspec
 
-from qkms_client.access_types import Rule
+from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_client.aio.client import AsyncClient
-from qkms_client.arguments import checked
+from qkms_client.codec.arguments import checked
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
-from qkms_node import config_sections as settings
-from qkms_node.config import Config
-from qkms_node.config_quantum import RootSection
+from qkms_client.types.access import Rule
+from qkms_node.assembly.node import Node
+from qkms_node.config import sections as settings
+from qkms_node.config.node import Config
+from qkms_node.config.qkd import RootSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.model.replica import StateMachine
-from qkms_node.node import Node
-from qkms_node.pki import Authority, Identity, Material
 from qkms_node.service.qkd.links import Links
 
 NODE_ID = "memory-1"
@@ -47,7 +47,7 @@ class MemoryServer:
     """A server of one node; a context manager.
 
     `rules`: the access policy; by default it allows everything, and [] allows nothing. A `Rule` of the SDK applies
-    to every service, with all its conditions; one of `qkms_node.config_sections` names its principals.
+    to every service, with all its conditions; one of `qkms_node.config.sections` names its principals.
     `timeout_s`: time limit for calls of its clients. A single attempt may use all of it: there is no other node to
     ask, and on a slow machine a second attempt would distort what a test counts.
     """
@@ -60,7 +60,7 @@ class MemoryServer:
         self._policy = [rule for rule in rules if isinstance(rule, Rule)]
         self._timeout_s = timeout_s
         self._folder = tempfile.TemporaryDirectory(prefix="qkms-memory-")
-        self._authority = Authority(Path(self._folder.name) / "pki")
+        self._authority = DevelopmentPki(Path(self._folder.name) / "pki")
         self._replica: LocalReplica | None = None
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="qkms-memory", daemon=True)

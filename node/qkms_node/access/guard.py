@@ -18,7 +18,7 @@ from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.access.policy import Call, Decision, Explanation, Reason, Rule, Rules, decide, explain, holds
 from qkms_node.access.rate import Buckets
 from qkms_node.access.rules import ConfiguredRule, compiled, configured
-from qkms_node.access.trail import Noted, Trail, trail
+from qkms_node.audit.trail import Noted, Trail, trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.state import State
 

@@ -14,8 +14,8 @@ from urllib.parse import quote
 from qkms.access_patterns import EXTERNAL
 from qkms.tls import Chain
 from qkms_node.errors import Unidentified
-from qkms_node.ledger.patterns import any_matches
-from qkms_qkd.identity import PeerCertificate, sae_id
+from qkms_node.ledger.access.patterns import any_matches
+from qkms_qkd.http.identity import PeerCertificate, sae_id
 
 _SPIFFE = "spiffe://"
 MAX_NAME = 128

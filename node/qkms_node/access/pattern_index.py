@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from typing import Generic, TypeVar
 
-from qkms_node.ledger.patterns import matches
+from qkms_node.ledger.access.patterns import matches
 
 T = TypeVar("T")
 

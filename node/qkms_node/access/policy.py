@@ -30,7 +30,7 @@ from typing import TypeVar
 
 from qkms.access_patterns import EXTERNAL
 from qkms_node.access.pattern_index import PatternIndex
-from qkms_node.ledger.patterns import any_matches
+from qkms_node.ledger.access.patterns import any_matches
 
 N = TypeVar("N", "Rule", "Grant")
 

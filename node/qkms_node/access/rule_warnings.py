@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager
 
 from qkms.access_patterns import check_principal, find_problems
 from qkms_node.access.rules import ConfiguredRule
-from qkms_node.ledger.access_records import PolicyRecord, RoleRecord, TenantRecord
+from qkms_node.ledger.access.records import PolicyRecord, RoleRecord, TenantRecord
 from qkms_node.ledger.state import State
 
 MAX_WARNINGS = 20

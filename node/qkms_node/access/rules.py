@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from qkms_node.access.policy import Grant, Rate, Rule, Rules
-from qkms_node.ledger.access_records import GrantRecord, PolicyRecord, RoleRecord, RuleRecord
+from qkms_node.ledger.access.records import GrantRecord, PolicyRecord, RoleRecord, RuleRecord
 from qkms_node.ledger.state import State
 
 

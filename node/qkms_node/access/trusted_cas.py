@@ -6,8 +6,8 @@ import ssl
 import time
 from pathlib import Path
 
-from qkms.programs.files import stamp
-from qkms.programs.pem import read_pem
+from qkms.fs.atomic import stamp
+from qkms.fs.pem import read_pem
 
 RECHECK_S = 0.5
 # Not parsed as X.509: OpenSSL trusts some certificates that a stricter parser refuses.

@@ -6,10 +6,10 @@ import uuid
 from collections.abc import Callable
 from typing import Any, Generic
 
-from qkms_node.access.trail import Trail
 from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
 from qkms_node.api.operations import Operation, Request, Response
+from qkms_node.audit.trail import Trail
 from qkms_node.errors import QkmsError
 
 CALL_BYTES = 2_048

@@ -19,14 +19,14 @@ from weakref import WeakValueDictionary
 
 import structlog
 
-from qkms_node.access.call_log import CallLog
-from qkms_node.access.trail import trail
 from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert.fields import duration_text
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.operations import Audited, Operation, Request, Response
 from qkms_node.api.reporting import Reporter
+from qkms_node.audit.call_log import CallLog
+from qkms_node.audit.trail import trail
 from qkms_node.errors import QkmsError, Unidentified, fault
 from qkms_node.service.refusals import RefusalCheck, is_revisable
 from qkms_node.service.waiting import MustWait

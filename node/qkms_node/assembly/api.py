@@ -22,7 +22,8 @@ from qkms_node.api.pipeline import Pipeline
 from qkms_node.api.reporting import Reporter
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation, now_ms
-from qkms_node.service.access import Access
+from qkms_node.service.access.policies import Access
+from qkms_node.service.access.tokens import Tokens
 from qkms_node.service.audit.archiving import Archiving
 from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.restore import Restore
@@ -43,7 +44,6 @@ from qkms_node.service.keys.watch import Watch
 from qkms_node.service.root_epochs.node_seal import NodeSeal
 from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys
 from qkms_node.service.sessions import Sessions
-from qkms_node.service.tokens import Tokens
 
 
 def build_api(base: Foundation, background: Background, archiving: Archiving, watch: Watch, roster: Roster) -> Api:

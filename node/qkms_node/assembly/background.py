@@ -7,14 +7,14 @@ from typing import Any
 
 from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.assembly.signers import NodeSigners
-from qkms_node.ca import SigningCa
-from qkms_node.config import Config
+from qkms_node.config.node import Config
+from qkms_node.pki.ca import SigningCa
 from qkms_node.service.audit.anchoring import Audit
 from qkms_node.service.background_loop import lasting
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.cluster.enrolment import Enrolment
+from qkms_node.service.cluster.maintenance import Upkeep
 from qkms_node.service.cluster.reconciler import Membership
-from qkms_node.service.cluster.upkeep import Upkeep
 from qkms_node.service.keys.evidence import Witness
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import Rotator

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from importlib.metadata import version
 
 from qkms.audit import Head, calls_genesis
-from qkms_node.access.call_log import CallLog
-from qkms_node.access.chain_files import ChainFiles
 from qkms_node.access.guard import Guard
-from qkms_node.access.spool import Spool
-from qkms_node.config import Config
+from qkms_node.audit.call_log import CallLog
+from qkms_node.audit.chain_files import ChainFiles
+from qkms_node.audit.spool import Spool
+from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import AnyCommand
@@ -18,11 +18,11 @@ from qkms_node.ledger.state import State
 from qkms_node.service.audit.anchoring import FOLDER as AUDIT_FOLDER
 from qkms_node.service.audit.reader import CALLS
 from qkms_node.service.capacity import Capacity
+from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.cluster.rejoining import Rejoining
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.freshness import Freshness
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.member_file import load_members
 from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.links import Links
@@ -30,7 +30,7 @@ from qkms_node.service.qkd.monitoring.scraped import scraped
 from qkms_node.service.refusals import RefusalCheck
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
-from qkms_node.service.work import WorkQueue
+from qkms_node.service.work.queue import WorkQueue
 from qkms_node.telemetry.audit import AuditState
 from qkms_node.telemetry.links import LinkState
 from qkms_node.telemetry.measured import MeasuredReplica

@@ -13,10 +13,10 @@ import structlog
 from qkms_node.assembly.api import build_api
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation
-from qkms_node.config_listeners import list_own_listeners
-from qkms_node.descriptors import METRICS_CONNECTIONS, shared_connections
+from qkms_node.config.listeners import list_own_listeners
 from qkms_node.frontends.connection import Connection, Served
 from qkms_node.frontends.connection_limit import ConnectionLimit
+from qkms_node.frontends.descriptors import METRICS_CONNECTIONS, shared_connections
 from qkms_node.frontends.grpc.health import HealthService
 from qkms_node.frontends.grpc.server import GrpcListeners
 from qkms_node.frontends.http import Frontend, HttpConnection

@@ -15,14 +15,14 @@ import structlog
 from google.protobuf.message import DecodeError
 from google.rpc import error_details_pb2, status_pb2
 
-from qkms.programs.nodes import DIRECT, NotANode, node_certificate
+from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
-from qkms_node import tls_files
 from qkms_node.api.errors import DETAILS_KEY
-from qkms_node.config import Config
+from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
+from qkms_node.pki import tls_files
 from qkms_node.service.cluster.enrolment import Application
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 import structlog
 
 from qkms.tls import Chain, Context
-from qkms.tls_reload import Reloader
+from qkms.tls.reload import Reloader
 from qkms_node.access.identity import certificate_principal
 from qkms_node.api.caller import Caller
-from qkms_node.config_listeners import ListenerSettings
+from qkms_node.config.listeners import ListenerSettings
 from qkms_node.errors import Unidentified
 from qkms_node.frontends.connection import Connection, Served
 from qkms_node.frontends.connection_limit import ConnectionLimit

@@ -2,17 +2,17 @@
 
     K_ctx = HKDF-Expand(K_v, LP(label, algorithm, key, version, H(context)), 32)
 
-K_ctx encrypts the data of one context (`qkms.ciphertext`). Derived keys have their own label, so a service that
-receives one cannot decrypt data that was encrypted under the same version and context.
+K_ctx encrypts the data of one context (`qkms.crypto.ciphertext`). Derived keys have their own label, so a service
+that receives one cannot decrypt data that was encrypted under the same version and context.
 """
 
 import hashlib
 from collections.abc import Mapping
 
-from qkms import labels
-from qkms.ciphertext import Cipher
+from qkms.crypto import labels
+from qkms.crypto.ciphertext import Cipher
+from qkms.crypto.hkdf import HASH_BYTES, Expander, expand
 from qkms.errors import InvalidInput
-from qkms.hkdf import HASH_BYTES, Expander, expand
 from qkms_node.keys.secret import VersionSecret
 
 HMAC_CONTEXT = {"purpose": "hmac"}

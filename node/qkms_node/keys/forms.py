@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from typing import cast
 
-from qkms import der
+from qkms.crypto import der
 from qkms.errors import InvalidInput
 from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.expanded import Agrees

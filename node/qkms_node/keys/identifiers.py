@@ -1,6 +1,6 @@
 """AlgorithmIdentifiers (DER), the same for private and public keys."""
 
-from qkms import der
+from qkms.crypto import der
 
 
 def _identifier(algorithm: str, parameters: bytes = b"") -> bytes:

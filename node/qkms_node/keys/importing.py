@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qkms import labels
-from qkms.hkdf import expand
-from qkms.wrapping import Method, WrappingPrivateKey
+from qkms.crypto import labels
+from qkms.crypto.hkdf import expand
+from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.encoding import ENCODINGS
 from qkms_node.keys.errors import MaterialRejected, WrapRejected

@@ -1,4 +1,4 @@
-"""Key schemes for ML-KEM (FIPS 203) and X25519MLKEM768 (`qkms.hybrid`).
+"""Key schemes for ML-KEM (FIPS 203) and X25519MLKEM768 (`qkms.crypto.hybrid`).
 
 The material is the seed d || z (64 bytes); for the hybrid, the X25519 scalar (32
 bytes) follows. The public half of ML-KEM is a SubjectPublicKeyInfo (RFC 9935); that
@@ -11,9 +11,9 @@ from typing import Any, cast
 from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PrivateKey, MLKEM768PublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from qkms.crypto.hybrid import CIPHERTEXT_BYTES, hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
+from qkms.crypto.kem import MLKEM_SEED_BYTES, X25519_BYTES, HybridPrivateKey
 from qkms.errors import CiphertextMalformed, CiphertextRejected, KemRejected
-from qkms.hybrid import CIPHERTEXT_BYTES, hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
-from qkms.kem import MLKEM_SEED_BYTES, X25519_BYTES, HybridPrivateKey
 from qkms_node.keys.scheme import KemScheme, RandomBytes, loaded_public
 from qkms_node.keys.secret import VersionSecret
 

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_der_private_key,
 )
 
-from qkms.certificates import UNREADABLE
+from qkms.crypto.unreadable import UNREADABLE
 from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.forms import Pkcs8
 from qkms_node.keys.pkcs8 import PrivateKeyInfo

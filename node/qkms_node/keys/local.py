@@ -12,9 +12,9 @@ same node can still be opened.
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qkms import labels
+from qkms.crypto import labels
+from qkms.crypto.hkdf import expand
 from qkms.errors import InvalidInput
-from qkms.hkdf import expand
 from qkms_node.keys.errors import LocalSealRejected
 from qkms_node.keys.secret import LocalSealKey
 

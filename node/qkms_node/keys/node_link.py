@@ -17,9 +17,9 @@ nodes off from each other. There is no forward secrecy within the lifetime of a 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qkms import labels
+from qkms.crypto import labels
+from qkms.crypto.hkdf import expand, extract
 from qkms.errors import InvalidInput
-from qkms.hkdf import expand, extract
 from qkms_node.keys.errors import LinkRecordRejected
 from qkms_node.keys.secret import QkdSecret
 

@@ -7,7 +7,7 @@ supports.
 
 from dataclasses import dataclass
 
-from qkms import der
+from qkms.crypto import der
 from qkms.errors import InvalidInput
 from qkms.redacted import Redacted
 from qkms_node.keys.errors import MaterialRejected

@@ -11,9 +11,9 @@ import hmac
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from qkms import labels
+from qkms.crypto import labels
+from qkms.crypto.hkdf import expand, expand_into, extract
 from qkms.errors import InvalidInput
-from qkms.hkdf import expand, expand_into, extract
 from qkms_node.keys.errors import CommitmentMismatch
 from qkms_node.keys.secret import KeyEncryptionKey, QkdSecret, RootSecret
 

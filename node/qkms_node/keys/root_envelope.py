@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qkms import labels
+from qkms.crypto import labels
+from qkms.crypto.hkdf import expand, extract
+from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey, HybridPublicKey, SharedSecrets, encapsulate
 from qkms.errors import InvalidInput, KemRejected
-from qkms.hkdf import expand, extract
-from qkms.kem import HybridCiphertext, HybridPrivateKey, HybridPublicKey, SharedSecrets, encapsulate
 from qkms_node.keys.errors import EnvelopeRejected
 from qkms_node.keys.secret import QkdSecret, RootSecret
 
@@ -53,7 +53,7 @@ def seal_envelope(
 ) -> RootEnvelope:
     """Seals `root` to the holder of `public`; `psk` is the QKD key between leader and node.
 
-    Generates randomness (`qkms.kem.encapsulate`). Raises KemRejected for an invalid public key,
+    Generates randomness (`qkms.crypto.kem.encapsulate`). Raises KemRejected for an invalid public key,
     and InvalidInput unless `psk` is given exactly when `bound` names a QKD key.
     """
     _check_pair(bound, psk)

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, ClassVar, NoReturn, Self, SupportsIndex, TypeVar, cast
 
+from qkms.crypto.hkdf import Octets
 from qkms.errors import InvalidInput
-from qkms.hkdf import Octets
 from qkms.redacted import Redacted
 from qkms_node.keys.errors import SecretWiped
 

@@ -13,7 +13,7 @@ from typing import ClassVar
 from pqcrypto import InvalidSignatureError
 from pqcrypto.sign import slh_dsa_sha2_128f, slh_dsa_sha2_192f
 
-from qkms import der
+from qkms.crypto import der
 from qkms_node.keys import identifiers
 from qkms_node.keys.scheme import Manner, RandomBytes, SignatureScheme, holds_gil
 from qkms_node.keys.secret import VersionSecret

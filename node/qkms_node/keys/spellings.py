@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.serialization import (
     load_der_private_key,
 )
 
-from qkms import der
-from qkms.certificates import UNREADABLE
+from qkms.crypto import der
+from qkms.crypto.unreadable import UNREADABLE
 from qkms.errors import InvalidInput
 from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.identifiers import NAMES, RSA

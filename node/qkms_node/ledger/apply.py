@@ -12,28 +12,20 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from qkms_node.ledger import (  # noqa: F401  Their rules register themselves.
-    access_rules,
-    audit_rules,
-    cluster_version,
-    join_rules,
-    key_rules,
-    link_rules,
-    member_rules,
-    quota_rules,
-    recovery_rules,
-    restore_rules,
-    rewrap_rules,
-    root_rules,
-    sae_rules,
-    session_rules,
-    staging_rules,
-    token_rules,
-    version_rules,
-)
+# Rules register themselves when their modules are imported.
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.access import audit, quotas, tokens
+from qkms_node.ledger.access import rules as access_rules
+from qkms_node.ledger.keys import rules as key_rules
+from qkms_node.ledger.keys import staging, versions
+from qkms_node.ledger.members import cluster_version, joining
+from qkms_node.ledger.members import rules as member_rules  # noqa: F401
 from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.registry import RULES, applies
+from qkms_node.ledger.roots import links, recovery, restore, rewrap  # noqa: F401
+from qkms_node.ledger.roots import rules as root_rules  # noqa: F401
+from qkms_node.ledger.sessions import rules as session_rules
+from qkms_node.ledger.sessions import sae_keys
 from qkms_node.ledger.state import REQUEST_MEMORY_MS, Refusal, State
 
 # Each takes about 15 ms.
@@ -50,13 +42,13 @@ def apply(state: State, command: c.AnyCommand, time_ms: int) -> c.Outcome:
             remembered = _replay(state, command.request)
             if remembered is not None:
                 return remembered
-        quota_rules.check_quota(state, command)
+        quotas.check_quota(state, command)
         outcome = RULES[type(command)](state, command)
     except Refusal as refusal:
         return c.Outcome(state.revision, code=refusal.code, message=refusal.message, metadata=refusal.metadata)
     if outcome.changed:
-        audit_rules.record_effect(state, command)
-        audit_rules.record_root_change(state)
+        audit.record_effect(state, command)
+        audit.record_root_change(state)
         state.revision += 1
     if isinstance(command, c.Mutation) and not command.request.forget:
         # Remember outcomes without a change too: if the request is repeated after a command
@@ -76,12 +68,12 @@ def advance(state: State, time_ms: int) -> None:
     state.time_ms = max(state.time_ms, time_ms)
     bounded = cluster_version.cluster_version(state) >= 3
     for _ in range(DUE_AT_ONCE) if bounded else count():
-        due = state.take_due() or token_rules.first_expired(state)
+        due = state.take_due() or tokens.first_expired(state)
         if due is None:
             break
         due_ms, kind, name, number = due
         if _do_due(state, kind, name, number, due_ms):
-            audit_rules.record_due(state, kind, name, number)
+            audit.record_due(state, kind, name, number)
             state.revision += 1
     horizon = state.time_ms - REQUEST_MEMORY_MS
     for _ in range(FORGOTTEN_AT_ONCE) if bounded else count():
@@ -93,24 +85,24 @@ def advance(state: State, time_ms: int) -> None:
 
 def _do_due(state: State, kind: str, name: str, number: int, due_ms: int) -> bool:
     match kind:
-        case version_rules.DESTROY:
-            return version_rules.erase_due(state, name, number, due_ms)
+        case versions.DESTROY:
+            return versions.erase_due(state, name, number, due_ms)
         case key_rules.ROTATE:
             return key_rules.rotation_falls_due(state, name, due_ms)
-        case staging_rules.EXPIRE_IMPORT:
-            return staging_rules.expire_import(state, name, due_ms)
+        case staging.EXPIRE_IMPORT:
+            return staging.expire_import(state, name, due_ms)
         case session_rules.EXPIRE:
             return session_rules.expire_due(state, name)
         case session_rules.FORGET:
             return session_rules.forget_due(state, name)
-        case sae_rules.EXPIRE:
-            return sae_rules.expire_due(state, name)
-        case sae_rules.FORGET:
-            return sae_rules.forget_due(state, name)
-        case join_rules.FORGET:
-            return join_rules.forget_due(state, name, due_ms)
-        case token_rules.EXPIRE:
-            return token_rules.expire_due(state, name, due_ms)
+        case sae_keys.EXPIRE:
+            return sae_keys.expire_due(state, name)
+        case sae_keys.FORGET:
+            return sae_keys.forget_due(state, name)
+        case joining.FORGET:
+            return joining.forget_due(state, name, due_ms)
+        case tokens.EXPIRE:
+            return tokens.expire_due(state, name, due_ms)
         case access_rules.EXPIRE_GRANT:
             return access_rules.expire_grant_due(state, name, due_ms)
         case _:

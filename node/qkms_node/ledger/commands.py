@@ -1,6 +1,6 @@
 """Commands, outcomes, and their encoding in the Raft log.
 
-The commands of each area are defined in `key_commands`, `root_commands` and so
+The commands of each subject are defined in `keys.commands`, `roots.commands` and so
 on; other packages import them from here. Decoding is strict: a command that
 this version does not know raises `UnknownCommand`, which stops the node rather
 than let its state diverge.
@@ -11,8 +11,8 @@ from typing import Union
 
 import msgspec
 
-from qkms_node.ledger.access_commands import *
-from qkms_node.ledger.access_records import (
+from qkms_node.ledger.access.commands import *
+from qkms_node.ledger.access.records import (
     AnchorRecord,
     GrantRecord,
     PolicyRecord,
@@ -21,19 +21,14 @@ from qkms_node.ledger.access_records import (
     TokenRecord,
 )
 from qkms_node.ledger.command import *
-from qkms_node.ledger.key_commands import *
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord, WrappingRecord
-from qkms_node.ledger.link_commands import *
-from qkms_node.ledger.member_commands import *
-from qkms_node.ledger.member_records import MemberRecord
-from qkms_node.ledger.recovery_commands import *
-from qkms_node.ledger.restore_commands import *
-from qkms_node.ledger.rewrap_commands import *
-from qkms_node.ledger.root_commands import *
-from qkms_node.ledger.root_records import RootRecord
-from qkms_node.ledger.sae_commands import *
-from qkms_node.ledger.session_commands import *
-from qkms_node.ledger.session_records import SessionRecord
+from qkms_node.ledger.keys.commands import *
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
+from qkms_node.ledger.members.commands import *
+from qkms_node.ledger.members.records import MemberRecord
+from qkms_node.ledger.roots.commands import *
+from qkms_node.ledger.roots.records import RootRecord
+from qkms_node.ledger.sessions.commands import *
+from qkms_node.ledger.sessions.records import SessionRecord
 from qkms_qkd.unreadable import UNREADABLE
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any
 
 from qkms.audit import MUTATIONS_GENESIS
-from qkms_node.ledger.access_records import (
+from qkms_node.ledger.access.records import (
     AnchorRecord,
     AuditKeyRecord,
     GrantRecord,
@@ -22,16 +22,19 @@ from qkms_node.ledger.access_records import (
     RoleRecord,
     TenantRecord,
 )
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord, WrappingRecord
-from qkms_node.ledger.link_records import LinkAlarmRecord
-from qkms_node.ledger.member_records import HandoverRecord, JoinTokenRecord, MemberRecord, MemberRole
-from qkms_node.ledger.queues import Queue
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
+from qkms_node.ledger.members.records import HandoverRecord, JoinTokenRecord, MemberRecord, MemberRole
 from qkms_node.ledger.records import EventRecord, EventType, RequestRecord
-from qkms_node.ledger.root_records import NodeRecord, RecoveryRecord, RestoreRecord, RootRecord, RootRefusalRecord
-from qkms_node.ledger.sae_records import SaeKeyRecord
-from qkms_node.ledger.session_records import SessionRecord
-from qkms_node.ledger.tables import Sum, Table, prefix_of
-from qkms_node.ledger.tallies import (
+from qkms_node.ledger.roots.records import (
+    LinkAlarmRecord,
+    NodeRecord,
+    RecoveryRecord,
+    RestoreRecord,
+    RootRecord,
+    RootRefusalRecord,
+)
+from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord
+from qkms_node.ledger.store.counted import (
     Names,
     Tally,
     TokenTable,
@@ -41,6 +44,8 @@ from qkms_node.ledger.tallies import (
     session_tally,
     version_tally,
 )
+from qkms_node.ledger.store.queues import Queue
+from qkms_node.ledger.store.tables import Sum, Table, prefix_of
 
 Due = tuple[int, str, str, int]  # (time_ms, kind, name, number)
 

@@ -10,11 +10,11 @@ Withdrawing access is not refused. Beyond `max_requests` its outcome is not reme
 import structlog
 from msgspec.structs import replace
 
-from qkms_node.config_sections import LimitsSection
+from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import QkmsError
 from qkms_node.kmip_labels import DEACTIVATED
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.cluster_version import cluster_version
+from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.telemetry.state import Use

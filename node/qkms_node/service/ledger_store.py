@@ -12,14 +12,14 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from types import TracebackType
 
-from qkms_node.access.spool import Spool
+from qkms_node.audit.spool import Spool
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.commands import AnyCommand, Asked, Mutation, Outcome, decode_command, encode_outcome
-from qkms_node.ledger.queues import Keep, Queue, in_memory
 from qkms_node.ledger.records import RequestRecord
-from qkms_node.ledger.snapshot import digest, restore, snapshot
 from qkms_node.ledger.state import REQUEST_MEMORY_MS, Refusal, State
+from qkms_node.ledger.store.queues import Keep, Queue, in_memory
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 from qkms_node.service.holdings import Holdings
 from qkms_node.service.scratch_files import Scratch
 

@@ -4,9 +4,9 @@ The configured list founds the cluster. The first leader records it in the ledge
 on every node, and the configured list is ignored.
 """
 
-from qkms_node.config import Config
-from qkms_node.config_sections import Member
-from qkms_node.ledger.member_records import MemberRecord, MemberRole
+from qkms_node.config.node import Config
+from qkms_node.config.sections import Member
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.state import State
 
 

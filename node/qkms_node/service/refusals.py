@@ -9,8 +9,8 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from qkms.carrying import REFUSED_AT_REVISION
-from qkms_node.access.trail import trail
+from qkms.batchable import REFUSED_AT_REVISION
+from qkms_node.audit.trail import trail
 from qkms_node.errors import CommandRefused, InvalidField, QkmsError, Unidentified
 from qkms_node.service.freshness import RETRY_AFTER_S, Freshness
 from qkms_node.service.ledger_store import LedgerStore

@@ -22,9 +22,9 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.keys.sae_key import SaeKeyBinding, open_sae_key, seal_sae_key
 from qkms_node.ledger.commands import CollectSaeKeys, DrawSaeKeys, NewSaeKey
-from qkms_node.ledger.root_records import RootRecord
-from qkms_node.ledger.sae_records import SaeKeyRecord
-from qkms_node.ledger.sae_rules import collectable, waiting_keys
+from qkms_node.ledger.roots.records import RootRecord
+from qkms_node.ledger.sessions.records import SaeKeyRecord
+from qkms_node.ledger.sessions.sae_keys import collectable, waiting_keys
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer, request

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 from qkms_node.ledger.state import State
-from qkms_node.ledger.tables import SHARDS, Table
+from qkms_node.ledger.store.tables import SHARDS, Table
 from qkms_node.service.ledger_store import LedgerStore
 
 SMALL = 512

@@ -16,7 +16,7 @@ from qkms_node.ledger.commands import (
     Outcome,
     Request,
 )
-from qkms_node.ledger.session_records import AnswerRecord, OfferRecord, SessionRecord, SessionState
+from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord, SessionRecord, SessionState
 from qkms_node.service.authorization import EXACT, admit, decided_twice
 from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
 from qkms_node.service.ledger_store import LedgerStore

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Hashable
 from typing import Any, TypeVar
 
-from qkms_node.access.trail import trail
+from qkms_node.audit.trail import trail
 
 T = TypeVar("T")
 

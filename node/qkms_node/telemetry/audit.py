@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from qkms_node.access.call_log import CallLog
-from qkms_node.access.chain_files import segments
-from qkms_node.access.spool import STEM as MUTATIONS
-from qkms_node.access.spool import Spool
+from qkms_node.audit.call_log import CallLog
+from qkms_node.audit.chain_files import segments
+from qkms_node.audit.spool import STEM as MUTATIONS
+from qkms_node.audit.spool import Spool
 from qkms_node.telemetry.state import View, gauge
 
 CHAINS = ("calls", MUTATIONS)

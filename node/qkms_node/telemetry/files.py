@@ -11,10 +11,10 @@ from pathlib import Path
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from qkms.programs.pem import read_pem
+from qkms.fs.pem import read_pem
 from qkms.tls import describe_certificate
-from qkms_node.config import Config
-from qkms_node.config_listeners import list_own_listeners
+from qkms_node.config.listeners import list_own_listeners
+from qkms_node.config.node import Config
 from qkms_node.telemetry.state import gauge
 
 _CERTIFICATE = re.compile(r"^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----", re.MULTILINE)

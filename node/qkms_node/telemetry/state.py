@@ -13,8 +13,8 @@ from prometheus_client.registry import Collector
 
 from qkms_node.consensus.model.replica import Replica, Role
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.key_records import VersionState
-from qkms_node.ledger.root_records import RootRecord
+from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
 
 Samples = Iterable[Metric]

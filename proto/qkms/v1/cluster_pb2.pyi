@@ -679,7 +679,7 @@ class RecoverableRoot(_message.Message):
     SEALED_FIELD_NUMBER: _builtins.int
     epoch: _builtins.int
     sealed: _builtins.bytes
-    """The sealed root (see qkms.sealed)."""
+    """The sealed root (see qkms.crypto.hybrid_encryption)."""
     def __init__(
         self,
         *,
@@ -901,7 +901,7 @@ class BackupHeader(_message.Message):
     key_count: _builtins.int
     recovery_set_id: _builtins.str
     sealed_file_key: _builtins.bytes
-    """The file key (32 bytes), sealed to the backup key (see qkms.sealed)."""
+    """The file key (32 bytes), sealed to the backup key (see qkms.crypto.hybrid_encryption)."""
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property

@@ -1259,7 +1259,7 @@ class EncapsulateResponse(_message.Message):
     """
     shared_secret: _builtins.bytes
     """32 bytes. For X25519MLKEM768, it is derived from both secrets, both public keys
-    and both ciphertexts; see docs/decisions/crypto-hybrid-kem.md.
+    and both ciphertexts; see docs/internals/decisions/crypto-hybrid-kem.md.
     """
     version: _builtins.int
     grade: _common_pb2.Grade.ValueType

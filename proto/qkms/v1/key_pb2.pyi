@@ -183,7 +183,7 @@ class _WrappingMethodEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Wrappi
     """
 
 class WrappingMethod(_WrappingMethod, metaclass=_WrappingMethodEnumTypeWrapper):
-    """How key material is wrapped for transport. qkms.wrapping defines the formats."""
+    """How key material is wrapped for transport. qkms.crypto.wrapping defines the formats."""
 
 WRAPPING_METHOD_UNSPECIFIED: WrappingMethod.ValueType  # 0
 RSA_OAEP_SHA256: WrappingMethod.ValueType  # 1

@@ -12,7 +12,7 @@ Hybrid session keys between two services, established through the cluster.
 The cluster sees public values, nonces and tags, never the ML-KEM or X25519
 secrets. A node could still act as a man in the middle, with one session to each
 end. Therefore each end proves its identity with its certificate, and checks the
-other's proof. qkms.session defines the key schedule and the signed message.
+other's proof. qkms.crypto.session defines the key schedule and the signed message.
 """
 
 from collections import abc as _abc

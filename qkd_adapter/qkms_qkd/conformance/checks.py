@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from qkms_qkd.conformance.runner import DeviationError, UnusualError
-from qkms_qkd.http_answers import HttpAnswer
+from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.unreadable import UNREADABLE
 
 

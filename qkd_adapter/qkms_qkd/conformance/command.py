@@ -13,12 +13,12 @@ from typing import get_args
 
 import msgspec
 
-from qkms.programs.arguments import DurationArgument, parse_disk_path
+from qkms.cli.arguments import DurationArgument, parse_disk_path
 from qkms_qkd.conformance.etsi014_table import ETSI014_CASES
 from qkms_qkd.conformance.runner import Bench, Case, Outcome, Party, Verdict, run
 from qkms_qkd.conformance.skip_table import SKIP_CASES
-from qkms_qkd.identity import normal_identity
-from qkms_qkd.tls import TlsFiles, TlsFilesError
+from qkms_qkd.http.identity import normal_identity
+from qkms_qkd.http.tls import TlsFiles, TlsFilesError
 
 TABLES: dict[str, Sequence[Case]] = {"skip": SKIP_CASES, "etsi014": ETSI014_CASES}
 _PAIR = ("certificate", "private-key")

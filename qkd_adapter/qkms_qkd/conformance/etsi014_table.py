@@ -14,7 +14,7 @@ from uuid import uuid4
 from qkms_qkd.conformance.checks import expect, from_base64, json_object, member, status
 from qkms_qkd.conformance.runner import Bench, Case, NotRunError
 from qkms_qkd.etsi014.messages import EXTENSION_NOT_SUPPORTED, KEYS_NOT_FOUND, SIZE_NOT_MULTIPLE_OF_8
-from qkms_qkd.http_answers import HttpAnswer
+from qkms_qkd.http.responses import HttpAnswer
 
 _TEXTS = ("source_KME_ID", "target_KME_ID", "master_SAE_ID", "slave_SAE_ID")
 _NUMBERS = (

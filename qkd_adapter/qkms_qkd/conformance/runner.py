@@ -13,9 +13,9 @@ from typing import Literal
 import msgspec
 
 from qkms_qkd.errors import LinkError
-from qkms_qkd.http_answers import HttpAnswer
-from qkms_qkd.http_client import KmeHttpClient
-from qkms_qkd.tls import TlsFiles
+from qkms_qkd.http.client import KmeHttpClient
+from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.tls import TlsFiles
 
 Outcome = Literal["conforms", "deviates", "unknown", "not run", "differs"]
 _NO_ANSWER = frozenset({"KME_UNREACHABLE", "KME_UNAUTHORIZED"})

@@ -12,7 +12,7 @@ from uuid import uuid4
 
 from qkms_qkd.conformance.checks import expect, from_hex, json_object, member, refused
 from qkms_qkd.conformance.runner import Bench, Case, NotRunError
-from qkms_qkd.http_answers import HttpAnswer
+from qkms_qkd.http.responses import HttpAnswer
 
 _MIN_KEY_ID_BITS = 128
 _LARGE_BITS = 10**8

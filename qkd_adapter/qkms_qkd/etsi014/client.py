@@ -13,9 +13,9 @@ import msgspec
 
 from qkms_qkd.etsi014.messages import KeyId, KeyIds
 from qkms_qkd.etsi014.reading import collected, read_drawn, read_keys, read_status
-from qkms_qkd.http_client import KmeHttpClient
+from qkms_qkd.http.client import KmeHttpClient
+from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.link import LinkStatus, QkdKey
-from qkms_qkd.tls import TlsFiles
 
 
 class Etsi014Link:

@@ -16,7 +16,7 @@ import msgspec
 
 from qkms.printable import is_printable
 from qkms_qkd.errors import LinkError
-from qkms_qkd.http_answers import HttpAnswer, check_key_id, decoded
+from qkms_qkd.http.responses import HttpAnswer, check_key_id, decoded
 from qkms_qkd.link import LinkStatus, QkdKey
 
 _STANDARD = "ETSI GS QKD 014"

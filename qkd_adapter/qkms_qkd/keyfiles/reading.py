@@ -18,7 +18,7 @@ import re
 
 import msgspec
 
-from qkms.programs.saved_text import plain
+from qkms.fs.text import plain
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.messages import Key, KeyContainer
 from qkms_qkd.unreadable import UNREADABLE

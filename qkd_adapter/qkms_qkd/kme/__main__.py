@@ -11,10 +11,10 @@ from pathlib import Path
 
 import structlog
 
-from qkms.programs.arguments import describe_input
-from qkms.programs.ending import ended
-from qkms.programs.files import stamp
-from qkms.programs.folders import held_folder
+from qkms.cli.arguments import describe_input
+from qkms.cli.exits import ended
+from qkms.fs.atomic import stamp
+from qkms.fs.lock import held_folder
 from qkms_qkd.bb84.simulate.command import DESCRIPTION as SIMULATE_DESCRIPTION
 from qkms_qkd.bb84.simulate.command import add_arguments as add_simulate_arguments
 from qkms_qkd.bb84.simulate.command import simulate_command
@@ -81,7 +81,7 @@ A configuration file; its paths are relative to the file:
   length_km = 25.0
   pulse_rate_hz = 1.0e8
   # block_s = 0.2                  # seconds per block of keys
-  # model = "pulses"               # simulate pulses and distil; needs long blocks: see docs/bb84.md
+  # model = "pulses"               # simulate pulses and distil; needs long blocks: see docs/qkd/bb84.md
   # peer_identity = "spiffe://qkms.dev/kme/kme-2"
 
   # [[quotas]]                     # optional; without it, SAE pairs that compete for a link share its keys equally

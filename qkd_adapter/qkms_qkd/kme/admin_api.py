@@ -14,7 +14,7 @@ import structlog
 from aiohttp import web
 from msgspec.structs import asdict
 
-from qkms_qkd.identity import principal
+from qkms_qkd.http.identity import principal
 from qkms_qkd.kme.channel import ChannelError, NotGreetedError
 from qkms_qkd.kme.direct_keys import DirectKeys
 from qkms_qkd.kme.fault_switches import FaultSwitches

@@ -23,7 +23,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from qkms_qkd import secret_sqlite
-from qkms_qkd.seal import Seal
+from qkms_qkd.key_wrap import Seal
 
 DATABASE_NAME = "kme.sqlite"
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from qkms_qkd.identity import PeerCertificate, principal, sae_id
+from qkms_qkd.http.identity import PeerCertificate, principal, sae_id
 from qkms_qkd.kme.channel_messages import Assign
 from qkms_qkd.kme.direct_keys import DirectKeys
 from qkms_qkd.kme.pool import KeyNotFoundError

@@ -11,7 +11,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from qkms_qkd.identity import alternative_name
+from qkms_qkd.http.identity import alternative_name
 from qkms_qkd.kme.channel import NOT_GREETED, ChannelError, NotGreetedError, Nothing
 from qkms_qkd.kme.channel_messages import Assign, Discard, Hello, Offer
 from qkms_qkd.kme.delivery import Delivery

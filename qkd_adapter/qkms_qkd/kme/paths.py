@@ -9,7 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import asdict, replace
 
-from qkms.programs.paths import configured_path
+from qkms.fs.paths import configured_path
 from qkms_qkd.kme.database import DATABASE_NAME
 from qkms_qkd.kme.settings import Settings, TlsSection
 from qkms_qkd.kme.toml_files import SettingsError

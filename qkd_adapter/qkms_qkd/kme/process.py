@@ -16,8 +16,10 @@ from aiohttp.typedefs import Middleware
 
 from qkms.addresses import split_address
 from qkms.tls import server_context
-from qkms.tls_adapter import AdaptedContext
-from qkms.tls_reload import Reloader
+from qkms.tls.adapter import AdaptedContext
+from qkms.tls.reload import Reloader
+from qkms_qkd.http.tls import build_client_context, require_identity
+from qkms_qkd.key_wrap import load_seal
 from qkms_qkd.kme.admin_api import AdminApi
 from qkms_qkd.kme.channel import MAX_MESSAGE_BYTES, Channel
 from qkms_qkd.kme.database import Database
@@ -36,11 +38,9 @@ from qkms_qkd.kme.settings import Settings
 from qkms_qkd.kme.sharing import Sharing
 from qkms_qkd.kme.uncollected_keys import UncollectedKeys
 from qkms_qkd.kme.worker import Worker
-from qkms_qkd.seal import load_seal
 from qkms_qkd.serving.sae_api import ETSI014
 from qkms_qkd.serving.skip_api import SKIP
 from qkms_qkd.serving.web import add_routes, listen, plain_errors
-from qkms_qkd.tls import build_client_context, require_identity
 
 if TYPE_CHECKING:
     from qkms_qkd.kme.network.relaying import Relaying

@@ -13,13 +13,13 @@ from typing import Literal
 import msgspec
 
 from qkms.addresses import split_address
-from qkms.programs.paths import configured_path
+from qkms.fs.paths import configured_path
 from qkms_qkd.admission import MAX_QBER
-from qkms_qkd.identity import SaeIdentity
+from qkms_qkd.http.identity import SaeIdentity
+from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.kme.network.section import NetworkSection, network_problems
 from qkms_qkd.kme.quotas import QuotaSection, quota_problems
 from qkms_qkd.kme.toml_files import SettingsError, decoded_toml, read_bytes
-from qkms_qkd.tls import TlsFiles
 
 DEFAULT_TRUST_DOMAIN = "qkms.dev"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}\Z")

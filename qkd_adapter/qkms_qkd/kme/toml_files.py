@@ -6,8 +6,8 @@ from typing import TypeVar
 
 import msgspec
 
-from qkms.programs.arguments import describe_input, read_input
-from qkms.programs.saved_text import plain
+from qkms.cli.arguments import describe_input, read_input
+from qkms.fs.text import plain
 
 _Form = TypeVar("_Form", bound=msgspec.Struct)
 _WHERE = re.compile(r"(?P<what>.*?)(?: - at `(?P<where>[^`]*)`)?\Z", re.DOTALL)

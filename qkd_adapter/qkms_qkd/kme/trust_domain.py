@@ -6,8 +6,8 @@ from pathlib import Path
 from cryptography import x509
 from msgspec.structs import replace
 
-from qkms.certificates import UNREADABLE
-from qkms.programs.pem import read_pem
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.pem import read_pem
 from qkms_qkd.kme.paths import Warn
 from qkms_qkd.kme.settings import DEFAULT_TRUST_DOMAIN, Settings
 

@@ -3,7 +3,7 @@
 import argparse
 import sys
 
-from qkms.programs.arguments import STREAM, describe_input
+from qkms.cli.arguments import STREAM, describe_input
 from qkms_qkd.kme.toml_files import SettingsError
 
 DESCRIPTION = """\
@@ -31,7 +31,7 @@ A plan:
   sites = ["berlin", "munich"]
   keys_per_minute = 1.0
 
-docs/planning.md has all fields, and the models behind the rates."""
+docs/qkd/planning.md has all fields, and the models behind the rates."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -127,7 +127,7 @@ class TwinField(_Device, frozen=True, kw_only=True, tag="twin-field"):
 class Repeater(_Device, frozen=True, kw_only=True, tag="repeater"):
     """Stations with quantum memories that swap entanglement; they need not be trusted.
 
-    The defaults are an assumption about hardware that does not exist yet, `docs/planning.md` has others.
+    The defaults are an assumption about hardware that does not exist yet, `docs/qkd/planning.md` has others.
     """
 
     coupling: float = 0.5

@@ -18,9 +18,9 @@ from dataclasses import dataclass, replace
 
 import structlog
 
-from qkms_qkd.draw_policy import Oversight
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import Link, LinkStatus, QkdKey
+from qkms_qkd.links.draw_policy import Oversight
 from qkms_qkd.prefetch.rows import Place
 from qkms_qkd.prefetch.store import PrefetchError, PrefetchStore
 

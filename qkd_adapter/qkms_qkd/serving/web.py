@@ -16,7 +16,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from qkms_qkd.identity import PeerCertificate, principal
+from qkms_qkd.http.identity import PeerCertificate, principal
 from qkms_qkd.serving import messages
 from qkms_qkd.serving.api import Api
 from qkms_qkd.serving.messages import Request, Response, Route

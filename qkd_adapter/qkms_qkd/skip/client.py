@@ -13,11 +13,11 @@ from pathlib import Path
 from urllib.parse import quote
 
 from qkms_qkd.errors import LinkError
-from qkms_qkd.http_client import KmeHttpClient
+from qkms_qkd.http.client import KmeHttpClient
+from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.link import LinkStatus, QkdKey
 from qkms_qkd.skip.messages import DEFAULT_BITS
 from qkms_qkd.skip.reading import read_key, read_new_key, read_status
-from qkms_qkd.tls import TlsFiles
 
 
 class SkipLink:

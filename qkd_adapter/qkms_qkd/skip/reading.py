@@ -10,7 +10,7 @@ from fnmatch import fnmatchcase
 import msgspec
 
 from qkms_qkd.errors import LinkError, LinkErrorCode
-from qkms_qkd.http_answers import HttpAnswer, check_key_id, decoded
+from qkms_qkd.http.responses import HttpAnswer, check_key_id, decoded
 from qkms_qkd.link import LinkStatus, QkdKey
 
 _STANDARD = "SKIP (draft-cisco-skip-02)"

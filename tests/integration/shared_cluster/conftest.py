@@ -4,7 +4,7 @@ import tomllib
 
 import pytest
 
-from qkms_chaos.cluster.faces import write_faces
+from qkms_dev.cluster.frontends import write_faces
 
 
 @pytest.fixture(scope="module")

@@ -17,8 +17,8 @@ import pytest
 import agents
 import namespaces
 from namespaces import Host, two_hosts
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

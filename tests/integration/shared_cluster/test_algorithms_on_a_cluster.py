@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1.crypto_pb2_grpc import CryptoServiceStub
 from qkms_chaos.canary import search_tree
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 
 pytestmark = pytest.mark.cluster
 

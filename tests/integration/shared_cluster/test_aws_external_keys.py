@@ -8,8 +8,8 @@ import ssl
 import pytest
 
 import signed_by_aws
-from qkms_chaos.cluster.waits import NotYet, wait_for
 from qkms_client import AuditChain
+from qkms_dev.cluster.waits import NotYet, wait_for
 from signed_by_aws import CALLER
 
 pytestmark = pytest.mark.cluster

@@ -11,10 +11,10 @@ from click.testing import CliRunner, Result
 from tests.integration.conftest import MakeWorld
 
 from qkms_chaos.canary import search_tree
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client import Algorithm, Client, QkmsError, load_profile
 from qkms_client.cli.main import main
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

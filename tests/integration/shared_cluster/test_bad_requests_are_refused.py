@@ -18,8 +18,8 @@ from qkms.v1.cluster_pb2_grpc import ClusterServiceStub
 from qkms.v1.crypto_pb2_grpc import CryptoServiceStub
 from qkms.v1.key_pb2_grpc import KeyServiceStub
 from qkms.v1.session_pb2_grpc import SessionServiceStub
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 from refusal import refusal_of
 
 pytestmark = pytest.mark.cluster

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Rule
+from qkms_dev.cluster.waits import patient
 
 pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 PICTURES = os.environ.get("QKMS_PICTURES")

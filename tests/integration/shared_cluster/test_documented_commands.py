@@ -39,14 +39,14 @@ from documented_commands import (
     problem_of,
     unknown_in,
 )
-from qkms.programs.authority import Subject, certificate_request
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
-from qkms_chaos.up import say_how_to_reach
+from qkms.pki.authority import Subject, certificate_request
 from qkms_client.cli.failure import DONE, REFUSED, UNAVAILABLE, USAGE
 from qkms_client.errors import KeyExists
-from qkms_node.founding import Founder, Plan, found
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
+from qkms_dev.up import say_how_to_reach
+from qkms_node.setup.bootstrap import Founder, Plan, found
 
 # By the beginning of the command line; the longest match applies.
 ONLY_PARSED = {
@@ -137,8 +137,8 @@ def checkout(healthy: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 
 
 def network_of_the_page() -> str:
-    """The example of docs/kme.md, completed with the site that it omits."""
-    example = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / "kme.md").read_text(), re.DOTALL)[0]
+    """The example of docs/qkd/simulator.md, completed with the site that it omits."""
+    example = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / "qkd/simulator.md").read_text(), re.DOTALL)[0]
     site = '[[sites]]\nid = "kme-2"\nlisten = "127.0.0.1:9302"\nlink_listen = "127.0.0.1:9402"\nsaes = ["node-2"]'
     return str(example).replace("# ...", site, 1)
 

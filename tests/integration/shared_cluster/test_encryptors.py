@@ -11,23 +11,23 @@ import httpx
 import pytest
 
 from qkms_chaos.checking.history import Recorder
-from qkms_chaos.cluster.northbound import NorthboundProtocol, allow, encryptor_of, identity, northbound_urls
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
 from qkms_chaos.faults.nemesis import Nemesis
+from qkms_chaos.workload.encryptors import NorthboundProtocol, allow, encryptor_of, identity, northbound_urls
 from qkms_chaos.workload.killings import killed, killings
 from qkms_chaos.workload.northbound import northbound_once
 from qkms_client import AuditChain, Grade, RateLimit, Rule
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 from qkms_qkd.conformance.command import TABLES
+from qkms_qkd.http.tls import client_context
 from qkms_qkd.kme.__main__ import main as qkms_kme
-from qkms_qkd.tls import client_context
 
 pytestmark = pytest.mark.cluster
 
 A, B, C, D = SAES = ("sae:a", "sae:b", "sae:c", "sae:d")
 NOT_FOUND = "one or more keys specified are not found on KME"
 KEYS = 200
-DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "northbound.md"
+DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "integrations/encryptors.md"
 
 
 @pytest.fixture(scope="module")

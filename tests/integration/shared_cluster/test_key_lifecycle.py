@@ -10,10 +10,10 @@ import grpc
 import pytest
 
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client import errors as e
 from qkms_client.types import KeyVersion, VersionState
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 
 STALENESS = timedelta(seconds=3)
 PERIOD = timedelta(seconds=1)

@@ -11,7 +11,7 @@ import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from pykmip import AttributeFactory, KmipOperationFailure, Name, ProxyKmipClient, SymmetricKey, enums
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.names import KEY_COMPROMISE, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 

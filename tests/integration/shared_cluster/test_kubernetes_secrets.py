@@ -14,15 +14,15 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from other_programs import program
 from qkms.kubernetes import kms_pb2, kms_pb2_grpc
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_client import VersionState
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples" / "kubernetes-secrets"
-PAGE = EXAMPLES.parents[1] / "docs" / "kubernetes.md"
+PAGE = EXAMPLES.parents[1] / "docs" / "integrations/kubernetes.md"
 TOKEN = "a-token-of-this-test-alone"
 PREFIX = b"k8s:enc:kms:v2:qkms:"
 

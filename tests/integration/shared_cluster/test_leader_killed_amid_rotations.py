@@ -6,10 +6,10 @@ from itertools import count
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
 from qkms_client import Client
 from qkms_client.types import Rotation, VersionState
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 
 CLIENTS = 8
 ROTATIONS_EACH = 25

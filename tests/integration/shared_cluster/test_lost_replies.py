@@ -7,11 +7,11 @@ from typing import TypeVar
 
 import pytest
 
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
+from qkms.pki.development import Identity
 from qkms_client import Client, Profile
 from qkms_client.errors import KeyNotFound
-from qkms_node.pki import Identity
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 from wiretap import Wiretap
 
 pytestmark = pytest.mark.cluster

@@ -11,9 +11,9 @@ import pytest
 from qkms.v1 import common_pb2, crypto_pb2, key_pb2
 from qkms.v1.crypto_pb2_grpc import CryptoServiceStub
 from qkms.v1.key_pb2_grpc import KeyServiceStub
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client.types import Role
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 from refusal import NotRefused, refusal_of
 
 pytestmark = pytest.mark.cluster

@@ -15,17 +15,17 @@ import pytest
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from qkms.carrying import BY_PATH
-from qkms.kem import HybridPrivateKey
+from qkms.batchable import BY_PATH
+from qkms.crypto.kem import HybridPrivateKey
+from qkms.pki.development import Identity
 from qkms.v1 import crypto_pb2 as crypto
 from qkms.v1 import key_pb2 as keys
 from qkms.v1 import session_pb2 as sessions
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
 from qkms_client.errors import GrantNotFound, PermissionDenied, QkmsError
-from qkms_client.status import error_of_status
+from qkms_client.transport.status import error_of_status
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 from qkms_node.api.catalog import SERVICES
-from qkms_node.pki import Identity
 from refusal import NotRefused, refusal_of
 
 pytestmark = pytest.mark.cluster

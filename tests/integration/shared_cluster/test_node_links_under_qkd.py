@@ -7,10 +7,10 @@ import pytest
 from click.testing import CliRunner
 from tests.integration.conftest import MakeWorld
 
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client.cli.main import main
 from qkms_client.errors import QkmsError
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

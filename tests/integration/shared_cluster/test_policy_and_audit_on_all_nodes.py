@@ -9,10 +9,11 @@ import pytest
 from qkms.audit import number_of
 from qkms.v1 import common_pb2, crypto_pb2
 from qkms.v1.crypto_pb2_grpc import CryptoServiceStub
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import World
-from qkms_client import AuditChain, AuditVerdict, Rule, audit_export, errors
-from qkms_client.access_types import AuditHeads
+from qkms_client import AuditChain, AuditVerdict, Rule, errors
+from qkms_client.formats import audit_export
+from qkms_client.types.access import AuditHeads
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import World
 from refusal import refusal_of
 
 pytestmark = pytest.mark.cluster

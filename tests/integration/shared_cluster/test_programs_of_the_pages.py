@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 
 pytestmark = pytest.mark.cluster
 DOCS = Path(__file__).resolve().parents[3] / "docs"
@@ -15,7 +15,11 @@ DOCS = Path(__file__).resolve().parents[3] / "docs"
 
 @pytest.mark.parametrize(
     ("page", "printed"),
-    [("vault.md", "dear Alice"), ("aws-kms.md", "'ACTIVE'"), ("kmip.md", "has 32 bytes")],
+    [
+        ("integrations/vault.md", "dear Alice"),
+        ("integrations/xks.md", "'ACTIVE'"),
+        ("integrations/kmip.md", "has 32 bytes"),
+    ],
 )
 def test_the_example_of_a_page_runs(page, printed, faces, healthy, tmp_path):
     example = re.findall(r"```python\n(.*?)```", (DOCS / page).read_text(), re.DOTALL)[0]

@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
-from qkms_chaos.cluster.kme_admin import KmeAdmin
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client.errors import EpochConflict
 from qkms_client.types import Grade, LinkState
+from qkms_dev.cluster.kme_admin import KmeAdmin
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.world import World
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

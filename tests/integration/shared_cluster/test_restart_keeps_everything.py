@@ -6,10 +6,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from tests.integration.test_every_mutation_has_one_effect import at_rest
 
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.cluster.world import World
 from qkms_client import AuditChain
-from qkms_node.ledger.sae_rules import TOMBSTONE_MS
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.world import World
+from qkms_node.ledger.sessions.sae_keys import TOMBSTONE_MS
 
 pytestmark = pytest.mark.cluster
 

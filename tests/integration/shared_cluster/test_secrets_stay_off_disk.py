@@ -5,8 +5,8 @@ from collections.abc import Callable
 import pytest
 
 from qkms_chaos.canary import search_tree
-from qkms_chaos.cluster.world import World
 from qkms_chaos.workload.canaries import make_canaries
+from qkms_dev.cluster.world import World
 
 pytestmark = pytest.mark.cluster
 

@@ -10,16 +10,16 @@ from pathlib import Path
 import grpc
 import pytest
 
+from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms.v1 import cluster_pb2
 from qkms.v1.cluster_pb2_grpc import ClusterServiceStub
-from qkms_chaos.cluster.layout import CLUSTER_ID
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
 from qkms_client import Client, Profile
 from qkms_client.errors import QkmsError, Unavailable
+from qkms_dev.cluster.layout import CLUSTER_ID
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 from qkms_node.consensus.model.messages import Hello
 from qkms_node.consensus.net.frames import frame
-from qkms_node.pki import Authority, Identity, Material
 from refusal import refusal_of
 
 pytestmark = pytest.mark.cluster
@@ -44,7 +44,7 @@ def callers(lasting: World, tmp_path_factory: pytest.TempPathFactory) -> dict[st
     twin_folder.mkdir()
     for name in ("ca.pem", "ca.key"):
         (twin_folder / name).write_bytes((lasting.cluster.layout.pki / name).read_bytes())
-    twin = Authority(twin_folder)
+    twin = DevelopmentPki(twin_folder)
     now = datetime.now(UTC)
     expired = twin.issue(who, not_before=now - timedelta(days=2), not_after=now - timedelta(days=1))
     early = twin.issue(
@@ -55,9 +55,9 @@ def callers(lasting: World, tmp_path_factory: pytest.TempPathFactory) -> dict[st
     ca = ours.certificate_path
     return {
         "without a certificate": Caller(ca, None),
-        "with one of another CA": Caller(ca, Authority(folder / "other").issue(who)),
+        "with one of another CA": Caller(ca, DevelopmentPki(folder / "other").issue(who)),
         "with one of a CA of the same name": Caller(
-            ca, Authority(folder / "namesake", name="qkms development CA").issue(who)
+            ca, DevelopmentPki(folder / "namesake", name="qkms development CA").issue(who)
         ),
         "with an expired one": Caller(ca, expired),
         "with one not yet valid": Caller(ca, early),

@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
-from qkms_chaos.cluster.world import World
 from qkms_client import AsyncClient, Profile, load_profile
+from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.world import World
 
 CALLERS = 48
 CALLS_EACH = 40

@@ -9,8 +9,8 @@ import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from hvac.exceptions import InvalidRequest
 
-from qkms_chaos.cluster.waits import NotYet, wait_for
 from qkms_client.errors import ActivationTooEarly, VersionNotValidated
+from qkms_dev.cluster.waits import NotYet, wait_for
 
 pytestmark = pytest.mark.cluster
 KINDS = ENCRYPTION, SIGNING, HMAC, PUBLIC = "encryption-key", "signing-key", "hmac-key", "public-key"

@@ -1,4 +1,4 @@
-"""Vault's own programs: a server that unseals itself as docs/vault.md shows, and the command line."""
+"""Vault's own programs: a server that unseals itself as docs/integrations/vault.md shows, and the command line."""
 
 import json
 import os
@@ -13,14 +13,14 @@ import pytest
 
 from forwarding import forwarding
 from other_programs import program
-from qkms_chaos.cluster.network import HOST
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
 from qkms_client import Client, Grade, load_profile
+from qkms_dev.cluster.network import HOST
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "vault.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "integrations/vault.md"
 SERVER = """
 disable_mlock = true
 api_addr = "http://{host}:{port}"

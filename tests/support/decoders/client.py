@@ -17,28 +17,18 @@ import session_relay
 from decoders.files import AFTER, END, LEAF, MUTATION, SECOND
 from decoders.proto import AUDIT_KEY, KEY, LINE, SET_ID, SHARES, signed
 from decoders.table import NO_TOML, Decoder, file, folder, text
-from qkms import audit, backup, recovery
+from qkms import audit
+from qkms.crypto import backup, recovery
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
-from qkms_client import (
-    audit_export,
-    backup_file,
-    credentials,
-    decode,
-    decode_access,
-    jwk,
-    names,
-    private_keys,
-    recovery_shares,
-    status,
-)
-from qkms_client.access_types import AuditAnchor, AuditHeads, AuditKey
 from qkms_client.age import files
 from qkms_client.age.plugin import key_of, recipient
 from qkms_client.agent.kubernetes.key_file import read_keys
-from qkms_client.authentication import Authenticator
-from qkms_client.cli import data, keys, lines, rewrap_file, rules, secrets
-from qkms_client.cli.audit import TimeType
+from qkms_client.cli import batch_lines, data, secrets
+from qkms_client.cli.commands import policy_rules, rewrap_file
+from qkms_client.cli.commands.audit import TimeType
+from qkms_client.cli.commands.keys import manage
 from qkms_client.cli.options import ConsistencyType
+from qkms_client.codec import decode, decode_access, names
 from qkms_client.errors import (
     AnswerNotUnderstood,
     BackupInvalid,
@@ -51,7 +41,11 @@ from qkms_client.errors import (
     SessionNotAuthenticated,
 )
 from qkms_client.flows.audit import audit_filter
+from qkms_client.formats import audit_export, backup_file, jwk, private_keys, recovery_shares
 from qkms_client.profile import Profile, load_profile
+from qkms_client.sessions.authentication import Authenticator
+from qkms_client.transport import credentials, status
+from qkms_client.types.access import AuditAnchor, AuditHeads, AuditKey
 
 PRIVATE_P256 = ec.generate_private_key(ec.SECP256R1())
 HEAD = decode.header(common_pb2.ResponseHeader())
@@ -127,7 +121,7 @@ def _answer(kind: type[Message], decoded: Callable[[Any], object]) -> Decoder:
         and field.message_type.full_name in ("google.protobuf.Timestamp", "google.protobuf.Duration")
     ]
     ours = kind.DESCRIPTOR.file in (policy_pb2.DESCRIPTOR, audit_pb2.DESCRIPTOR)
-    module = "qkms_client.decode_access" if ours else "qkms_client.decode"
+    module = "qkms_client.codec.decode_access" if ours else "qkms_client.codec.decode"
     return Decoder(
         f"answer {kind.DESCRIPTOR.name}",
         (module,),
@@ -225,7 +219,7 @@ def _exported(name: str, altered: str, regressions: tuple[bytes, ...]) -> Decode
 
     return Decoder(
         name,
-        ("qkms_client.audit_export",),
+        ("qkms_client.formats.audit_export",),
         file(home / altered, check),
         sample,
         (ExportInvalid,),
@@ -276,17 +270,17 @@ DECODERS = (
     *(
         Decoder(
             f"line of {form.data}s",
-            ("qkms_client.cli.lines",),
-            lambda raw, form=form: lines.parsed(raw, form, {}, b""),
+            ("qkms_client.cli.batch_lines",),
+            lambda raw, form=form: batch_lines.parsed(raw, form, {}, b""),
             b'{"id": 1, "context": {"a": "b"}, "aad": "", "' + form.data.encode() + b'": "eA=="}',
-            (lines.LineInvalid,),
+            (batch_lines.LineInvalid,),
         )
-        for form in (lines.ENCRYPT, lines.DECRYPT)
+        for form in (batch_lines.ENCRYPT, batch_lines.DECRYPT)
     ),
     *(
         Decoder(
             f"file of a private key, {encoding} {format}",
-            ("qkms_client.private_keys",),
+            ("qkms_client.formats.private_keys",),
             private_keys.to_pkcs8,
             PRIVATE_P256.private_bytes(encoding, format, NoEncryption()),
             (PrivateKeyInvalid,),
@@ -297,7 +291,7 @@ DECODERS = (
     *(_answer(kind, decoded) for kind, decoded in ANSWERS),
     Decoder(
         "public key of an answer, as a JWK",
-        ("qkms_client.jwk",),
+        ("qkms_client.formats.jwk",),
         lambda raw: jwk.to_jwk("ECDSA_P256_SHA256", raw, "tokens/1"),
         PRIVATE_P256.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo),
         (AnswerNotUnderstood,),
@@ -314,14 +308,14 @@ DECODERS = (
     ),
     Decoder(
         "refusal of a node",
-        ("qkms_client.status",),
+        ("qkms_client.transport.status",),
         _refused,
         _details().SerializeToString(),
         regressions=(_damaged_detail(),),
     ),
     Decoder(
         "refusal in a batch",
-        ("qkms_client.status",),
+        ("qkms_client.transport.status",),
         lambda raw: status.error_of_status(status_pb2.Status.FromString(raw)),
         _details().SerializeToString(),
         (DecodeError,),
@@ -351,14 +345,14 @@ DECODERS = (
     ),
     Decoder(
         "certificate of a client",
-        ("qkms.programs.pem_pair",),
+        ("qkms.pki.pem_pair",),
         file(CERTIFICATE, lambda: credentials.read(_profile(CERTIFICATE, LEAF.private_key))),
         LEAF.certificate.read_bytes(),
         (ProfileInvalid,),
     ),
     Decoder(
         "private key of a client",
-        ("qkms.programs.pem_pair",),
+        ("qkms.pki.pem_pair",),
         file(PRIVATE_KEY, lambda: credentials.read(_profile(LEAF.certificate, PRIVATE_KEY))),
         LEAF.private_key.read_bytes(),
         (ProfileInvalid,),
@@ -398,14 +392,14 @@ DECODERS = (
     ),
     Decoder(
         "backup file under recovery shares",
-        ("qkms_client.backup_file", "qkms.backup"),
+        ("qkms_client.formats.backup_file", "qkms.crypto.backup"),
         _verified,
         _backup(BACKUP),
         (BackupInvalid, RecoveryFailed),
     ),
     Decoder(
         "header of a backup file",
-        ("qkms_client.backup_file",),
+        ("qkms_client.formats.backup_file",),
         lambda raw: backup_file.read_info(io.BytesIO(raw)),
         _backup(BACKUP),
         (BackupInvalid,),
@@ -418,7 +412,7 @@ DECODERS = (
     Decoder(
         # Without the passphrase, because altered parameters may require gigabytes within their bounds.
         "backup file under a passphrase that is not given",
-        ("qkms_client.backup_file",),
+        ("qkms_client.formats.backup_file",),
         lambda raw: backup_file.open_backup(io.BytesIO(raw), None, ()),
         _backup(UNDER_PASSPHRASE),
         (BackupInvalid, RecoveryFailed),
@@ -426,17 +420,17 @@ DECODERS = (
     ),
     Decoder(
         "recovery shares as they are typed",
-        ("qkms_client.recovery_shares", "qkms_client.cli.secrets"),
+        ("qkms_client.formats.recovery_shares", "qkms_client.cli.secrets"),
         lambda raw: recovery_shares.joined(secrets.shares_of(raw)),
         "\n".join(TEXTS).encode(),
         (RecoveryFailed,),
     ),
     Decoder(
         "rules of a policy",
-        ("qkms_client.cli.rules",),
+        ("qkms_client.cli.commands.policy_rules",),
         file(
             INPUT / "rules.toml",
-            lambda: decode_access.rules_out(rules.rules_of((), (), (), (), (), None, INPUT / "rules.toml")),
+            lambda: decode_access.rules_out(policy_rules.rules_of((), (), (), (), (), None, INPUT / "rules.toml")),
         ),
         RULES,
         (click.UsageError,),
@@ -458,15 +452,15 @@ DECODERS = (
     ),
     Decoder(
         "ciphertexts to rewrap",
-        ("qkms_client.cli.rewrap_file",),
+        ("qkms_client.cli.commands.rewrap_file",),
         file(INPUT / "sealed", lambda: list(rewrap_file.ciphertexts(INPUT / "sealed", 0))),
         b"AAAA\nAAAA\n",
         (click.UsageError,),
     ),
     Decoder(
         "resume token in a file",
-        ("qkms_client.cli.keys",),
-        file(INPUT / "token", lambda: key_pb2.WatchKeysRequest(resume_token=keys.resume_token(INPUT / "token"))),
+        ("qkms_client.cli.commands.keys.manage",),
+        file(INPUT / "token", lambda: key_pb2.WatchKeysRequest(resume_token=manage.resume_token(INPUT / "token"))),
         b"dzEAAAAAAAAABw==\n",
         (click.UsageError,),
         regressions=(b"\xff",),
@@ -488,14 +482,14 @@ DECODERS = (
     ),
     Decoder(
         "session id given to the SDK",
-        ("qkms_client.names",),
+        ("qkms_client.codec.names",),
         text(names.session_id),
         b"sessions/0d782086-1a5f-4d1b-8d5a-0c3a4d1c5b11",
         (ValueError,),
     ),
     Decoder(
         "proof of who the peer of a session is",
-        ("qkms_client.authentication",),
+        ("qkms_client.sessions.authentication",),
         lambda raw: PEER.check(session_relay.PAYMENTS, KEY, raw),
         PEER.prove(KEY),
         (SessionNotAuthenticated,),
@@ -509,7 +503,7 @@ DECODERS = (
     ),
     Decoder(
         "time on the command line",
-        ("qkms_client.cli.audit",),
+        ("qkms_client.cli.commands.audit",),
         text(lambda time: audit_filter("", "", "", "", "", TimeType().convert(time, None, None), None)),
         b"2026-01-31T12:00:00Z",
         (click.UsageError,),

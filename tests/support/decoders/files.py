@@ -12,19 +12,22 @@ from cryptography.hazmat.primitives import hashes, serialization
 from decoders.proto import HEAD, LINE, START
 from decoders.table import NO_TOML, Decoder, file, folder, text
 from qkms import audit
-from qkms.certificates import UNREADABLE
-from qkms.programs import authority, nodes, renewal
-from qkms_client.cli import cert
-from qkms_node import ca, config, csr, join_reading, joining, pki, tls_files
-from qkms_node.access import archived, chain_files
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.pki import authority, development, renewal
+from qkms.tls import node_identity
+from qkms_client.cli.commands import cert
 from qkms_node.api.handlers.audit import record
-from qkms_node.config_fields import ConfigError
+from qkms_node.audit import archive, chain_files
+from qkms_node.config import node
+from qkms_node.config.fields import ConfigError
 from qkms_node.consensus.journal.starts import Starts
-from qkms_node.join_reading import JoinFailed
+from qkms_node.pki import ca, csr, tls_files
 from qkms_node.service.audit import reader as audit_reading
 from qkms_node.service.audit import verifier as audit_verifying
 from qkms_node.service.root_store.seals import keyfile
 from qkms_node.service.root_store.seals.seal import SealError
+from qkms_node.setup import join, join_input
+from qkms_node.setup.join_input import JoinFailed
 from sample_files import NODE_TOML
 
 CALLS = folder("calls")
@@ -66,9 +69,9 @@ def _open_calls() -> None:
 
 
 PKI = folder("pki")
-AUTHORITY = pki.Authority(PKI / "authority")
+AUTHORITY = development.DevelopmentPki(PKI / "authority")
 OFFLINE_CA, SHOWN = authority.Authority.create(PKI / "offline", "CA"), PKI / "shown.pem"
-LEAF = AUTHORITY.issue(pki.Identity("node", "node-1"))
+LEAF = AUTHORITY.issue(development.Identity("node", "node-1"))
 LEAF_DER = x509.load_pem_x509_certificate(LEAF.certificate.read_bytes()).public_bytes(serialization.Encoding.DER)
 CA_PEM = AUTHORITY.certificate_path.read_bytes()
 CA = x509.load_pem_x509_certificate(CA_PEM)
@@ -124,7 +127,7 @@ PENDING = {"request_id": "r", "node_id": "node-4", "csr": "AAAA", "private_key":
 DECODERS = (
     Decoder(
         "audit file of calls as it is read",
-        ("qkms_node.access.chain_files", "qkms_node.service.audit.reader", "qkms_node.service.audit.verifier"),
+        ("qkms_node.audit.chain_files", "qkms_node.service.audit.reader", "qkms_node.service.audit.verifier"),
         file(CALL_FILE, _calls),
         LINE + b"\n" + SECOND + b"\n",
         regressions=(
@@ -137,7 +140,7 @@ DECODERS = (
     ),
     Decoder(
         "audit file of calls as it is opened",
-        ("qkms_node.access.chain_files",),
+        ("qkms_node.audit.chain_files",),
         file(CALL_FILE, _open_calls),
         LINE + b"\n" + SECOND + b"\n",
         (audit.AuditBroken,),
@@ -152,21 +155,21 @@ DECODERS = (
     ),
     Decoder(
         "certificate of the CA",
-        ("qkms_node.ca",),
+        ("qkms_node.pki.ca",),
         file(ALTERED_CA, lambda: _signing(ALTERED_CA, CA_KEY, PASSPHRASE)),
         CA_PEM,
         (ca.CaUnusable,),
     ),
     Decoder(
         "key of the CA",
-        ("qkms_node.ca",),
+        ("qkms_node.pki.ca",),
         file(ALTERED_KEY, lambda: _signing(AUTHORITY.certificate_path, ALTERED_KEY, PASSPHRASE)),
         CA_KEY.read_bytes(),
         (ca.CaUnusable,),
     ),
     Decoder(
         "passphrase of the CA",
-        ("qkms_node.ca",),
+        ("qkms_node.pki.ca",),
         file(ALTERED_PASSPHRASE, lambda: _signing(AUTHORITY.certificate_path, CA_KEY, ALTERED_PASSPHRASE)),
         b"passphrase\n",
         (ca.CaUnusable,),
@@ -174,14 +177,14 @@ DECODERS = (
     ),
     Decoder(
         "certificate to renew",
-        ("qkms.programs.authority",),
+        ("qkms.pki.authority",),
         OFFLINE_CA.renew,
         OFFLINE_CA.issue(authority.Subject("spiffe://example/service/a", "service a", ("a.example",)))[0],
         (authority.AuthorityUnusable,),
     ),
     Decoder(
         "certificate whose renewal may be due",
-        ("qkms.programs.renewal",),
+        ("qkms.pki.renewal",),
         lambda raw: (
             renewal.moves(raw, CA_PEM),
             renewal.issuer(raw, CA_PEM),
@@ -193,7 +196,7 @@ DECODERS = (
     ),
     Decoder(
         "certificate to show",
-        ("qkms_client.cli.cert",),
+        ("qkms_client.cli.commands.cert",),
         file(SHOWN, lambda: cert._row(SHOWN)),
         LEAF.certificate.read_bytes(),
         # An issuer that is not UTF-8.
@@ -201,58 +204,58 @@ DECODERS = (
     ),
     Decoder(
         "certificate of a node",
-        ("qkms_node.tls_files",),
+        ("qkms_node.pki.tls_files",),
         file(CERTIFICATE.certificate, _certificate),
         LEAF.certificate.read_bytes(),
         (tls_files.TlsFilesInvalid,),
     ),
     Decoder(
         "private key of a node",
-        ("qkms_node.tls_files",),
+        ("qkms_node.pki.tls_files",),
         file(PRIVATE_KEY.private_key, lambda: tls_files.read(PRIVATE_KEY)),
         LEAF.private_key.read_bytes(),
         (tls_files.TlsFilesInvalid,),
     ),
     Decoder(
         "certificate of a renewal that a crash left",
-        ("qkms_node.tls_files",),
+        ("qkms_node.pki.tls_files",),
         file(RENEWED.certificate.with_name("node.pem" + tls_files.ASIDE), _settle),
         LEAF.certificate.read_bytes(),
     ),
     Decoder(
         "names of a certificate",
-        ("qkms_node.csr",),
+        ("qkms_node.pki.csr",),
         csr.hosts_of,
         LEAF.certificate.read_bytes(),
         (csr.CsrRefused,),
     ),
     Decoder(
         "join token",
-        ("qkms_node.join_reading",),
-        text(join_reading.parse_token),
+        ("qkms_node.setup.join_input",),
+        text(join_input.parse_token),
         b"node-4." + b"A" * 43,
         (JoinFailed,),
     ),
     Decoder(
         "CA that a server shows",
-        ("qkms_node.join_reading",),
-        lambda raw: join_reading.trusted_ca("h:1", [LEAF_DER, raw], FINGERPRINT),
+        ("qkms_node.setup.join_input",),
+        lambda raw: join_input.trusted_ca("h:1", [LEAF_DER, raw], FINGERPRINT),
         CA_DER,
         (JoinFailed,),
     ),
     Decoder(
         "leaf that a server shows",
-        ("qkms_node.join_reading",),
-        lambda raw: join_reading.trusted_ca("h:1", [raw, CA_DER], FINGERPRINT),
+        ("qkms_node.setup.join_input",),
+        lambda raw: join_input.trusted_ca("h:1", [raw, CA_DER], FINGERPRINT),
         LEAF_DER,
         (JoinFailed,),
     ),
     Decoder(
         "certificate that a server shows before a call",
-        ("qkms.programs.nodes",),
-        lambda raw: nodes.require_node("h:1", raw),
+        ("qkms.tls.node_identity",),
+        lambda raw: node_identity.require_node("h:1", raw),
         LEAF_DER,
-        (nodes.NotANode,),
+        (node_identity.NotANode,),
     ),
     Decoder(
         "starts of a member",
@@ -262,39 +265,39 @@ DECODERS = (
     ),
     Decoder(
         "certificate that a joining node is given",
-        ("qkms_node.join_reading",),
-        lambda raw: join_reading.issued("h:1", raw, CA_PEM),
+        ("qkms_node.setup.join_input",),
+        lambda raw: join_input.issued("h:1", raw, CA_PEM),
         LEAF_DER,
         (JoinFailed,),
     ),
     Decoder(
         "configuration that a joining node is given",
-        ("qkms_node.join_reading",),
-        text(lambda shared: join_reading.shared_sections("h:1", shared, "node-1")),
+        ("qkms_node.setup.join_input",),
+        text(lambda shared: join_input.shared_sections("h:1", shared, "node-1")),
         NODE_TOML.encode(),
         (JoinFailed,),
         regressions=(*NO_TOML, b"", b"cluster = 1", b"[cluster]\nmembers = [1]"),
     ),
     Decoder(
         "request of a joining node",
-        ("qkms_node.joining",),
-        file(JOIN / "join.json", lambda: joining.read_pending(JOIN / "join.json")),
+        ("qkms_node.setup.join",),
+        file(JOIN / "join.json", lambda: join.read_pending(JOIN / "join.json")),
         json.dumps(PENDING).encode(),
         (JoinFailed,),
         regressions=(b'{"a":' * 100_000, b'{"\xff":1}'),
     ),
     Decoder(
         "configuration in the way of a joining node",
-        ("qkms_node.joining",),
-        file(JOIN / "node.toml", lambda: joining.check_folder(JOIN / "node.toml", "node-1")),
+        ("qkms_node.setup.join",),
+        file(JOIN / "node.toml", lambda: join.check_folder(JOIN / "node.toml", "node-1")),
         NODE,
         (JoinFailed,),
         regressions=NO_TOML,
     ),
     Decoder(
         "node configuration",
-        ("qkms_node.config",),
-        file(CONFIGURED / "node.toml", lambda: config.load(CONFIGURED / "node.toml")),
+        ("qkms_node.config.node",),
+        file(CONFIGURED / "node.toml", lambda: node.load(CONFIGURED / "node.toml")),
         NODE,
         (ConfigError,),
         regressions=(
@@ -313,8 +316,8 @@ DECODERS = (
     ),
     Decoder(
         "record of the archived calls",
-        ("qkms_node.access.archived",),
-        file(ARCHIVED / archived.RECORD, lambda: archived.chain_start(ARCHIVED, START)),
+        ("qkms_node.audit.archive",),
+        file(ARCHIVED / archive.RECORD, lambda: archive.chain_start(ARCHIVED, START)),
         json.dumps({"length": 7, "head": "ab" * 32}).encode(),
         regressions=(b"[" * 100_000,),
     ),

@@ -6,8 +6,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from decoders.proto import RSA_KEY
 from decoders.table import NO_TOML, Decoder, file, folder
-from qkms_client import cloud_imports
 from qkms_client.errors import InvalidField
+from qkms_client.formats import cloud_imports
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip import labels, ttlv
 from qkms_node.frontends.vault import api as vault_api
@@ -101,7 +101,7 @@ DECODERS = (
     ),
     Decoder(
         "wrapping key of a cloud",
-        ("qkms_client.cloud_imports",),
+        ("qkms_client.formats.cloud_imports",),
         lambda raw: cloud_imports.wrap_for(cloud_imports.Cloud.AWS, raw, bytes(32)),
         RSA_KEY.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo),
         (InvalidField,),

@@ -7,10 +7,10 @@ import msgspec
 
 from decoders.table import NO_TOML, Decoder, file, folder, text
 from qkms_chaos.checking import audit, history
-from qkms_chaos.cluster import layout
 from qkms_chaos.faults import random_faults, schedule
 from qkms_chaos.scenarios import saved
-from qkms_qkd import identity, seal
+from qkms_dev.cluster import layout
+from qkms_qkd import key_wrap
 from qkms_qkd.bb84.distillation.errors import BlockDiscarded
 from qkms_qkd.bb84.distillation.messages import Parities
 from qkms_qkd.bb84.distillation.messages import decode as bb84_decode
@@ -20,7 +20,8 @@ from qkms_qkd.conformance.runner import DeviationError
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014 import reading
 from qkms_qkd.etsi014.messages import KeyIds, KeyRequest
-from qkms_qkd.http_answers import HttpAnswer
+from qkms_qkd.http import identity
+from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.keyfiles import reading as key_files
 from qkms_qkd.kme.channel_messages import Assign, AssignAnswer, Discard, Hello, HelloAnswer, LinkReport, Offer
 from qkms_qkd.kme.faults import Faults, KmeFaults
@@ -160,7 +161,7 @@ DECODERS = (
     ),
     Decoder(
         "SKIP key",
-        ("qkms_qkd.skip.reading", "qkms_qkd.http_answers"),
+        ("qkms_qkd.skip.reading", "qkms_qkd.http.responses"),
         lambda raw: skip_reading.read_key("kme", _answer(raw), "ab" * 16, 256),
         json.dumps({"keyId": "ab" * 16, "key": "cd" * 32}).encode(),
         (LinkError,),
@@ -168,7 +169,7 @@ DECODERS = (
     ),
     Decoder(
         "SKIP capabilities",
-        ("qkms_qkd.skip.reading", "qkms_qkd.http_answers"),
+        ("qkms_qkd.skip.reading", "qkms_qkd.http.responses"),
         lambda raw: skip_reading.read_status("kme", "node-2", 256, _answer(raw)),
         b'{"entropy": true, "key": true, "algorithm": "QKD", "localSystemID": "n", "remoteSystemID": ["node-*"]}',
         (LinkError,),
@@ -200,7 +201,7 @@ DECODERS = (
     *(_body(form, sample) for form, sample in BODIES.items()),
     Decoder(
         "SPIFFE name of a caller of a KME",
-        ("qkms_qkd.identity",),
+        ("qkms_qkd.http.identity",),
         text(lambda uri: identity.principal({"subjectAltName": (("URI", uri),)})),
         b"spiffe://qkms.dev/node/node-1",
     ),
@@ -230,17 +231,17 @@ DECODERS = (
     ),
     Decoder(
         "sealed key of a KME",
-        ("qkms_qkd.seal",),
-        lambda raw: seal.Seal(bytes(32)).open(raw, b"context"),
-        seal.Seal(bytes(32)).seal(b"key", b"context"),
-        (seal.SealError,),
+        ("qkms_qkd.key_wrap",),
+        lambda raw: key_wrap.Seal(bytes(32)).open(raw, b"context"),
+        key_wrap.Seal(bytes(32)).seal(b"key", b"context"),
+        (key_wrap.SealError,),
     ),
     Decoder(
         "seal key of a KME",
-        ("qkms_qkd.seal",),
-        file(KEY_FILE, lambda: seal.load_seal(KEY_FILE)),
+        ("qkms_qkd.key_wrap",),
+        file(KEY_FILE, lambda: key_wrap.load_seal(KEY_FILE)),
         bytes(range(32)),
-        (seal.SealError,),
+        (key_wrap.SealError,),
     ),
     Decoder(
         "schedule of faults",
@@ -275,7 +276,7 @@ DECODERS = (
     ),
     Decoder(
         "record of a cluster",
-        ("qkms_chaos.cluster.layout",),
+        ("qkms_dev.cluster.layout",),
         file(HOME / "cluster.toml", lambda: layout.read_layout(HOME, HOME / "cluster.toml")),
         b'services = ["a"]\nspares = 0\n[[sites]]\n'
         + "\n".join(

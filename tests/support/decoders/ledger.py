@@ -2,7 +2,7 @@
 
 from decoders.table import Decoder, file, folder
 from ledger_world import seeded
-from qkms import backup
+from qkms.crypto import backup
 from qkms.errors import BackupRejected
 from qkms_node.consensus.journal import records as journal_records
 from qkms_node.consensus.journal.listing import list_journal
@@ -13,8 +13,9 @@ from qkms_node.consensus.net.frames import FrameReader, FrameRejected, frame
 from qkms_node.consensus.net.sealed_frames import Opening, Sealing
 from qkms_node.keys.node_link import LinkCipher
 from qkms_node.keys.secret import QkdSecret
-from qkms_node.ledger import commands, snapshot
+from qkms_node.ledger import commands
 from qkms_node.ledger.state import State
+from qkms_node.ledger.store import snapshot
 
 
 def _restored(raw: bytes) -> State:
@@ -84,7 +85,7 @@ DECODERS = (
     ),
     Decoder(
         "ledger snapshot",
-        ("qkms_node.ledger.snapshot", "qkms_node.ledger.tables"),
+        ("qkms_node.ledger.store.snapshot", "qkms_node.ledger.store.tables"),
         _restored,
         _snapshot(),
         (snapshot.SnapshotRejected, BackupRejected),

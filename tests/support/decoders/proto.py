@@ -10,7 +10,10 @@ from cryptography.hazmat.primitives.keywrap import aes_key_wrap_with_padding
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from decoders.table import Decoder, text
-from qkms import audit, backup, hybrid, kem, passphrase, recovery, sealed, session, wrapping
+from qkms import audit
+from qkms.crypto import backup, hybrid, hybrid_encryption, kem, passphrase, recovery, session, wrapping
+from qkms.crypto.kem import HybridPrivateKey
+from qkms.crypto.wrapping import Method, WrappingPrivateKey, WrappingRejected
 from qkms.errors import (
     BackupRejected,
     InvalidInput,
@@ -19,12 +22,10 @@ from qkms.errors import (
     SessionRejected,
     SharesRejected,
 )
-from qkms.kem import HybridPrivateKey
-from qkms.wrapping import Method, WrappingPrivateKey, WrappingRejected
 
 KEY = bytes(range(32))
 PRIVATE = HybridPrivateKey.from_bytes(bytes(range(96)))
-PURPOSE: sealed.Purpose = ("fuzz",)
+PURPOSE: hybrid_encryption.Purpose = ("fuzz",)
 WRAPPED_FOR = "keys/payments/imports/1"
 BEFORE = backup.preamble(b"header")
 
@@ -109,36 +110,38 @@ SESSION_KEYS = session.SessionKeys(KEY, KEY, KEY, KEY)
 DECODERS = (
     Decoder(
         "sealed to a key",
-        ("qkms.sealed", "qkms.kem"),
-        lambda raw: sealed.open_sealed_to(PRIVATE, raw, PURPOSE),
-        sealed.seal_to(PRIVATE.public, b"payload", PURPOSE),
+        ("qkms.crypto.hybrid_encryption", "qkms.crypto.kem"),
+        lambda raw: hybrid_encryption.open_sealed_to(PRIVATE, raw, PURPOSE),
+        hybrid_encryption.seal_to(PRIVATE.public, b"payload", PURPOSE),
         (SealedRejected,),
     ),
     Decoder(
         "private key of both algorithms",
-        ("qkms.kem",),
+        ("qkms.crypto.kem",),
         HybridPrivateKey.from_bytes,
         bytes(96),
         (KemRejected,),
     ),
     Decoder(
         "X25519MLKEM768 public key",
-        ("qkms.hybrid",),
+        ("qkms.crypto.hybrid",),
         hybrid.hybrid_encapsulate,
         hybrid.hybrid_public_bytes(PRIVATE.public),
         (KemRejected,),
     ),
     Decoder(
         "X25519MLKEM768 ciphertext",
-        ("qkms.hybrid",),
+        ("qkms.crypto.hybrid",),
         lambda raw: hybrid.hybrid_decapsulate(PRIVATE, raw),
         hybrid.hybrid_encapsulate(hybrid.hybrid_public_bytes(PRIVATE.public))[0],
         (KemRejected,),
     ),
-    Decoder("backup preamble", ("qkms.backup",), backup.read_preamble, backup.preamble(b"{}"), (BackupRejected,)),
+    Decoder(
+        "backup preamble", ("qkms.crypto.backup",), backup.read_preamble, backup.preamble(b"{}"), (BackupRejected,)
+    ),
     Decoder(
         "backup stream",
-        ("qkms.backup",),
+        ("qkms.crypto.backup",),
         lambda raw: list(_stream(raw)),
         BEFORE + b"".join(CHUNKS),
         (BackupRejected,),
@@ -155,35 +158,35 @@ DECODERS = (
     ),
     Decoder(
         "passphrase parameters",
-        ("qkms.passphrase",),
+        ("qkms.crypto.passphrase",),
         passphrase.Argon2Parameters.decode,
         passphrase.Argon2Parameters(bytes(16), 65_536, 3, 4).encode(),
         (InvalidInput,),
     ),
     Decoder(
         "recovery share",
-        ("qkms.recovery",),
+        ("qkms.crypto.recovery",),
         text(recovery.read_share),
         recovery.share_text(recovery.RecoveryShare("ab" * recovery.SET_ID_BYTES, 2, 1, bytes(48))).encode(),
         (SharesRejected,),
     ),
     Decoder(
         "recovery shares joined",
-        ("qkms.recovery", "qkms.shamir"),
+        ("qkms.crypto.recovery", "qkms.crypto.shamir"),
         _joined,
         SHARES[0].data + SHARES[1].data,
         (SharesRejected, InvalidInput),
     ),
     Decoder(
         "import material under RSA-OAEP",
-        ("qkms.wrapping",),
+        ("qkms.crypto.wrapping",),
         lambda raw: RSA.unwrap(raw, WRAPPED_FOR),
         RSA_KEY.public_key().encrypt(bytes(32), padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)),
         (WrappingRejected,),
     ),
     Decoder(
         "import material under RSA-OAEP and AES-KWP",
-        ("qkms.wrapping",),
+        ("qkms.crypto.wrapping",),
         lambda raw: RSA_AES.unwrap(raw, WRAPPED_FOR),
         RSA_KEY.public_key().encrypt(KEY, padding.OAEP(padding.MGF1(SHA256()), SHA256(), None))
         + aes_key_wrap_with_padding(KEY, b"material of any length"),
@@ -194,14 +197,14 @@ DECODERS = (
     ),
     Decoder(
         "import material under ML-KEM-768",
-        ("qkms.wrapping",),
+        ("qkms.crypto.wrapping",),
         lambda raw: MLKEM.unwrap(raw, WRAPPED_FOR),
         wrapping.wrap(Method.MLKEM768_AES_KWP, MLKEM.public, bytes(32), WRAPPED_FOR),
         (WrappingRejected,),
     ),
     Decoder(
         "RSA key to wrap to",
-        ("qkms.wrapping",),
+        ("qkms.crypto.wrapping",),
         lambda raw: wrapping.wrap(Method.RSA_OAEP_SHA256, raw, bytes(32), WRAPPED_FOR),
         RSA_PUBLIC,
         (WrappingRejected,),
@@ -210,21 +213,21 @@ DECODERS = (
     ),
     Decoder(
         "ML-KEM-768 key to wrap to",
-        ("qkms.wrapping",),
+        ("qkms.crypto.wrapping",),
         lambda raw: wrapping.wrap(Method.MLKEM768_AES_KWP, raw, bytes(32), WRAPPED_FOR),
         MLKEM.public,
         (WrappingRejected,),
     ),
     Decoder(
         "ML-KEM-768 key to unwrap with",
-        ("qkms.wrapping",),
+        ("qkms.crypto.wrapping",),
         lambda raw: WrappingPrivateKey.from_bytes(Method.MLKEM768_AES_KWP, raw),
         MLKEM.to_bytes(),
         (WrappingRejected,),
     ),
     Decoder(
         "RSA key to unwrap with",
-        ("qkms.wrapping",),
+        ("qkms.crypto.wrapping",),
         lambda raw: WrappingPrivateKey.from_bytes(Method.RSA_OAEP_SHA256, raw),
         RSA.to_bytes(),
         (WrappingRejected,),
@@ -232,21 +235,21 @@ DECODERS = (
     ),
     Decoder(
         "session offer",
-        ("qkms.session", "qkms.kem"),
+        ("qkms.crypto.session", "qkms.crypto.kem"),
         _offered,
         PRIVATE.public.mlkem + PRIVATE.public.x25519 + KEY,
         (KemRejected, SessionRejected),
     ),
     Decoder(
         "session answer",
-        ("qkms.session", "qkms.kem"),
+        ("qkms.crypto.session", "qkms.crypto.kem"),
         _answered,
         ANSWER.ciphertext.mlkem + ANSWER.ciphertext.x25519 + ANSWER.nonce,
         (KemRejected, SessionRejected),
     ),
     Decoder(
         "session tag",
-        ("qkms.session",),
+        ("qkms.crypto.session",),
         lambda raw: session.check_tag(SESSION_KEYS, session.Party.INITIATOR, KEY, raw),
         session.confirm_tag(SESSION_KEYS, session.Party.INITIATOR, KEY),
         (SessionRejected,),

@@ -11,20 +11,19 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from decoders.proto import KEY, MLKEM, PRIVATE, RSA_KEY
 from decoders.table import Decoder, text
-from qkms import passphrase
-from qkms.ciphertext import Cipher
+from qkms.crypto import passphrase
+from qkms.crypto.ciphertext import Cipher
+from qkms.crypto.kem import HybridCiphertext
+from qkms.crypto.wrapping import Method
 from qkms.errors import BackupRejected, CiphertextMalformed, CiphertextRejected, InvalidInput, KemRejected
-from qkms.kem import HybridCiphertext
-from qkms.programs.authority import Subject
-from qkms.programs.passphrases import (
+from qkms.fs.passphrases import (
     list_unseal_attempts,
 )
-from qkms.programs.signing_requests import RequestRefused, read_request
+from qkms.pki.authority import Subject
+from qkms.pki.signing_requests import RequestRefused, read_request
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, key_pb2
-from qkms.wrapping import Method
 from qkms_client.errors import PrivateKeyInvalid
-from qkms_client.key_material import Format, decode_material
-from qkms_node import csr
+from qkms_client.formats.key_material import Format, decode_material
 from qkms_node.access import identity
 from qkms_node.api.convert import fields, key_fields, paging
 from qkms_node.api.handlers import audit as audit_servicer
@@ -32,6 +31,7 @@ from qkms_node.consensus.net import identity as member_identity
 from qkms_node.errors import QkmsError
 from qkms_node.keys import errors, importing, local, root_envelope, secret
 from qkms_node.keys.algorithms import ALGORITHMS
+from qkms_node.pki import csr
 from qkms_node.service.cluster import restore as restoring
 from qkms_node.service.keys import watch as watching
 from qkms_node.service.qkd.monitoring import history_file
@@ -69,7 +69,7 @@ DECODERS = (
     ),
     Decoder(
         "ciphertext",
-        ("qkms.ciphertext",),
+        ("qkms.crypto.ciphertext",),
         lambda raw: Cipher(KEY).open(raw, b"aad"),
         Cipher(KEY).seal(1, b"plaintext", b"aad", bytes(24)),
         (CiphertextMalformed, CiphertextRejected),
@@ -97,7 +97,7 @@ DECODERS = (
     ),
     Decoder(
         "secret of a seal",
-        ("qkms.programs.passphrases",),
+        ("qkms.fs.passphrases",),
         lambda raw: [list_unseal_attempts(raw, stored_passphrase=stored) for stored in (True, False)],
         b"secret\n",
         (InvalidInput,),
@@ -158,14 +158,14 @@ DECODERS = (
     ),
     Decoder(
         "certificate request",
-        ("qkms_node.csr",),
+        ("qkms_node.pki.csr",),
         lambda raw: csr.check_csr(raw, "t", "n", ()),
         csr.make_csr("t", "n")[1],
         (csr.CsrRefused,),
     ),
     Decoder(
         "certificate request of another tool",
-        ("qkms.programs.signing_requests",),
+        ("qkms.pki.signing_requests",),
         lambda raw: read_request(raw, Subject("spiffe://t/service/s", "s")),
         csr.make_csr("t", "n")[1],
         (RequestRefused,),

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from qkms.backup import (
+from qkms.crypto.backup import (
     CHUNK_BYTES,
     TAG_BYTES,
     ChunkOpener,
@@ -14,8 +14,8 @@ from qkms.backup import (
     read_preamble,
     seal_chunks,
 )
+from qkms.crypto.passphrase import Argon2Parameters, passphrase_keys
 from qkms.errors import BackupRejected, InvalidInput, PassphraseRejected
-from qkms.passphrase import Argon2Parameters, passphrase_keys
 
 KEY = bytes(range(32))
 BEFORE = preamble(b"header")

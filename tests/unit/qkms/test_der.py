@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms import der
+from qkms.crypto import der
 from qkms.errors import InvalidInput
 
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from qkms.crypto.hkdf import Expander, expand, expand_into, extract
 from qkms.errors import InvalidInput
-from qkms.hkdf import Expander, expand, expand_into, extract
 
 
 def rfc_5869() -> list[dict[str, str]]:

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pqcrypto.kem import ml_kem_768
 
-from qkms.hybrid import hybrid_encapsulate, hybrid_public_bytes
-from qkms.kem import HybridCiphertext, HybridPrivateKey, HybridPublicKey, KemRejected, encapsulate
+from qkms.crypto.hybrid import hybrid_encapsulate, hybrid_public_bytes
+from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey, HybridPublicKey, KemRejected, encapsulate
 
 PRIVATE = HybridPrivateKey.from_bytes(bytes(range(96)))
 BASE_POINT = (9).to_bytes(32, "little")

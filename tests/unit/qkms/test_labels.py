@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms import labels
+from qkms.crypto import labels
 from qkms.errors import InvalidInput
 
 LABELS = {name: value for name, value in vars(labels).items() if isinstance(value, bytes) and name.isupper()}

@@ -6,9 +6,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-FOLDERS = ROOT / "proto" / "qkms", ROOT / "node" / "qkms_node" / "keys"
-TRANSPORT = {"tls", "tls_adapter", "tls_reload"}
-MODULES = sorted(path for folder in FOLDERS for path in folder.glob("*.py") if path.stem not in TRANSPORT)
+FOLDERS = ROOT / "proto" / "qkms", ROOT / "proto" / "qkms" / "crypto", ROOT / "node" / "qkms_node" / "keys"
+MODULES = sorted(path for folder in FOLDERS for path in folder.glob("*.py") if path.stem != "aliases")
 ALLOWED = {
     "abc",
     "base64",
@@ -59,7 +58,7 @@ def test_only_known_modules_let_libraries_generate_randomness() -> None:
         if getattr(node, "attr", None) in DRAWS or getattr(node, "id", None) == "generate_private_key"
     }
     keys = {f"node/qkms_node/keys/{name}.py" for name in ("kem", "rsa", "signing", "slh_dsa")}
-    assert drawing == keys | {"proto/qkms/kem.py", "proto/qkms/wrapping.py"}
+    assert drawing == keys | {"proto/qkms/crypto/kem.py", "proto/qkms/crypto/wrapping.py"}
 
 
 def test_only_the_labels_module_contains_labels() -> None:
@@ -71,4 +70,4 @@ def test_only_the_labels_module_contains_labels() -> None:
         for node in ast.walk(ast.parse(text))
         if isinstance(node, ast.Constant) and isinstance(node.value, bytes) and node.value.startswith(b"qkms/")
     ]
-    assert {path.relative_to(ROOT).as_posix() for path in writing} == {"proto/qkms/labels.py"}
+    assert {path.relative_to(ROOT).as_posix() for path in writing} == {"proto/qkms/crypto/labels.py"}

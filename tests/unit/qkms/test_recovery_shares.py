@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from qkms.errors import InvalidInput, SealedRejected, SharesRejected
-from qkms.recovery import (
+from qkms.crypto.hybrid_encryption import OVERHEAD, open_sealed_to, seal_to
+from qkms.crypto.recovery import (
     SHARED_BYTES,
     RecoveryKey,
     RecoveryShare,
@@ -17,7 +17,7 @@ from qkms.recovery import (
     read_share,
     share_text,
 )
-from qkms.sealed import OVERHEAD, open_sealed_to, seal_to
+from qkms.errors import InvalidInput, SealedRejected, SharesRejected
 
 
 def made(threshold: int = 3, count: int = 5) -> tuple[RecoveryKey, list[RecoveryShare]]:

@@ -12,9 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms.errors import CryptoError, InvalidInput
-from qkms.kem import HybridCiphertext, HybridPrivateKey, HybridPublicKey, SharedSecrets
-from qkms.session import (
+from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey, HybridPublicKey, SharedSecrets
+from qkms.crypto.session import (
     Answer,
     Initiator,
     Offer,
@@ -32,6 +31,7 @@ from qkms.session import (
     signs,
     transcript_hash,
 )
+from qkms.errors import CryptoError, InvalidInput
 
 VECTORS: list[dict[str, Any]] = json.loads((Path(__file__).parents[2] / "vectors" / "session.json").read_text())[
     "cases"

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from qkms.crypto.shamir import _inverse, _product, combine, split
 from qkms.errors import InvalidInput
-from qkms.shamir import _inverse, _product, combine, split
 
 
 def by_schoolbook(a: int, b: int) -> int:

@@ -22,8 +22,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from OpenSSL import SSL
 
 from qkms import tls
-from qkms.programs.pem import PemText
-from qkms.tls_reload import Reloader
+from qkms.fs.pem import PemText
+from qkms.tls.reload import Reloader
 
 HOST = "kme.site.example"
 CA = x509.BasicConstraints(ca=True, path_length=None)
@@ -347,7 +347,7 @@ def test_reloader_keeps_the_previous_files_and_reports_once(tmp_path):
 
 
 def test_reloader_retries_after_a_transient_read_error(tmp_path, monkeypatch):
-    monkeypatch.setattr("qkms.tls_reload.RETRY_S", 0)
+    monkeypatch.setattr("qkms.tls.reload.RETRY_S", 0)
     ca, new, problems = tmp_path / "ca.pem", tmp_path / "new.pem", []
     ca.write_bytes(ROOT.pem.content)
     reloader = Reloader([ca], lambda: tls.client_context([ca]), problems.append)

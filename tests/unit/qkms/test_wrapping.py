@@ -12,10 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pqcrypto.kem import ml_kem_768
 
-from qkms import labels
+from qkms.crypto import labels
+from qkms.crypto.hkdf import expand
+from qkms.crypto.wrapping import Method, WrappingPrivateKey, WrappingRejected, wrap
 from qkms.errors import InvalidInput
-from qkms.hkdf import expand
-from qkms.wrapping import Method, WrappingPrivateKey, WrappingRejected, wrap
 
 PURPOSE = "keys/payments/imports/1"
 

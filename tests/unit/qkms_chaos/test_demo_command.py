@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from qkms_chaos.__main__ import main
-from qkms_chaos.tour import demo
-from qkms_chaos.tour.steps import expect
+from qkms_dev.demo import run as demo
+from qkms_dev.demo.steps import expect
 
 
 class StandIn:
@@ -53,7 +53,7 @@ def run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
     monkeypatch.setattr(demo, "watched", no_world)
     monkeypatch.setattr(demo, "Tour", lambda world, told: world)
     # The durations of long steps are printed; on a busy machine any step may be long.
-    monkeypatch.setattr("qkms_chaos.tour.narrator.FIRST_NOTE_S", 600.0)
+    monkeypatch.setattr("qkms_dev.demo.narrator.FIRST_NOTE_S", 600.0)
 
     def begin(action: Callable[[object], str]) -> Result:
         monkeypatch.setattr(demo, "STEPS", (("count to three", action),))

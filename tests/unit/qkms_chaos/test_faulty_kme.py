@@ -15,10 +15,10 @@ import tomli_w
 from aiohttp import web
 
 import faulty_kme
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.process import Process
-from qkms_chaos.cluster.waits import patient
-from qkms_node.pki import Authority, Identity, Material
+from qkms.pki.development import DevelopmentPki, Identity, Material
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import patient
 
 pytestmark = pytest.mark.cluster
 KEY = bytes(range(32))
@@ -68,7 +68,7 @@ async def honest_kme(kme: Material, port: int) -> AsyncIterator[None]:
 
 @pytest.fixture
 async def faulty(tmp_path: Path) -> AsyncIterator[Faulty]:
-    authority = Authority(tmp_path / "pki")
+    authority = DevelopmentPki(tmp_path / "pki")
     kme, node = authority.issue(Identity("kme", "kme-1")), authority.issue(Identity("node", "node-1"))
     front, back = free_ports(2)
     config = tmp_path / "faulty.toml"

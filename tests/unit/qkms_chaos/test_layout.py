@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from qkms_chaos.cluster import ports
-from qkms_chaos.cluster.config import crypto_address, overlaid, write_all
-from qkms_chaos.cluster.layout import Layout, LayoutError, open_layout, with_free_ports
-from qkms_chaos.cluster.network import Loopback
-from qkms_chaos.cluster.ports import free_ports
-from qkms_node.config import load
-from qkms_node.pki import Authority
+from qkms.pki.development import DevelopmentPki
+from qkms_dev.cluster import ports
+from qkms_dev.cluster.config import crypto_address, overlaid, write_all
+from qkms_dev.cluster.layout import Layout, LayoutError, open_layout, with_free_ports
+from qkms_dev.cluster.network import Loopback
+from qkms_dev.cluster.ports import free_ports
+from qkms_node.config.node import load
 
 
 class Detour(Loopback):
@@ -28,7 +28,7 @@ class Detour(Loopback):
 
 def written(folder: Path, overrides: dict[str, dict[str, object]] | None = None) -> Layout:
     layout = open_layout(folder)
-    write_all(layout, Loopback(layout), Authority(layout.pki), overrides or {})
+    write_all(layout, Loopback(layout), DevelopmentPki(layout.pki), overrides or {})
     return layout
 
 
@@ -95,7 +95,7 @@ def test_profiles_of_operator_and_services_name_every_endpoint(tmp_path: Path) -
 
 def test_a_single_direction_can_be_redirected(tmp_path: Path) -> None:
     layout = open_layout(tmp_path)
-    write_all(layout, Detour(layout), Authority(layout.pki), {})
+    write_all(layout, Detour(layout), DevelopmentPki(layout.pki), {})
     configs = {n: load(layout.config(n)) for n in layout.nodes}
     listener = f"127.0.0.1:{layout.site('node-1').raft_port}"
     assert configs["node-2"].raft.dial["node-1"] == "127.0.0.1:1"
@@ -144,7 +144,7 @@ def own_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 def test_concurrent_processes_never_choose_the_same_port(own_locks: str) -> None:
     mine = range(19_000, 19_300)
     choose = (
-        f"from qkms_chaos.cluster import ports; ports.LOCKS = {own_locks!r}; "
+        f"from qkms_dev.cluster import ports; ports.LOCKS = {own_locks!r}; "
         f"print(*ports.free_ports(80, {mine}), flush=True); input()"
     )
     with subprocess.Popen(

@@ -6,8 +6,8 @@ from collections.abc import Callable
 import pytest
 from rich.console import Console
 
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_chaos.tour.narrator import Narrator
+from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.demo.narrator import Narrator
 
 
 class Page(io.StringIO):
@@ -28,7 +28,7 @@ def narrator(page: Page, *, terminal: bool = False) -> Narrator:
 @pytest.fixture
 def brief(monkeypatch: pytest.MonkeyPatch) -> None:
     """No step counts as long, however busy the machine is."""
-    monkeypatch.setattr("qkms_chaos.tour.narrator.FIRST_NOTE_S", 600.0)
+    monkeypatch.setattr("qkms_dev.demo.narrator.FIRST_NOTE_S", 600.0)
 
 
 @pytest.mark.usefixtures("brief")

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from qkms_chaos.cluster.process import Process, ProcessDied, ProcessHangs
-from qkms_chaos.cluster.waits import NotYet, WaitExpired, wait_for
+from qkms_dev.cluster.process import Process, ProcessDied, ProcessHangs
+from qkms_dev.cluster.waits import NotYet, WaitExpired, wait_for
 
 READY_THEN_IDLE = "import signal, sys; print('ready', flush=True); signal.pause()"
 DEAF_TO_SIGTERM = (
@@ -123,7 +123,7 @@ def _ended(child: Process) -> None:
 DRIVER = """
 import sys, threading, time
 from pathlib import Path
-from qkms_chaos.cluster.process import Process
+from qkms_dev.cluster.process import Process
 child = Process("child", [sys.executable, "-c", "import signal; signal.pause()"], Path(sys.argv[1]))
 thread = threading.Thread(target=child.start)
 thread.start()

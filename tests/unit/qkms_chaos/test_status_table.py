@@ -6,7 +6,6 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from rich.console import Console
 
-from qkms_chaos.status_table import View, key_rate, lines, render
 from qkms_client.types import (
     EpochState,
     Grade,
@@ -18,6 +17,7 @@ from qkms_client.types import (
     Role,
     RootEpoch,
 )
+from qkms_dev.status_table import View, key_rate, lines, render
 
 NODES = ("node-1", "node-2", "node-3")
 

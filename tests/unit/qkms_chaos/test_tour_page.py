@@ -2,8 +2,8 @@
 
 from html.parser import HTMLParser
 
-from qkms_chaos.tour.page import page
-from qkms_chaos.tour.watching import Call, LinkSight, Record, Sight, Step
+from qkms_dev.demo.page import page
+from qkms_dev.demo.watching import Call, LinkSight, Record, Sight, Step
 
 
 class Reader(HTMLParser):

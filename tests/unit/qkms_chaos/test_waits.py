@@ -2,7 +2,7 @@
 
 import pytest
 
-from qkms_chaos.cluster.waits import NotYet, WaitExpired, patient, wait_for
+from qkms_dev.cluster.waits import NotYet, WaitExpired, patient, wait_for
 
 
 def never() -> None:

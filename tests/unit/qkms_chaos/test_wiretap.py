@@ -8,13 +8,13 @@ from pathlib import Path
 import grpc
 import pytest
 
-from qkms_chaos.cluster.waits import NotYet, wait_for
-from qkms_node.pki import Authority, Identity, Material
+from qkms.pki.development import DevelopmentPki, Identity, Material
+from qkms_dev.cluster.waits import NotYet, wait_for
 from wiretap import X25519, X25519MLKEM768, Wiretap, negotiated_group
 
 
 def material(folder: Path) -> Material:
-    return Authority(folder).issue(Identity("node", "node-1"))
+    return DevelopmentPki(folder).issue(Identity("node", "node-1"))
 
 
 def tls_echo(files: Material, highest: ssl.TLSVersion, group: str) -> socket.socket:

@@ -21,11 +21,12 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 from google.protobuf.message import Message
 from google.rpc import error_details_pb2, status_pb2
 
+from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms.v1 import common_pb2
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
-from qkms_client import AsyncClient, Client, Profile, pace
-from qkms_node.pki import Authority, Identity, Material
+from qkms_client import AsyncClient, Client, Profile
+from qkms_client.transport import latency
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
 
 Script: TypeAlias = Callable[[Message, int], Message]
 StreamScript: TypeAlias = Callable[[Message, int], AsyncIterator[Message]]
@@ -175,7 +176,7 @@ class ScriptedCluster:
 
     nodes: dict[str, ScriptedNode]
     servers: dict[str, grpc.aio.Server]
-    authority: Authority
+    authority: DevelopmentPki
 
     @property
     def endpoints(self) -> dict[str, str]:
@@ -233,8 +234,8 @@ async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
     """Three scripted nodes that require client certificates."""
     # On a busy machine, clients would otherwise take a node for one that hangs, and ask another.
     for limit in ("PATIENCE_S", "MUTATION_PATIENCE_S"):
-        monkeypatch.setattr(pace, limit, patient(60))
-    authority = Authority(tmp_path / "pki")
+        monkeypatch.setattr(latency, limit, patient(60))
+    authority = DevelopmentPki(tmp_path / "pki")
     nodes: dict[str, ScriptedNode] = {}
     servers: dict[str, grpc.aio.Server] = {}
     # Not any ports: connections of other programs could take those of a stopped node.

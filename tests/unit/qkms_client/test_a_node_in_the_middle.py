@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 
 from older_ends import OlderEnd
-from qkms.session import TAG_BYTES
+from qkms.crypto.session import TAG_BYTES
 from qkms.v1 import session_pb2 as pb
 from qkms_client import PendingSession
 from qkms_client import errors as e

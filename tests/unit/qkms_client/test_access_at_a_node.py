@@ -14,12 +14,13 @@ import structlog
 from click.testing import CliRunner, Result
 from tests.unit.qkms_client.conftest import Sdk, write_profile
 
-from qkms_chaos.cluster.waits import patient
-from qkms_client import AuditChain, Grade, RateLimit, Rule, audit_export
+from qkms_client import AuditChain, Grade, RateLimit, Rule
 from qkms_client import errors as e
 from qkms_client.cli.main import main
+from qkms_client.formats import audit_export
 from qkms_client.testing import MemoryServer
-from qkms_node import config_sections
+from qkms_dev.cluster.waits import patient
+from qkms_node.config import sections
 
 OPERATOR = "spiffe://qkms.dev/service/operator"
 PAYMENTS = "spiffe://qkms.dev/service/payments"
@@ -28,7 +29,7 @@ REPORT = "spiffe://qkms.dev/service/report"
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[MemoryServer]:
-    operator = config_sections.Rule(principals=(OPERATOR,), actions=("*",))
+    operator = sections.Rule(principals=(OPERATOR,), actions=("*",))
     # The node runs in this process, where the commands' output is captured, so its log must not go there.
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     with MemoryServer((operator,), timeout_s=patient(15)) as running:

@@ -12,7 +12,6 @@ import pytest
 
 from agent_ends import JOINING, OFFERING, PERIOD_S, Clock, End, Memory, until
 from older_ends import OlderEnd
-from qkms_chaos.cluster.waits import patient
 from qkms_client.agent import keeping
 from qkms_client.agent.file import FileTarget
 from qkms_client.agent.reports import Reports
@@ -28,6 +27,7 @@ from qkms_client.agent.rotation import (
 from qkms_client.agent.target import TargetFailed
 from qkms_client.errors import InvalidField, SessionNotEstablished
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 
 @pytest.fixture(scope="module")

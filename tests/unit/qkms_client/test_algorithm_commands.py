@@ -16,10 +16,10 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key, lo
 from structlog.testing import capture_logs
 from tests.unit.qkms_client.conftest import write_profile
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 MESSAGE = bytes(range(256)) + b"\r\n\0"
 

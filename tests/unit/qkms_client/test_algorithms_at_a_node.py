@@ -20,12 +20,12 @@ from cryptography.hazmat.primitives.hashes import SHA256, SHA384
 from cryptography.hazmat.primitives.serialization import load_der_public_key, load_pem_public_key
 from tests.unit.qkms_client.conftest import Sdk
 
-from qkms.hybrid import hybrid_encapsulate
+from qkms.crypto.hybrid import hybrid_encapsulate
 from qkms.v1 import key_pb2
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Algorithm, Client, PublicKeyFormat, Signature
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 from qkms_node.keys.algorithms import ALGORITHMS, ENCRYPTION, KEMS, MACS, SIGNATURES, WITH_PUBLIC_KEY
 from qkms_node.keys.scheme import RandomBytes
 from qkms_node.keys.secret import VersionSecret

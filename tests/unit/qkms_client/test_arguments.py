@@ -9,13 +9,14 @@ from typing import Any
 import pytest
 from tests.unit.qkms_client.conftest import Sdk
 
-from qkms.wrapping import Method, WrappingPrivateKey, wrap
-from qkms_chaos.cluster.waits import patient
-from qkms_client import AsyncClient, Client, Grade, Rule, at_least, batch, bounded, private_keys
+from qkms.crypto.wrapping import Method, WrappingPrivateKey, wrap
+from qkms_client import AsyncClient, Client, Grade, Rule, at_least, batch, bounded
 from qkms_client.errors import ProfileInvalid
+from qkms_client.formats import private_keys
 from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm
-from qkms_node import config_sections as settings
+from qkms_dev.cluster.waits import patient
+from qkms_node.config import sections as settings
 
 
 class Odd:

@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from qkms_client.authentication import Authenticator, principal_of
 from qkms_client.errors import SessionNotAuthenticated
 from qkms_client.profile import Profile
+from qkms_client.sessions.authentication import Authenticator, principal_of
 from qkms_node.access import identity
 from qkms_node.errors import QkmsError
 

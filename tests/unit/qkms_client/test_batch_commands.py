@@ -17,10 +17,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.unit.qkms_client.conftest import write_profile
 
-from qkms.carrying import MAX_BATCH_BYTES, MAX_BATCH_CALLS
-from qkms_chaos.cluster.waits import patient
+from qkms.batchable import MAX_BATCH_BYTES, MAX_BATCH_CALLS
 from qkms_client.cli import failure
-from qkms_client.cli.lines import (
+from qkms_client.cli.batch_lines import (
     DECRYPT,
     ENCRYPT,
     MAX_LINE_BYTES,
@@ -30,9 +29,10 @@ from qkms_client.cli.lines import (
     parsed,
     read_lines,
 )
+from qkms_client.cli.batch_runner import chunks
 from qkms_client.cli.main import main
-from qkms_client.cli.many import chunks
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 Run = Callable[..., Result]
 

@@ -10,9 +10,8 @@ import structlog
 from tests.unit.qkms_client.conftest import Drop, ScriptedCluster, StreamScript, header
 
 from eventually import eventually
-from qkms.carrying import MAX_BATCH_CALLS
+from qkms.batchable import MAX_BATCH_CALLS
 from qkms.v1 import crypto_pb2 as pb
-from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient, at_least, batch, linearizable
 from qkms_client.aio import carrier
 from qkms_client.errors import (
@@ -27,7 +26,8 @@ from qkms_client.errors import (
 )
 from qkms_client.testing import MemoryServer
 from qkms_client.types import Algorithm, Encrypted
-from qkms_node.config_sections import Rule
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import Rule
 
 RULES = (Rule(principals=("*",), actions=("*",)), Rule(("*/mallory",), ("crypto.*",), effect="deny"))
 MANY = 10 * carrier.MANY

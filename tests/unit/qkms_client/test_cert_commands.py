@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
-from qkms_node.founding import Founder, Plan, found
+from qkms_node.setup.bootstrap import Founder, Plan, found
 
 Run = Callable[..., None]
 

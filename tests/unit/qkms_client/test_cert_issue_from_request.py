@@ -8,11 +8,11 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from qkms.programs.pair_files import shake_hands
+from qkms.tls.pair_files import shake_hands
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.__main__ import parser
-from qkms_node.init_command import init
+from qkms_node.cli.init import init
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="needs the openssl command")
 

@@ -15,18 +15,18 @@ from cryptography import x509
 from tests.unit.qkms_client.conftest import write_profile
 
 from local_node import ALICE, LocalNode, eventually, local_node
-from qkms.programs.pair_files import ASIDE
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms.tls.pair_files import ASIDE
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2_grpc, key_pb2, key_pb2_grpc
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient, Client, Profile
 from qkms_client import errors as e
 from qkms_client.cli.main import main
-from qkms_client.renewal import _locked, renew
-from qkms_client.status import CertificateExpired
-from qkms_node.ca import encrypt_key
-from qkms_node.config_sections import CaSection, Rule
-from qkms_node.pki import Authority, Identity
+from qkms_client.transport.renewal import _locked, renew
+from qkms_client.transport.status import CertificateExpired
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import CaSection, Rule
+from qkms_node.pki.ca import encrypt_key
 
 BOB = Identity("service", "bob")
 RULES = (
@@ -37,7 +37,7 @@ RULES = (
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[LocalNode]:
-    authority = Authority(tmp_path / "pki")
+    authority = DevelopmentPki(tmp_path / "pki")
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"pass")
     encrypt_key(authority.key_path, tmp_path / "ca.key", b"pass")
@@ -87,7 +87,7 @@ async def test_processes_that_share_the_files_leave_a_matching_pair(node: LocalN
 
 
 def test_a_process_forked_during_a_renewal_does_not_prevent_the_next_one(tmp_path: Path) -> None:
-    files = Authority(tmp_path).issue(ALICE)
+    files = DevelopmentPki(tmp_path).issue(ALICE)
     profile = Profile({"node-1": "127.0.0.1:9"}, files.ca, files.certificate, files.private_key)
     folder = str(files.certificate.parent.resolve())
     with _locked(profile, wait=False) as alone:
@@ -132,8 +132,8 @@ async def test_linked_files_are_replaced_where_they_are(node: LocalNode, tmp_pat
 async def test_files_that_cannot_be_replaced_cause_one_warning(
     node: LocalNode, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("qkms_client.expiry.RETRY_MAX", timedelta(0))
-    monkeypatch.setattr("qkms_client.credentials.LOOK_EVERY_S", 0.0)
+    monkeypatch.setattr("qkms_client.transport.expiry.RETRY_MAX", timedelta(0))
+    monkeypatch.setattr("qkms_client.transport.credentials.LOOK_EVERY_S", 0.0)
     profile = ending(node, ALICE, timedelta(days=20))
     both = tmp_path / "both.pem"
     both.write_bytes(profile.certificate.read_bytes() + profile.private_key.read_bytes())
@@ -156,7 +156,7 @@ async def test_files_that_cannot_be_replaced_cause_one_warning(
 @pytest.mark.parametrize("ended", [timedelta(minutes=1), timedelta(days=100)])
 def test_an_expired_certificate_is_named_without_asking_a_node(tmp_path: Path, ended: timedelta) -> None:
     now = datetime.now(UTC)
-    files = Authority(tmp_path).issue(ALICE, not_before=now - timedelta(days=190), not_after=now - ended)
+    files = DevelopmentPki(tmp_path).issue(ALICE, not_before=now - timedelta(days=190), not_after=now - ended)
     nobody = {"node-1": f"127.0.0.1:{free_ports(1)[0]}"}
     profile = Profile(nobody, files.ca, files.certificate, files.private_key, timeout_s=3600)
     with Client(profile) as client, pytest.raises(CertificateExpired, match=r"it expired on .* UTC; "):

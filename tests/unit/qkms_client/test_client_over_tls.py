@@ -11,10 +11,10 @@ import pytest
 from google.protobuf.message import Message
 from tests.unit.qkms_client.conftest import Drop, Refuse, ScriptedCluster, Sdk, connect, header
 
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, crypto_pb2, key_pb2
 from qkms_client import AsyncClient, Client, errors
-from qkms_client.access_types import AuditChain
-from qkms_node.pki import Authority, Identity
+from qkms_client.types.access import AuditChain
 
 ROTATE = "KeyService/RotateKey"
 GET = "KeyService/GetKey"
@@ -171,7 +171,7 @@ async def test_the_node_sees_the_callers_certificate(cluster: ScriptedCluster) -
 async def test_a_caller_without_permission_gets_nothing(cluster: ScriptedCluster) -> None:
     cluster.on_all(GET, key_pb2.GetKeyRequest, lambda _r, _n: key_pb2.GetKeyResponse(header=header()))
     profile = cluster.profile(timeout_s=1.0)
-    stranger = Authority(profile.ca.parent / "other").issue(Identity("service", "payments"))
+    stranger = DevelopmentPki(profile.ca.parent / "other").issue(Identity("service", "payments"))
     foreign = replace(profile, certificate=stranger.certificate, private_key=stranger.private_key)
     async with AsyncClient(foreign) as client:
         with pytest.raises(errors.Unavailable, match="refuses the certificate"):
@@ -181,7 +181,7 @@ async def test_a_caller_without_permission_gets_nothing(cluster: ScriptedCluster
 
 async def test_a_server_of_another_ca_gets_nothing(cluster: ScriptedCluster) -> None:
     profile = cluster.profile(timeout_s=1.0)
-    other = Authority(profile.ca.parent / "other").certificate_path
+    other = DevelopmentPki(profile.ca.parent / "other").certificate_path
     async with AsyncClient(replace(profile, ca=other)) as client:
         with pytest.raises(errors.Unavailable):
             await client.encrypt("payments", b"canary")

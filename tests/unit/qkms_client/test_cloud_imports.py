@@ -8,8 +8,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from qkms_client.cloud_imports import Cloud, wrap_for
 from qkms_client.errors import InvalidField
+from qkms_client.formats.cloud_imports import Cloud, wrap_for
 
 KID = "https://example.vault.azure.net/keys/kek/1"
 SYMMETRIC = bytes(range(32))

@@ -12,12 +12,12 @@ from click.testing import CliRunner, Result
 from tests.unit.qkms_client.conftest import write_profile
 
 from local_node import local_node
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
-from qkms_node.config_sections import EnrolSection
-from qkms_node.pki import Authority, Identity
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import EnrolSection
 
 Line = Callable[..., Result]
 
@@ -82,7 +82,7 @@ def test_a_change_that_takes_longer_is_reported_as_recorded(qkms: Line) -> None:
 def test_an_expiring_certificate_of_the_caller_prints_a_warning(profile: Path, tmp_path: Path) -> None:
     text = profile.read_text()
     certificate = Path(text.split('certificate = "')[1].split('"')[0])
-    authority = Authority(certificate.parents[1])
+    authority = DevelopmentPki(certificate.parents[1])
     assert "your certificate" not in CliRunner().invoke(main, ["status", "--profile", str(profile)]).output
     ends = datetime.now(UTC) + timedelta(days=5, hours=1)
     authority.issue(Identity("service", "admin"), not_before=datetime.now(UTC) - timedelta(1), not_after=ends)

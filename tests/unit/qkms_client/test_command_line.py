@@ -16,13 +16,13 @@ from google.protobuf.message import Message
 from tests.unit.qkms_client.conftest import Drop, Refuse, ScriptedCluster, header, write_profile
 
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
-from qkms_chaos.cluster.waits import patient
 from qkms_client import errors
 from qkms_client.cli import failure
 from qkms_client.cli.main import PLACES, main
 from qkms_client.cli.output import plain, table
-from qkms_client.secret import DataKey
 from qkms_client.types import Grade
+from qkms_client.types.secret import DataKey
+from qkms_dev.cluster.waits import patient
 
 EVERY_BYTE = bytes(range(256)) + b"\r\n\x00"
 CANARY = b"canary-canary-canary-canary-0123"

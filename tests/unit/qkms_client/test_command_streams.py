@@ -15,14 +15,14 @@ import structlog
 from click.testing import CliRunner
 from tests.unit.qkms_client.conftest import write_profile
 
-from qkms_chaos.cluster.waits import patient
+from qkms.cli.program import Program
 from qkms_client.cli import failure
-from qkms_client.cli.lines import read_lines
+from qkms_client.cli.batch_lines import read_lines
 from qkms_client.cli.main import main
 from qkms_client.cli.output import print_record
-from qkms_client.cli.program import Program
 from qkms_client.errors import ProfileInvalid
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 CONTROLS = "é\r\x1b]0;x\x07\x9b\x7f\u202e\u2028"
 ESCAPED = r"é\r\u001b]0;x\u0007\u009b\u007f\u202e\u2028"

@@ -10,10 +10,10 @@ import pytest
 from tests.unit.qkms_client.conftest import Sdk
 
 from local_node import LocalNode, create_key, local_node
-from qkms.programs.files import replace_durably
-from qkms_chaos.cluster.waits import patient
+from qkms.fs.atomic import replace_durably
 from qkms_client import batch
-from qkms_client.crypto_channels import AFTER
+from qkms_client.transport.crypto_channels import AFTER
+from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.http2.calls import CryptoCalls
 from qkms_node.frontends.listener import Listener
 
@@ -97,7 +97,7 @@ async def test_a_port_that_cannot_be_reached_is_left_alone(
 
 
 async def test_client_that_only_calls_there_loads_a_renewed_certificate(node, kind, there, monkeypatch):
-    monkeypatch.setattr("qkms_client.credentials.LOOK_EVERY_S", 0)
+    monkeypatch.setattr("qkms_client.transport.credentials.LOOK_EVERY_S", 0)
     profile = node.profile()
     kms = Sdk(profile, kind)
     for _ in range(AFTER + 1):

@@ -16,12 +16,12 @@ from google.protobuf.message import Message
 from tests.unit.qkms_client.conftest import ScriptedCluster, write_profile
 
 from eventually import eventually
-from qkms.carrying import MAX_BATCH_CALLS
+from qkms.batchable import MAX_BATCH_CALLS
 from qkms.v1 import key_pb2
-from qkms_chaos.cluster.waits import patient
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 pytestmark = pytest.mark.cluster
 # Shells start background jobs with SIGINT ignored, and these tests may be one.
@@ -149,7 +149,7 @@ def test_a_fault_is_one_line_without_its_text(monkeypatch: pytest.MonkeyPatch, p
     def broken(*_: object, **__: object) -> None:
         raise LookupError("secret")
 
-    monkeypatch.setattr("qkms_client.cli.cluster.table", broken)
+    monkeypatch.setattr("qkms_client.cli.commands.cluster.table", broken)
     done = CliRunner().invoke(main, ["status", "--profile", str(profile)])
     assert done.exit_code == failure.FAILED
     assert re.fullmatch(r"qkms: internal error: LookupError at .*; please report this line\n", done.stderr)

@@ -1,11 +1,11 @@
-"""Each error has a category, and docs/services.md lists it."""
+"""Each error has a category, and docs/develop/sdk.md lists it."""
 
 import re
 from pathlib import Path
 
 from qkms_client import errors as e
 
-PAGE = Path(__file__).parents[3] / "docs/services.md"
+PAGE = Path(__file__).parents[3] / "docs/develop/sdk.md"
 ROW = re.compile(r"^\| `([A-Z_]+)` \| (\d{3}) \| [^|]+ \| [^|]+ \| ([^|]+) \|$", re.MULTILINE)
 
 

@@ -9,11 +9,11 @@ from uuid import uuid4
 import pytest
 from tests.unit.qkms_client.conftest import Sdk
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Client, EventType, Grade, VersionState, at_least, linearizable
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_client.types import EpochState, Level, MemberRole, Role, SessionState
+from qkms_dev.cluster.waits import patient
 
 
 @pytest.fixture(scope="module")

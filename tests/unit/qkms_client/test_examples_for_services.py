@@ -1,4 +1,4 @@
-"""The code in docs/services.md works as the page says."""
+"""The code in docs/develop/sdk.md works as the page says."""
 
 import base64
 import json
@@ -13,12 +13,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Client
 from qkms_client.errors import InvalidField, QkmsError, RateLimited
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
-PAGE = Path(__file__).parents[3] / "docs/services.md"
+PAGE = Path(__file__).parents[3] / "docs/develop/sdk.md"
 
 
 @pytest.fixture(scope="module")

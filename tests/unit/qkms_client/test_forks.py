@@ -14,8 +14,8 @@ from qkms_client import AsyncClient
 CHILDREN = 8
 FORK_DURING_USE = """
 import os, signal
-from qkms.ciphertext import Cipher
-from qkms_client.enums import Grade
+from qkms.crypto.ciphertext import Cipher
+from qkms_client.types.enums import Grade
 from qkms_client.lease_book import Lease, LeaseBook
 
 book, lease = LeaseBook(), Lease("keys/cards", (), 1, Grade.PQC, Cipher(bytes(32)), 1, 60.0, 30.0)

@@ -17,12 +17,12 @@ from cryptography.hazmat.primitives.hashes import SHA256, SHA384
 from structlog.testing import capture_logs
 from tests.unit.qkms_client.conftest import Sdk, write_profile
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Algorithm, Client
 from qkms_client import errors as e
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 MESSAGE = b"header.payload"
 PSS = padding.PSS(padding.MGF1(SHA256()), 32)

@@ -12,13 +12,13 @@ import pytest
 from data_loss import LosableServer
 from qkms.kubernetes import kms_pb2 as pb
 from qkms.kubernetes import kms_pb2_grpc
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Rule, VersionState
 from qkms_client import errors as e
 from qkms_client.agent.kubernetes import wrapping_keys
 from qkms_client.agent.kubernetes.plugin import SocketTaken, serve
 from qkms_client.agent.kubernetes.wrapping_keys import NotReady, WrappingKeys
 from qkms_client.testing.server import OPERATOR, MemoryServer
+from qkms_dev.cluster.waits import patient
 
 STALENESS = timedelta(seconds=30)
 HOUR_S = 3_600.0

@@ -8,13 +8,13 @@ from datetime import timedelta
 
 import pytest
 
-from qkms.ciphertext import Cipher
-from qkms_chaos.cluster.waits import patient
+from qkms.crypto.ciphertext import Cipher
 from qkms_client import AsyncClient, Client, lease_book
 from qkms_client import errors as e
-from qkms_client.access_types import AuditChain
-from qkms_client.enums import Grade
 from qkms_client.testing import MemoryServer
+from qkms_client.types.access import AuditChain
+from qkms_client.types.enums import Grade
+from qkms_dev.cluster.waits import patient
 
 CONTEXT = {"tenant": "acme"}
 

@@ -4,12 +4,12 @@ import grpc
 import pytest
 
 from data_loss import LosableServer
-from qkms.ciphertext import Cipher
+from qkms.crypto.ciphertext import Cipher
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Grade, lease_book
 from qkms_client.flows import leasing as flows
+from qkms_dev.cluster.waits import patient
 
 
 @pytest.fixture

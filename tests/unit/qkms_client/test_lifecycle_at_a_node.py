@@ -13,12 +13,12 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from tests.unit.qkms_client.conftest import Sdk
 
 from eventually import eventually
-from qkms.wrapping import Method, wrap
-from qkms_chaos.cluster.waits import patient
+from qkms.crypto.wrapping import Method, wrap
 from qkms_client import AsyncClient, Grade, KeyState, VersionState, linearizable
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
-from qkms_node.config_sections import Rule
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import Rule
 
 NOW = timedelta(0)
 MATERIAL = bytes(range(32))

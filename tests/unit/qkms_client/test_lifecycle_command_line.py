@@ -18,11 +18,11 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tests.unit.qkms_client.conftest import write_profile
 
-from qkms.wrapping import Method, wrap
-from qkms_chaos.cluster.waits import patient
+from qkms.crypto.wrapping import Method, wrap
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 Run = Callable[..., Result]
 MATERIAL = bytes(range(32))

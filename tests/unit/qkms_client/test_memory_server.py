@@ -10,7 +10,6 @@ from queue import Queue
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client import (
     Client,
     Consistency,
@@ -25,6 +24,7 @@ from qkms_client import (
 )
 from qkms_client.consistency import STALE_OK
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 
 @pytest.fixture(scope="module")

@@ -10,10 +10,10 @@ from google.protobuf.message import Message
 from tests.unit.qkms_client.conftest import ScriptedCluster, Sdk, header
 
 from qkms.v1 import crypto_pb2 as pb
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Client, batch
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 ALGORITHMS = {"sign": "ED25519", "mac": "HMAC_SHA256"}
 

@@ -7,10 +7,10 @@ import pytest
 from tests.unit.qkms_client.conftest import ScriptedCluster, Sdk, header
 
 from forwarding import forwarding
+from qkms.pki.development import Identity
 from qkms.v1 import key_pb2
-from qkms_chaos.cluster.ports import free_ports
 from qkms_client import errors as e
-from qkms_node.pki import Identity
+from qkms_dev.cluster.ports import free_ports
 
 GET = "KeyService/GetKey"
 

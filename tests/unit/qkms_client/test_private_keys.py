@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from qkms_client.errors import PrivateKeyInvalid
-from qkms_client.private_keys import NAMING, OPENING, TAKING_OUT, needs_passphrase, to_pkcs8
+from qkms_client.formats.private_keys import NAMING, OPENING, TAKING_OUT, needs_passphrase, to_pkcs8
 
 KINDS = {
     "ed25519": ("genpkey", "-algorithm", "ED25519"),

@@ -25,11 +25,11 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from tests.unit.qkms_client.conftest import Sdk
 
-from qkms.wrapping import Method
-from qkms_chaos.cluster.waits import patient
+from qkms.crypto.wrapping import Method
 from qkms_client import Client, Grade
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 MESSAGE = b"attack at dawn"
 OAEP = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)

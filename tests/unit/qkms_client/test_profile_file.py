@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_client import Profile, load_profile
 from qkms_client.errors import ProfileInvalid
-from qkms_node.pki import Authority, Identity, Material
 
 GOOD = {
     "ca": '"tls/ca.pem"',
@@ -93,20 +93,20 @@ def of(material: Material) -> Profile:
 
 
 def test_the_principal_comes_from_the_certificate(tmp_path: Path) -> None:
-    material = Authority(tmp_path).issue(Identity("service", "payments"))
+    material = DevelopmentPki(tmp_path).issue(Identity("service", "payments"))
     assert of(material).principal() == "spiffe://qkms.dev/service/payments"
 
 
 @pytest.mark.parametrize("field", ["ca", "certificate", "private_key"])
 def test_a_missing_pem_file_is_named_by_its_field(tmp_path: Path, field: str) -> None:
-    material = Authority(tmp_path).issue(Identity("service", "payments"))
+    material = DevelopmentPki(tmp_path).issue(Identity("service", "payments"))
     getattr(material, field).unlink()
     with pytest.raises(ProfileInvalid, match=f"^PROFILE_INVALID: {field}: "):
         of(material).read_tls()
 
 
 def test_an_invalid_certificate_file_is_named(tmp_path: Path) -> None:
-    material = Authority(tmp_path).issue(Identity("service", "payments"))
+    material = DevelopmentPki(tmp_path).issue(Identity("service", "payments"))
     material.certificate.write_text("-----BEGIN NOTHING-----")
     with pytest.raises(ProfileInvalid, match=r"certificate: .* is not a PEM certificate"):
         of(material).principal()

@@ -14,13 +14,13 @@ import structlog
 from click.testing import CliRunner, Result
 from tests.unit.qkms_client.conftest import write_profile
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.errors import DeadlineExceeded
-from qkms_client.flow import Event, Send
 from qkms_client.sync.runner import Runner
 from qkms_client.testing import MemoryServer
+from qkms_client.transport.flow import Event, Send
+from qkms_dev.cluster.waits import patient
 
 Run = Callable[..., Result]
 

@@ -12,11 +12,11 @@ from structlog.testing import capture_logs
 from tests.unit.qkms_client.conftest import ScriptedCluster, Sdk, header, write_profile
 
 from qkms.v1 import key_pb2
-from qkms_chaos.cluster.waits import patient
 from qkms_client import errors as e
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 TENANT = {"tenant": "acme"}
 

@@ -13,11 +13,11 @@ from google.protobuf.message import Message
 from tests.unit.qkms_client.conftest import ScriptedCluster, Sdk, header, write_profile
 
 from qkms.v1 import audit_pb2, key_pb2
-from qkms_chaos.cluster.waits import patient
 from qkms_client import VersionState
 from qkms_client import errors as e
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 NOW = timedelta(0)
 

@@ -9,10 +9,10 @@ import structlog.testing
 from click.testing import CliRunner, Result
 from tests.unit.qkms_client.conftest import write_profile
 
-from qkms_chaos.cluster.waits import patient
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 PASSPHRASE = b"a passphrase of the test"
 

@@ -16,12 +16,12 @@ from tests.unit.qkms_client.test_private_keys import expected, openssl, private_
 from tests.unit.qkms_client.test_root_commands import Line
 
 from qkms.errors import InvalidInput
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Client
 from qkms_client.cli.failure import UNTRUSTED, USAGE
 from qkms_client.errors import PrivateKeyInvalid
-from qkms_client.key_material import Format, decode_material
+from qkms_client.formats.key_material import Format, decode_material
 from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
 
 TYPED = "Grüße aus Zürich"
 TEXT_FILES = {

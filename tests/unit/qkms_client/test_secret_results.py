@@ -5,9 +5,9 @@ import secrets
 
 import pytest
 
-from qkms.session import Party, SessionKeys
-from qkms_client.secret import DataKey, Decrypted, DerivedKey, EstablishedSession
+from qkms.crypto.session import Party, SessionKeys
 from qkms_client.types import Grade
+from qkms_client.types.secret import DataKey, Decrypted, DerivedKey, EstablishedSession
 
 CANARY = b"canary-canary-canary-canary-0123"
 

@@ -8,7 +8,7 @@ from uuid import uuid4
 
 import pytest
 
-from qkms.kem import HybridPrivateKey
+from qkms.crypto.kem import HybridPrivateKey
 from qkms.v1 import session_pb2 as pb
 from qkms_client import Grade, PendingSession
 from qkms_client import errors as e

@@ -13,13 +13,14 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from local_node import config as make_config
-from qkms.programs import files, pair_files
-from qkms.programs.leaf import named
-from qkms_node import tls_files
-from qkms_node.ca import CaUnusable, SigningCa, encrypt_key
-from qkms_node.csr import CsrRefused, check_csr, hosts_of, make_csr
+from qkms.fs import atomic
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms.pki.leaf import named
+from qkms.tls import pair_files
 from qkms_node.errors import QkmsError
-from qkms_node.pki import Authority, Identity
+from qkms_node.pki import tls_files
+from qkms_node.pki.ca import CaUnusable, SigningCa, encrypt_key
+from qkms_node.pki.csr import CsrRefused, check_csr, hosts_of, make_csr
 from qkms_node.service.cluster.certificates import Certificates
 
 DOMAIN = "qkms.dev"
@@ -35,12 +36,12 @@ class Paths:
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path / "pki")
+def authority(tmp_path: Path) -> DevelopmentPki:
+    return DevelopmentPki(tmp_path / "pki")
 
 
 @pytest.fixture
-def ca(authority: Authority, tmp_path: Path) -> SigningCa:
+def ca(authority: DevelopmentPki, tmp_path: Path) -> SigningCa:
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"a passphrase\n")
     encrypt_key(authority.key_path, tmp_path / "ca.key", b"a passphrase")
@@ -66,7 +67,7 @@ def uri(name: str = "node/node-4", domain: str = DOMAIN) -> x509.UniformResource
     return x509.UniformResourceIdentifier(f"spiffe://{domain}/{name}")
 
 
-def test_a_nodes_request_is_signed_with_the_hosts_it_may_have(ca: SigningCa, authority: Authority) -> None:
+def test_a_nodes_request_is_signed_with_the_hosts_it_may_have(ca: SigningCa, authority: DevelopmentPki) -> None:
     _, csr = make_csr(DOMAIN, "node-4")
     leaf = x509.load_der_x509_certificate(
         ca.sign(check_csr(csr, DOMAIN, "node-4", HOSTS), DOMAIN, "node-4", HOSTS)
@@ -104,7 +105,9 @@ def test_a_request_for_more_than_the_node_may_have_is_refused(csr: Callable[[], 
         check_csr(csr(), DOMAIN, "node-4", HOSTS)
 
 
-def test_an_unencrypted_or_readable_ca_key_is_refused(ca: SigningCa, authority: Authority, tmp_path: Path) -> None:
+def test_an_unencrypted_or_readable_ca_key_is_refused(
+    ca: SigningCa, authority: DevelopmentPki, tmp_path: Path
+) -> None:
     passphrase = tmp_path / "pass"
 
     def opened(key: Path) -> None:
@@ -114,7 +117,7 @@ def test_an_unencrypted_or_readable_ca_key_is_refused(ca: SigningCa, authority: 
         opened(authority.key_path)
     with pytest.raises(CaUnusable, match="cannot be read"):
         opened(tmp_path / "gone")
-    other = Authority(tmp_path / "other")
+    other = DevelopmentPki(tmp_path / "other")
     encrypt_key(other.key_path, tmp_path / "other.key", b"a passphrase")
     with pytest.raises(CaUnusable, match="is not the key of"):
         opened(tmp_path / "other.key")
@@ -126,7 +129,7 @@ def test_an_unencrypted_or_readable_ca_key_is_refused(ca: SigningCa, authority: 
         opened(tmp_path / "ca.key")
 
 
-def pair(authority: Authority, ends_in: timedelta = LIFETIME) -> Paths:
+def pair(authority: DevelopmentPki, ends_in: timedelta = LIFETIME) -> Paths:
     now = datetime.now(UTC)
     made = authority.issue(Identity("node", "node-1"), not_before=now - timedelta(days=1), not_after=now + ends_in)
     return Paths(made.ca, made.certificate, made.private_key)
@@ -138,7 +141,7 @@ class Crash(Exception):
 
 @pytest.mark.parametrize("crash_before", range(5))
 def test_a_crash_during_a_replacement_leaves_a_matching_pair(
-    authority: Authority, monkeypatch: pytest.MonkeyPatch, crash_before: int
+    authority: DevelopmentPki, monkeypatch: pytest.MonkeyPatch, crash_before: int
 ) -> None:
     """The steps are two temporary files and two renames; the process may die before each."""
     paths = pair(authority)
@@ -157,7 +160,7 @@ def test_a_crash_during_a_replacement_leaves_a_matching_pair(
         return step
 
     with monkeypatch.context() as patched:
-        patched.setattr(pair_files, "write_durably", counted(files.write_durably))
+        patched.setattr(pair_files, "write_durably", counted(atomic.write_durably))
         patched.setattr(Path, "rename", counted(Path.rename))
         try:
             tls_files.replace_pair(paths, other.certificate.read_bytes(), other.private_key.read_bytes())
@@ -172,7 +175,7 @@ def test_a_crash_during_a_replacement_leaves_a_matching_pair(
     assert paths.private_key.stat().st_mode & 0o777 == 0o600
 
 
-def made_elsewhere(authority: Authority, subject_key_id: x509.SubjectKeyIdentifier | None) -> None:
+def made_elsewhere(authority: DevelopmentPki, subject_key_id: x509.SubjectKeyIdentifier | None) -> None:
     """Gives the CA another certificate for its key, as other software would create it."""
     key = serialization.load_pem_private_key(authority.key_path.read_bytes(), None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
@@ -188,7 +191,7 @@ def made_elsewhere(authority: Authority, subject_key_id: x509.SubjectKeyIdentifi
 
 @pytest.mark.parametrize("subject_key_id", [None, x509.SubjectKeyIdentifier(b"any twenty bytes here")])
 async def test_certificates_of_an_external_ca_are_accepted(
-    authority: Authority, tmp_path: Path, subject_key_id: x509.SubjectKeyIdentifier | None
+    authority: DevelopmentPki, tmp_path: Path, subject_key_id: x509.SubjectKeyIdentifier | None
 ) -> None:
     made_elsewhere(authority, subject_key_id)
     (tmp_path / "pass").touch(mode=0o600)
@@ -203,10 +206,10 @@ async def test_certificates_of_an_external_ca_are_accepted(
     assert tls_files.read(clock.paths).certificate != before
 
 
-def test_a_certificate_that_peers_would_refuse_is_not_installed(authority: Authority, tmp_path: Path) -> None:
+def test_a_certificate_that_peers_would_refuse_is_not_installed(authority: DevelopmentPki, tmp_path: Path) -> None:
     paths = pair(authority)
     before = tls_files.read(paths)
-    stranger = Authority(tmp_path / "other").issue(Identity("node", "node-1"))
+    stranger = DevelopmentPki(tmp_path / "other").issue(Identity("node", "node-1"))
     with pytest.raises(tls_files.TlsFilesInvalid, match="other nodes would refuse the new certificate"):
         tls_files.replace_pair(paths, stranger.certificate.read_bytes(), stranger.private_key.read_bytes())
     assert tls_files.read(paths) == before
@@ -216,7 +219,7 @@ def test_a_certificate_that_peers_would_refuse_is_not_installed(authority: Autho
 class Clock:
     """A clock, and the answer to a certificate request."""
 
-    def __init__(self, authority: Authority, ca: SigningCa, tmp_path: Path, ends_in: timedelta) -> None:
+    def __init__(self, authority: DevelopmentPki, ca: SigningCa, tmp_path: Path, ends_in: timedelta) -> None:
         paths = pair(authority, ends_in)
         material = authority.issue(Identity("service", "unused"))
         settings = make_config(tmp_path, material, ())
@@ -239,7 +242,7 @@ class Clock:
 
 
 async def test_a_certificate_is_renewed_when_a_third_of_its_lifetime_is_left(
-    authority: Authority, ca: SigningCa, tmp_path: Path
+    authority: DevelopmentPki, ca: SigningCa, tmp_path: Path
 ) -> None:
     clock = Clock(authority, ca, tmp_path, ends_in=timedelta(days=89))
     before = tls_files.read(clock.paths)
@@ -257,7 +260,7 @@ async def test_a_certificate_is_renewed_when_a_third_of_its_lifetime_is_left(
 
 
 async def test_a_failed_renewal_warns_with_the_reason_until_the_certificate_expires(
-    authority: Authority, ca: SigningCa, tmp_path: Path
+    authority: DevelopmentPki, ca: SigningCa, tmp_path: Path
 ) -> None:
     clock = Clock(authority, ca, tmp_path, ends_in=timedelta(days=89))
     clock.refusal = QkmsError("CA_UNAVAILABLE", "no node signed")
@@ -276,7 +279,9 @@ async def test_a_failed_renewal_warns_with_the_reason_until_the_certificate_expi
     assert "has expired" in clock.warnings()[0]
 
 
-async def test_externally_renewed_files_are_reloaded(authority: Authority, ca: SigningCa, tmp_path: Path) -> None:
+async def test_externally_renewed_files_are_reloaded(
+    authority: DevelopmentPki, ca: SigningCa, tmp_path: Path
+) -> None:
     clock = Clock(authority, ca, tmp_path, ends_in=timedelta(days=1))
     pair(authority, timedelta(days=500))
     await clock.certificates.step()
@@ -284,7 +289,7 @@ async def test_externally_renewed_files_are_reloaded(authority: Authority, ca: S
     assert clock.certificates.expire_ms > (clock.now + timedelta(days=400)).timestamp() * 1000
 
 
-def test_files_that_could_not_be_read_are_read_again_with_another_mode(authority: Authority) -> None:
+def test_files_that_could_not_be_read_are_read_again_with_another_mode(authority: DevelopmentPki) -> None:
     material = authority.issue(Identity("node", "node-4"))
     seen = tls_files.stamp(material)
     time.sleep(0.02)  # file systems count time in steps

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from qkms_node.config_quantum import KmeSection
+from qkms_node.config.qkd import KmeSection
 from qkms_node.service.cluster.certificate_expiry import KmeCertificates
 from vendor_pki import Pair, Vendor
 

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from qkms.programs.folders import held_folder
-from qkms_chaos.cluster.ports import free_ports
-from qkms_node.check_command import errors, warnings
-from qkms_node.config import Config, load
-from qkms_node.config_fields import ConfigError
-from qkms_node.founding import Founder, Plan, found
+from qkms.fs.lock import held_folder
+from qkms_dev.cluster.ports import free_ports
+from qkms_node.cli.check import errors, warnings
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.node import Config, load
+from qkms_node.setup.bootstrap import Founder, Plan, found
 
 
 @pytest.fixture

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from qkms_node.config import load
-from qkms_node.config_fields import ConfigError
-from qkms_node.wiring import link_source
-from qkms_qkd.link_factory import LinkSource
+from qkms_node.assembly.wiring import link_source
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.node import load
+from qkms_qkd.links.factory import LinkSource
 from sample_files import NODE_TOML
 
 SINGLE = 'kme_id = "kme-1"\nkme_url = "https://127.0.0.1:9301"\n'

@@ -10,10 +10,10 @@ from cryptography import x509
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
 from qkms_node.__main__ import parser
-from qkms_node.config import load
-from qkms_node.founding import Founder, FoundingFailed, Plan, found
-from qkms_node.init_command import init
-from qkms_node.wiring import link_source
+from qkms_node.assembly.wiring import link_source
+from qkms_node.cli.init import init
+from qkms_node.config.node import load
+from qkms_node.setup.bootstrap import Founder, FoundingFailed, Plan, found
 
 THREE = [Founder(f"node-{n}", f"10.0.0.{n}") for n in (1, 2, 3)]
 
@@ -91,7 +91,7 @@ def test_nothing_stays_after_a_failure(tmp_path: Path, monkeypatch: pytest.Monke
     def full(*_: object, **__: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("qkms_node.founding.load", full)
+    monkeypatch.setattr("qkms_node.setup.bootstrap.load", full)
     with pytest.raises(FoundingFailed, match="No space"):
         found(tmp_path / "new", Plan("example", THREE, "example"))
     assert list(tmp_path.iterdir()) == []

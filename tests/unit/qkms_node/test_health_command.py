@@ -8,15 +8,15 @@ import pytest
 
 from eventually import eventually
 from local_node import local_node
-from qkms_chaos.cluster.waits import patient
-from qkms_node.config import Config
-from qkms_node.config_sections import SealSection
-from qkms_node.health_command import Unhealthy, ask_health
+from qkms_dev.cluster.waits import patient
+from qkms_node.cli.health import Unhealthy, ask_health
+from qkms_node.config.node import Config
+from qkms_node.config.sections import SealSection
 
 
 @pytest.fixture(autouse=True)
 def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("qkms_node.health_command.TIMEOUT_S", patient(5.0))
+    monkeypatch.setattr("qkms_node.cli.health.TIMEOUT_S", patient(5.0))
 
 
 async def asked(config: Config, aspect: str) -> str:

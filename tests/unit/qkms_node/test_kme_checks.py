@@ -2,11 +2,11 @@
 
 import pytest
 
-from qkms_chaos.cluster.config import overlay_file
-from qkms_node import check_command
-from qkms_node.config import load
-from qkms_node.founding import Founder, Plan, found
-from qkms_node.kme_checks import find_kme_warnings
+from qkms_dev.cluster.config import overlay_file
+from qkms_node.cli import check
+from qkms_node.config.kme_checks import find_kme_warnings
+from qkms_node.config.node import load
+from qkms_node.setup.bootstrap import Founder, Plan, found
 
 KME = {"kme_id": "kme-1", "kme_url": "https://127.0.0.1:9301"}
 SPACED = KME | {"kme_id": "kme of node-1"}
@@ -33,5 +33,5 @@ def test_findings_name_their_field(policy, qkd, errors, warnings, tmp_path):
     path = tmp_path / "new" / "node-1" / "node.toml"
     overlay_file(path, {"node": {"root": {"policy": policy}, "qkd": qkd}}, "node")
     config = load(path)
-    assert [error.partition(":")[0] for error in check_command.errors(config)] == errors
+    assert [error.partition(":")[0] for error in check.errors(config)] == errors
     assert [warning.partition(":")[0] for warning in find_kme_warnings(config)] == warnings

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from qkms_node.__main__ import main
+from qkms_node.cli.accept_loss import NotAccepted, run
 from qkms_node.consensus.journal.newcomer import Newcomer
-from qkms_node.loss_command import NotAccepted, run
 
 
 @pytest.mark.parametrize(
@@ -55,6 +55,6 @@ def test_a_loss_is_accepted_only_with_confirmation(tmp_path: Path) -> None:
 
 def test_a_probe_does_not_load_the_node() -> None:
     """Containers start `qkms-node health` every few seconds."""
-    check = "import sys, qkms_node.__main__, qkms_node.health_command; print('qkms_node.node' in sys.modules)"
+    check = "import sys, qkms_node.__main__, qkms_node.cli.health; print('qkms_node.assembly.node' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", check], capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"

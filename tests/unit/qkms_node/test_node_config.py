@@ -6,9 +6,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from qkms_node.config import load
-from qkms_node.config_fields import ConfigError
-from qkms_node.config_quantum import PrefetchSection
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.node import load
+from qkms_node.config.qkd import PrefetchSection
 from sample_files import NODE_TOML as GOOD
 
 

@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from qkms_node.pki import Authority, Identity, Material
+from qkms.pki.development import DevelopmentPki, Identity, Material
 
 NODE = Identity("node", "node-1")
 SERVICE = Identity("service", "payments")
@@ -22,7 +22,7 @@ def leaf(material: Material) -> x509.Certificate:
 
 
 def test_a_certificate_names_its_principal_and_its_sae(tmp_path: Path) -> None:
-    certificate = leaf(Authority(tmp_path).issue(NODE))
+    certificate = leaf(DevelopmentPki(tmp_path).issue(NODE))
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.UniformResourceIdentifier) == ["spiffe://qkms.dev/node/node-1"]
     assert names.get_values_for_type(x509.DNSName) == ["localhost"]
@@ -33,27 +33,27 @@ def test_a_certificate_names_its_principal_and_its_sae(tmp_path: Path) -> None:
 
 
 def test_only_a_node_has_its_sae_id_as_common_name(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = DevelopmentPki(tmp_path)
     assert leaf(authority.issue(Identity("service", "node-1"))).subject.rfc4514_string() == "CN=service node-1"
     longest = leaf(authority.issue(Identity("operator", "o" * 63))).subject.rfc4514_string()
     assert longest == "CN=operator " + "o" * 55
 
 
 def test_a_service_has_no_server_name(tmp_path: Path) -> None:
-    names = leaf(Authority(tmp_path).issue(SERVICE)).extensions.get_extension_for_class(
+    names = leaf(DevelopmentPki(tmp_path).issue(SERVICE)).extensions.get_extension_for_class(
         x509.SubjectAlternativeName
     )
     assert not names.value.get_values_for_type(x509.DNSName)
 
 
 def test_private_keys_are_readable_only_by_their_owner(tmp_path: Path) -> None:
-    material = Authority(tmp_path).issue(NODE)
+    material = DevelopmentPki(tmp_path).issue(NODE)
     for key in (material.private_key, tmp_path / "ca.key"):
         assert stat.S_IMODE(key.stat().st_mode) == 0o600
 
 
 def test_names_that_differ_after_a_dot_have_separate_files(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = DevelopmentPki(tmp_path)
     first, second = (authority.issue(Identity("service", name)) for name in ("pay.eu", "pay.us"))
     assert authority.issue(Identity("service", "pay.eu")) == first
     assert leaf(first).subject.rfc4514_string() == "CN=service pay.eu"
@@ -61,14 +61,14 @@ def test_names_that_differ_after_a_dot_have_separate_files(tmp_path: Path) -> No
 
 
 def test_reopening_a_ca_reuses_its_files(tmp_path: Path) -> None:
-    first = Authority(tmp_path).issue(NODE)
+    first = DevelopmentPki(tmp_path).issue(NODE)
     before = {p: p.read_bytes() for p in tmp_path.rglob("*") if p.is_file()}
-    assert Authority(tmp_path).issue(NODE) == first
+    assert DevelopmentPki(tmp_path).issue(NODE) == first
     assert {p: p.read_bytes() for p in tmp_path.rglob("*") if p.is_file()} == before
 
 
 def test_an_expired_certificate_can_be_issued_and_is_replaced_on_the_next_request(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
+    authority = DevelopmentPki(tmp_path)
     past = datetime.now(UTC) - timedelta(days=2)
     expired = leaf(authority.issue(SERVICE, not_before=past, not_after=past + timedelta(days=1)))
     assert expired.not_valid_after_utc < datetime.now(UTC)
@@ -77,8 +77,8 @@ def test_an_expired_certificate_can_be_issued_and_is_replaced_on_the_next_reques
 
 
 def test_a_certificate_of_another_ca_is_replaced(tmp_path: Path) -> None:
-    stranger = Authority(tmp_path / "other").issue(NODE)
-    authority = Authority(tmp_path / "ours")
+    stranger = DevelopmentPki(tmp_path / "other").issue(NODE)
+    authority = DevelopmentPki(tmp_path / "ours")
     ours = authority.issue(NODE)
     ours.certificate.write_bytes(stranger.certificate.read_bytes())
     ours.private_key.write_bytes(stranger.private_key.read_bytes())
@@ -88,11 +88,11 @@ def test_a_certificate_of_another_ca_is_replaced(tmp_path: Path) -> None:
 
 
 def test_a_ca_key_that_does_not_match_is_refused(tmp_path: Path) -> None:
-    Authority(tmp_path / "one")
-    Authority(tmp_path / "two")
+    DevelopmentPki(tmp_path / "one")
+    DevelopmentPki(tmp_path / "two")
     (tmp_path / "one" / "ca.key").write_bytes((tmp_path / "two" / "ca.key").read_bytes())
     with pytest.raises(ValueError, match="is not the key of"):
-        Authority(tmp_path / "one")
+        DevelopmentPki(tmp_path / "one")
 
 
 def uri_of(certificate: x509.Certificate) -> str:
@@ -140,9 +140,9 @@ def handshake(server: Material, client: Material) -> str:
 
 
 def test_only_certificates_of_the_ca_complete_a_handshake(tmp_path: Path) -> None:
-    authority = Authority(tmp_path / "ours")
+    authority = DevelopmentPki(tmp_path / "ours")
     server, client = authority.issue(NODE), authority.issue(SERVICE)
     assert handshake(server, client) == SERVICE.uri
-    stranger = Authority(tmp_path / "other").issue(SERVICE)
+    stranger = DevelopmentPki(tmp_path / "other").issue(SERVICE)
     with pytest.raises(ssl.SSLError):
         handshake(server, Material(server.ca, stranger.certificate, stranger.private_key))

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
-from qkms_qkd import connection_faults
+from qkms_dev.cluster.waits import patient
+from qkms_qkd.http import connection_faults
 
 from .certificates import TestAuthority
 from .kme_network import KmeNetwork, kme_host

@@ -17,8 +17,8 @@ from typing import Any
 
 import httpx
 
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_qkd.etsi014.client import Etsi014Link
 
 from .certificates import Leaf, TestAuthority

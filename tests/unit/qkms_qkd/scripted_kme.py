@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.client import Etsi014Link
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from qkms_qkd.identity import PeerCertificate, SaeIdentity, common_name, principal, sae_id
+from qkms_qkd.http.identity import PeerCertificate, SaeIdentity, common_name, principal, sae_id
 
 CERTIFICATE: PeerCertificate = {
     "subject": ((("organizationName", "qkms"),), (("commonName", "node-1"),)),

@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager
 import pytest
 from aiohttp import web
 
-from qkms_chaos.cluster.waits import patient
-from qkms_qkd.draw_policy import NoOversight
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
+from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.link import Link
-from qkms_qkd.link_factory import LinkOpener, LinkSource
-from qkms_qkd.tls import TlsFiles
+from qkms_qkd.links.draw_policy import NoOversight
+from qkms_qkd.links.factory import LinkOpener, LinkSource
 
 from .certificates import TestAuthority
 from .scripted_kme import scripted_kme

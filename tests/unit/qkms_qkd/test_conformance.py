@@ -12,15 +12,15 @@ from aiohttp import web
 
 from faulty_kme import FaultyKme, Settings
 from qkms.tls import server_context
-from qkms.tls_adapter import AdaptedContext
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
+from qkms.tls.adapter import AdaptedContext
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.conformance.checks import refused
 from qkms_qkd.conformance.command import TABLES
 from qkms_qkd.conformance.runner import Bench, DeviationError, Party, UnusualError, Verdict, run
-from qkms_qkd.http_answers import HttpAnswer
+from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.kme.__main__ import main
-from qkms_qkd.tls import TlsFiles
 
 from .certificates import Leaf
 from .kme_network import KmeNetwork, qkms_kme

@@ -7,11 +7,11 @@ from typing import Any
 from uuid import uuid4
 
 from purchased_kme import listening
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.conformance.etsi014_table import ETSI014_CASES
 from qkms_qkd.conformance.runner import Bench, Party, run
 from qkms_qkd.etsi014.messages import EXTENSION_NOT_SUPPORTED, KEYS_NOT_FOUND
-from qkms_qkd.tls import TlsFiles
+from qkms_qkd.http.tls import TlsFiles
 from vendor_pki import Vendor
 
 STATUS = {

@@ -4,7 +4,7 @@ import base64
 
 import pytest
 
-from qkms_qkd.http_client import MAX_ANSWER_BYTES
+from qkms_qkd.http.client import MAX_ANSWER_BYTES
 
 from .scripted_kme import IDS, KEYS, ScriptedKme, container, failure
 

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from qkms_chaos.cluster.ports import free_ports
-from qkms_qkd.draw_policy import NoOversight
+from qkms_dev.cluster.ports import free_ports
 from qkms_qkd.errors import LinkError
-from qkms_qkd.failover import FailoverLink, KmeLink
 from qkms_qkd.keyfiles.client import KeyFileLink
 from qkms_qkd.link import LinkStatus
+from qkms_qkd.links.draw_policy import NoOversight
+from qkms_qkd.links.failover import FailoverLink, KmeLink
 
 from .certificates import TestAuthority
 from .kme_network import KmeNetwork

@@ -6,7 +6,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.client import Etsi014Link
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.client import Etsi014Link
 from qkms_qkd.kme.network.file import parse_network

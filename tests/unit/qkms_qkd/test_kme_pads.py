@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 from qkms_qkd.kme import channel
 from qkms_qkd.kme.network import relaying

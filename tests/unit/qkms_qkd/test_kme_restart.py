@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 
 from .kme_network import KmeNetwork, eventually

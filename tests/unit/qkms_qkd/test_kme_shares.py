@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from qkms_qkd.key_wrap import load_seal
 from qkms_qkd.kme.channel_messages import Assign, OfferedKey
 from qkms_qkd.kme.database import Database
 from qkms_qkd.kme.link_store import LinkStore
@@ -14,7 +15,6 @@ from qkms_qkd.kme.network.pads import PadStore, xor
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.pool import KeyNotFoundError, Pool
 from qkms_qkd.kme.uncollected_keys import NotNamedError, UncollectedKeys
-from qkms_qkd.seal import load_seal
 
 NOW = 1_000_000.0
 PADS = {f"pad-{i}": os.urandom(32) for i in range(6)}

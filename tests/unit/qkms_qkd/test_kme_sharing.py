@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from qkms_qkd.key_wrap import load_seal
 from qkms_qkd.kme.channel import ChannelError
 from qkms_qkd.kme.channel_messages import Assign, AssignAnswer, OfferedKey
 from qkms_qkd.kme.database import Database
@@ -17,7 +18,6 @@ from qkms_qkd.kme.pool import Pool
 from qkms_qkd.kme.quotas import QuotaSection
 from qkms_qkd.kme.sharing import ASKS_S, WINDOW_S, OverShareError, Sharing
 from qkms_qkd.kme.worker import Worker
-from qkms_qkd.seal import load_seal
 from qkms_qkd.serving.supply import UnavailableError
 
 from .kme_network import KmeNetwork

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from qkms_qkd.draw_policy import NoOversight
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus, QkdKey
+from qkms_qkd.links.draw_policy import NoOversight
 from qkms_qkd.prefetch.link import PAUSE_S, Marks, PrefetchLink
 from qkms_qkd.prefetch.rows import Place
 from qkms_qkd.prefetch.store import DATABASE_NAME, PrefetchError, PrefetchStore

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
-from qkms_qkd.link_factory import LinkSource, open_link
+from qkms_dev.cluster.waits import patient
+from qkms_qkd.http.tls import TlsFiles
+from qkms_qkd.links.factory import LinkSource, open_link
 from qkms_qkd.skip.client import SkipLink
-from qkms_qkd.tls import TlsFiles
 
 from .certificates import TestAuthority
 from .scripted_kme import ScriptedKme, failure

@@ -9,7 +9,7 @@ import pytest
 
 from qkms_qkd.errors import NoAnswerError
 from qkms_qkd.link import LinkStatus, QkdKey
-from qkms_qkd.turn_taking import TURN_S, TurnTakingLink, until_turn_s
+from qkms_qkd.links.turn_taking import TURN_S, TurnTakingLink, until_turn_s
 
 
 class Clock:

@@ -9,10 +9,10 @@ import pytest
 from aiohttp import web
 
 from forwarding import forwarding
-from qkms_chaos.cluster.ports import free_ports
-from qkms_qkd.connection_faults import explained
+from qkms_dev.cluster.ports import free_ports
 from qkms_qkd.etsi014.client import Etsi014Link
-from qkms_qkd.tls import TlsFiles, TlsFilesError
+from qkms_qkd.http.connection_faults import explained
+from qkms_qkd.http.tls import TlsFiles, TlsFilesError
 
 from .certificates import TestAuthority
 from .scripted_kme import ScriptedKme, failure, link_as, link_to

@@ -9,7 +9,7 @@ import pytest
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.reading import MAX_COUNT, read_drawn, read_keys, read_status
-from qkms_qkd.http_answers import HttpAnswer
+from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.link import LinkStatus
 from qkms_qkd.skip.reading import read_new_key
 from qkms_qkd.skip.reading import read_status as read_capabilities

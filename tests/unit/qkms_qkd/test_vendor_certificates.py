@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
 
 from purchased_kme import link_to, listening
 from qkms_qkd.errors import LinkError
-from qkms_qkd.identity import normal_identity
-from qkms_qkd.tls import TlsFilesError
+from qkms_qkd.http.identity import normal_identity
+from qkms_qkd.http.tls import TlsFilesError
 from vendor_pki import Pair, Vendor
 
 HOST = x509.IPAddress(ip_address("127.0.0.1"))

@@ -7,7 +7,7 @@ import pytest
 
 from qkms_qkd.errors import LinkError, LinkErrorCode
 from qkms_qkd.link import LinkStatus, QkdKey
-from qkms_qkd.zero_count import FEW, TRY_S, ZeroCountLink
+from qkms_qkd.links.zero_count import FEW, TRY_S, ZeroCountLink
 
 
 class Kme:

@@ -11,13 +11,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from qkms.ciphertext import ciphertext_version
+from qkms.crypto.ciphertext import ciphertext_version
 from qkms_client import errors as e
 from qkms_client.agent.kubernetes.key_file import read_keys, write_keys
 from qkms_client.agent.reports import Told
 from qkms_client.consistency import Consistency, linearizable
-from qkms_client.retry import Verdict, verdict
 from qkms_client.sync.client import Client
+from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.types import Key, KeyVersion, VersionState
 
 CONTEXT = {"purpose": "kubernetes"}

@@ -6,9 +6,9 @@ outage. The file holds no secret: etcd has the same ciphertexts. Each line is a 
 
 from pathlib import Path
 
-from qkms.ciphertext import ciphertext_version
+from qkms.crypto.ciphertext import ciphertext_version
 from qkms.errors import CiphertextMalformed
-from qkms.programs.files import replace_durably
+from qkms.fs.atomic import replace_durably
 
 
 def read_keys(path: Path, name: str) -> list[bytes]:

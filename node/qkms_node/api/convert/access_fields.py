@@ -7,7 +7,7 @@ from qkms import access_patterns
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.api.convert import fields
 from qkms_node.errors import InvalidField
-from qkms_node.ledger.access_records import RuleRecord
+from qkms_node.ledger.access.records import RuleRecord
 
 MAX_RULES = 64
 MAX_PATTERNS = 32

@@ -5,7 +5,7 @@ from datetime import timedelta
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.access.policy import Explanation
 from qkms_node.api.convert.mapping import MessageOf
-from qkms_node.ledger.access_records import (
+from qkms_node.ledger.access.records import (
     GrantRecord,
     PolicyRecord,
     RoleRecord,
@@ -13,7 +13,7 @@ from qkms_node.ledger.access_records import (
     TenantRecord,
     TokenRecord,
 )
-from qkms_node.service.access import TenantView
+from qkms_node.service.access.policies import TenantView
 
 
 def _etag(record: PolicyRecord | RoleRecord | TenantRecord) -> str:

@@ -2,12 +2,12 @@
 
 import re
 
+from qkms.crypto.wrapping import Method
 from qkms.v1 import key_pb2 as pb
-from qkms.wrapping import Method
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.key_settings import algorithm
 from qkms_node.errors import InvalidField
-from qkms_node.ledger.key_records import VersionState
+from qkms_node.ledger.keys.records import VersionState
 from qkms_node.service.keys.listing import KeyFilter
 
 MAX_REASON = 256

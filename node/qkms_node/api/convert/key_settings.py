@@ -10,7 +10,7 @@ from msgspec import UNSET
 
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.convert import fields
-from qkms_node.config_sections import LimitsSection
+from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import CreateKey, KeyChanges, Request

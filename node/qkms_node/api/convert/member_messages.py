@@ -2,7 +2,7 @@
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.api.convert.mapping import timestamp
-from qkms_node.ledger.member_records import MemberRecord
+from qkms_node.ledger.members.records import MemberRecord
 from qkms_node.service.cluster.roster import MemberView
 
 

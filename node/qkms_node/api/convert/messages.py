@@ -4,10 +4,10 @@ from google.protobuf.duration_pb2 import Duration
 
 from qkms.v1 import cluster_pb2, key_pb2, session_pb2
 from qkms_node.api.convert.mapping import MessageOf, timestamp
-from qkms_node.ledger.key_records import KeyRecord, StagingRecord, VersionRecord, WrappingRecord
+from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.records import EventRecord
-from qkms_node.ledger.root_records import RootRecord
-from qkms_node.ledger.session_records import SessionRecord
+from qkms_node.ledger.roots.records import RootRecord
+from qkms_node.ledger.sessions.records import SessionRecord
 from qkms_node.service.cluster.status import EpochUse
 from qkms_node.service.keys.watch import OF_LINKS
 

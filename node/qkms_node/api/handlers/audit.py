@@ -2,14 +2,14 @@
 
 from qkms.audit import SignedHead
 from qkms.v1 import audit_pb2 as pb
-from qkms_node.access.spool import STEM as MUTATIONS
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, paging
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.mapping import MessageOf, timestamp
 from qkms_node.api.operations import Handlers, read, write
+from qkms_node.audit.spool import STEM as MUTATIONS
 from qkms_node.errors import InvalidField
-from qkms_node.ledger.access_records import AnchorRecord, AuditKeyRecord
+from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.service.audit.anchoring import Audit, signed
 from qkms_node.service.audit.reader import CALLS, Fields, Filter, Record
 from qkms_node.service.freshness import LINEARIZABLE, STALE_OK

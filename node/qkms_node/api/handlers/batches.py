@@ -10,9 +10,8 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from functools import partial
 from typing import Any
 
-from qkms.carrying import BY_FIELD, MAX_BATCH_CALLS
+from qkms.batchable import BY_FIELD, MAX_BATCH_CALLS
 from qkms.v1 import crypto_pb2 as pb
-from qkms_node.access.trail import trail
 from qkms_node.api.call import CALL_BYTES, Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert.header import Headers
@@ -20,6 +19,7 @@ from qkms_node.api.errors import status_message
 from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.operations import Handlers, Operation, read
 from qkms_node.api.pipeline import AnyCall, Pipeline
+from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.service.freshness import STALE_OK
 

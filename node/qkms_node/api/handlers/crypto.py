@@ -8,7 +8,7 @@ from qkms_node.api.convert.header import Headers
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
 from qkms_node.keys.scheme import Manner
-from qkms_node.ledger.key_records import VersionRecord
+from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.encryption import MAX_BYTES, Encryption
 from qkms_node.service.crypto.kem import Encapsulation
 from qkms_node.service.crypto.leasing import Leasing, note_uses

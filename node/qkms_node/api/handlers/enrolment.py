@@ -9,8 +9,8 @@ from qkms_node.api.caller import ANONYMOUS, Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
-from qkms_node.csr import node_uri
 from qkms_node.errors import QkmsError
+from qkms_node.pki.csr import node_uri
 from qkms_node.service.cluster.enrolment import Application, Enrolment
 from qkms_node.service.freshness import STALE_OK
 

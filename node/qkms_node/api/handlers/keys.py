@@ -10,7 +10,7 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.watch_encoding import encoded
 from qkms_node.api.handlers.staging import StagingMethods
 from qkms_node.api.operations import read, write
-from qkms_node.config_sections import LimitsSection
+from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import Outcome
 from qkms_node.service.freshness import LINEARIZABLE

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from qkms.crypto.wrapping import Method, wrap
 from qkms.v1 import key_pb2 as pb
-from qkms.wrapping import Method, wrap
 from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields

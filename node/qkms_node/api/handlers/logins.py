@@ -3,15 +3,15 @@
 from datetime import timedelta
 
 from qkms.v1 import policy_pb2 as pb
-from qkms_node.access.trail import trail
 from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import access_messages as messages
 from qkms_node.api.handlers.tokens import MIN_TTL_MS
 from qkms_node.api.operations import Handlers, read, write
+from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger import commands as c
-from qkms_node.service.tokens import Tokens, drawn, hashed, token_id
+from qkms_node.service.access.tokens import Tokens, drawn, hashed, token_id
 
 LOGIN_TTL_MS = 3_600_000
 

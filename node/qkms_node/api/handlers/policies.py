@@ -10,9 +10,9 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.handlers.tokens import MAX_TTL_MS, MIN_TTL_MS, TokenMethods
 from qkms_node.api.operations import read, write
 from qkms_node.ledger import commands as c
-from qkms_node.service.access import Access
+from qkms_node.service.access.policies import Access
+from qkms_node.service.access.tokens import Tokens
 from qkms_node.service.freshness import LINEARIZABLE
-from qkms_node.service.tokens import Tokens
 
 
 class PolicyHandlers(TokenMethods):

@@ -2,9 +2,9 @@
 
 from collections.abc import AsyncGenerator
 
+from qkms.crypto.kem import HybridPublicKey
+from qkms.crypto.passphrase import Argon2Parameters
 from qkms.errors import CryptoError
-from qkms.kem import HybridPublicKey
-from qkms.passphrase import Argon2Parameters
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1.common_pb2 import ResponseHeader
 from qkms_node.api.caller import Caller

@@ -12,14 +12,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from qkms.access_patterns import EXTERNAL
-from qkms_node.access.trail import trail
 from qkms_node.api.caller import Caller
 from qkms_node.api.operations import Handlers, read, write
-from qkms_node.config import Config
-from qkms_node.config_quantum import NorthboundSection
+from qkms_node.audit.trail import trail
+from qkms_node.config.node import Config
+from qkms_node.config.qkd import NorthboundSection
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.patterns import any_matches
+from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.service.sae_keys import COLLECT, DRAW, ENTROPY, SaeKey, SaeKeys, pair_name
 from qkms_qkd.link import QkdKey
 from qkms_qkd.serving.supply import (

@@ -1,7 +1,7 @@
 """Implements SessionService: translates between protocol messages and the session use cases."""
 
-from qkms.kem import MLKEM_CIPHERTEXT_BYTES, MLKEM_PUBLIC_BYTES, X25519_BYTES
-from qkms.session import MAX_TAG_BYTES, NONCE_BYTES, SUITE, TAG_BYTES
+from qkms.crypto.kem import MLKEM_CIPHERTEXT_BYTES, MLKEM_PUBLIC_BYTES, X25519_BYTES
+from qkms.crypto.session import MAX_TAG_BYTES, NONCE_BYTES, SUITE, TAG_BYTES
 from qkms.session_ids import may_open
 from qkms.v1 import session_pb2 as pb
 from qkms_node.api.caller import Caller
@@ -9,7 +9,7 @@ from qkms_node.api.convert import fields, messages
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import InvalidField
-from qkms_node.ledger.session_records import AnswerRecord, OfferRecord
+from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord
 from qkms_node.service.freshness import LINEARIZABLE
 from qkms_node.service.sessions import Sessions
 

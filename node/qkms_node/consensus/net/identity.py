@@ -12,10 +12,10 @@ from typing import NamedTuple
 from cryptography import x509
 
 from qkms import tls
-from qkms.certificates import UNREADABLE
-from qkms.tls_reload import Reloader
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.tls.reload import Reloader
 from qkms_node.consensus.model.settings import Tls
-from qkms_node.ledger.cluster_version import SUPPORTED
+from qkms_node.ledger.members.cluster_version import SUPPORTED
 
 # ALPN names of the versions that a member supports (`ledger.cluster_version`), the newest first. The two ends of a
 # connection thereby agree on the newest that both support. Nodes of version 1 offer no name.

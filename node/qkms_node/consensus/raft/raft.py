@@ -2,8 +2,8 @@
 
 The library still provides the tick, the start of an election, the commit rule and check-quorum. Each method
 below that overrides a library method (`_SyncObj__name` is its private `__name`) names the defects it fixes by
-the letters of docs/decisions/consensus-fixes-to-pysyncobj.md. A test keeps digests of the originals, so that an
-upgrade forces a review.
+the letters of docs/internals/decisions/consensus-fixes-to-pysyncobj.md. A test keeps digests of the originals, so
+that an upgrade forces a review.
 
 All methods are called on one thread. In each tick, messages and proposals have already been taken in; the
 library ticks, one flush makes all changes durable, and only then are messages sent and callers answered. There

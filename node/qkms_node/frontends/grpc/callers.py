@@ -17,9 +17,9 @@ from typing import Any
 import grpc.aio
 
 from qkms import tls
-from qkms.certificates import UNREADABLE
-from qkms.programs.renewal import validity
-from qkms.tls_reload import Reloader
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.pki.renewal import validity
+from qkms.tls.reload import Reloader
 from qkms_node.access.identity import principal
 from qkms_node.api.caller import ANONYMOUS, Caller
 from qkms_node.errors import Unidentified

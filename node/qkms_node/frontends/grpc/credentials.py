@@ -16,7 +16,7 @@ import time
 import grpc
 import structlog
 
-from qkms_node import tls_files
+from qkms_node.pki import tls_files
 
 log = structlog.get_logger(__name__)
 

@@ -15,12 +15,12 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from qkms import tls
 from qkms.addresses import split_address
-from qkms.carrying import CRYPTO_GROUP, CRYPTO_PORT, SERVICE
-from qkms.tls_reload import Reloader
+from qkms.batchable import CRYPTO_GROUP, CRYPTO_PORT, SERVICE
+from qkms.tls.reload import Reloader
 from qkms.v1 import enrol_pb2
 from qkms_node.api.catalog import SERVICES, Api
-from qkms_node.config import Config
-from qkms_node.descriptors import ENROL_CONNECTIONS, most_connections
+from qkms_node.config.node import Config
+from qkms_node.frontends.descriptors import ENROL_CONNECTIONS, most_connections
 from qkms_node.frontends.grpc.callers import Callers, CertifiedCallers
 from qkms_node.frontends.grpc.credentials import RenewedCertificates
 from qkms_node.frontends.grpc.eviction import Eviction

@@ -4,7 +4,7 @@ import asyncio
 from functools import partial
 from typing import Any
 
-from qkms.carrying import BY_PATH, SERVICE
+from qkms.batchable import BY_PATH, SERVICE
 from qkms.v1.crypto_pb2 import BatchRequest
 from qkms_node.api.catalog import Api
 from qkms_node.api.operations import Operation

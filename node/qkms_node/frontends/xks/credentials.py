@@ -15,8 +15,8 @@ from typing import Annotated
 import msgspec
 import structlog
 
-from qkms.programs.files import stamp
-from qkms.programs.saved_text import plain
+from qkms.fs.atomic import stamp
+from qkms.fs.text import plain
 from qkms_node.errors import QkmsError
 
 log = structlog.get_logger(__name__)

@@ -11,16 +11,16 @@ import uuid
 import structlog
 
 from qkms.audit import AuditPublicKey, Head, SignedHead, calls_genesis
-from qkms_node.access.archived import chain_start
-from qkms_node.access.call_log import CallLog
-from qkms_node.access.chain_files import lines_after, segments
 from qkms_node.access.guard import Guard
-from qkms_node.access.spool import STEM as MUTATIONS
-from qkms_node.access.spool import Spool
-from qkms_node.config import Config
+from qkms_node.audit.archive import chain_start
+from qkms_node.audit.call_log import CallLog
+from qkms_node.audit.chain_files import lines_after, segments
+from qkms_node.audit.spool import STEM as MUTATIONS
+from qkms_node.audit.spool import Spool
+from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.ledger.access_records import AnchorRecord, AuditKeyRecord
-from qkms_node.ledger.audit_rules import last_anchor
+from qkms_node.ledger.access.audit import last_anchor
+from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.ledger.commands import AnchorAudit, Outcome, RegisterAuditKey, Request
 from qkms_node.service.audit.audit_key import AuditKey, open_audit_key
 from qkms_node.service.audit.reader import CALLS, Filter, Page, Window, call_page, mutation_page
@@ -32,7 +32,7 @@ from qkms_node.service.proposer import Proposer
 from qkms_node.service.proposer import request as make_request
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.seal import SealError
-from qkms_node.service.work import WorkQueue
+from qkms_node.service.work.queue import WorkQueue
 
 log = structlog.get_logger(__name__)
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import structlog
 
 from qkms.audit import AuditBroken, Head, calls_genesis
-from qkms_node.access.archived import archive, chain_start, delete_archived
-from qkms_node.access.spool import STEM as MUTATIONS
-from qkms_node.config import Config
+from qkms_node.audit.archive import archive, chain_start, delete_archived
+from qkms_node.audit.spool import STEM as MUTATIONS
+from qkms_node.config.node import Config
 from qkms_node.service.audit.anchoring import FOLDER
 from qkms_node.service.audit.reader import CALLS
 from qkms_node.telemetry.audit import Archived

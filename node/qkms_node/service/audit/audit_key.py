@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey
 
 from qkms.audit import AuditPublicKey, Head, SignedHead, statement
-from qkms.programs.files import replace_durably
+from qkms.fs.atomic import replace_durably
 from qkms_node.errors import QkmsError
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.seal import SealRejected

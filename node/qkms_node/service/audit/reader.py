@@ -13,9 +13,9 @@ from typing import Annotated
 import msgspec
 
 from qkms.audit import MAX_NUMBER, MUTATIONS_GENESIS, AuditBroken, Head, follow, head_of
-from qkms_node.access.chain_files import Line, lines_after
-from qkms_node.access.spool import STEM as MUTATIONS
-from qkms_node.ledger.patterns import matches
+from qkms_node.audit.chain_files import Line, lines_after
+from qkms_node.audit.spool import STEM as MUTATIONS
+from qkms_node.ledger.access.patterns import matches
 from qkms_qkd.unreadable import UNREADABLE
 
 CALLS = "calls"

@@ -17,8 +17,8 @@ from qkms.audit import (
     check_chain,
     signed_by,
 )
-from qkms_node.access.chain_files import Line, lines_after
-from qkms_node.access.spool import STEM as MUTATIONS
+from qkms_node.audit.chain_files import Line, lines_after
+from qkms_node.audit.spool import STEM as MUTATIONS
 from qkms_node.service.audit.reader import CALLS, Window, call_lines, checked, spooled_lines
 
 

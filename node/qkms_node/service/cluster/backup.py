@@ -1,8 +1,8 @@
 """Backs up the ledger at one revision, with the root epochs it needs, encrypted to a backup key.
 
 The backup is made from a node's memory while commands continue to be applied. Nothing stored on the nodes can open
-it, only the backup key, which is held as recovery shares or derived from a passphrase. `qkms.backup` defines the
-format.
+it, only the backup key, which is held as recovery shares or derived from a passphrase. `qkms.crypto.backup`
+defines the format.
 """
 
 import secrets
@@ -12,15 +12,15 @@ from dataclasses import dataclass
 import msgspec
 import structlog
 
-from qkms.backup import FILE_KEY_BYTES, frame, preamble, seal_chunks, seal_file_key
+from qkms.crypto.backup import FILE_KEY_BYTES, frame, preamble, seal_chunks, seal_file_key
+from qkms.crypto.kem import HybridPublicKey
 from qkms.errors import CryptoError
-from qkms.kem import HybridPublicKey
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
-from qkms_node.config import Config
+from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.ledger.root_records import EpochState, RootRecord
-from qkms_node.ledger.snapshot import snapshot
+from qkms_node.ledger.roots.records import EpochState, RootRecord
+from qkms_node.ledger.store.snapshot import snapshot
 from qkms_node.service.authorization import admit
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger_store import LedgerStore

@@ -6,10 +6,10 @@ The node never renews the latter, because a KME may recognise the node by that e
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 
-from qkms.programs.renewal import is_ending
-from qkms_node import tls_files
-from qkms_node.config_quantum import KmeSection
-from qkms_qkd.tls import TlsFiles
+from qkms.pki.renewal import is_ending
+from qkms_node.config.qkd import KmeSection
+from qkms_node.pki import tls_files
+from qkms_qkd.http.tls import TlsFiles
 
 
 def ending(whose: str, begin: datetime, end: datetime, now: datetime) -> str:

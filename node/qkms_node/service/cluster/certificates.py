@@ -16,12 +16,12 @@ import structlog
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from qkms.programs.pem import read_pem
-from qkms.programs.renewal import is_due, moves
-from qkms_node import tls_files
-from qkms_node.config import Config
-from qkms_node.csr import make_csr
+from qkms.fs.pem import read_pem
+from qkms.pki.renewal import is_due, moves
+from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
+from qkms_node.pki import tls_files
+from qkms_node.pki.csr import make_csr
 from qkms_node.service.cluster.certificate_expiry import KmeCertificates, ending
 
 log = structlog.get_logger(__name__)

@@ -21,17 +21,17 @@ import structlog
 import tomli_w
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 
-from qkms.programs.nodes import NODE
-from qkms.programs.pem import read_pem
+from qkms.fs.pem import read_pem
+from qkms.tls.node_identity import NODE
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call
-from qkms_node.ca import CaUnusable, SigningCa
-from qkms_node.config import Config
-from qkms_node.csr import CsrRefused, check_csr, check_renewal, hosts_of, node_uri
+from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.commands import Outcome, RedeemToken, Request
-from qkms_node.ledger.join_rules import check_token
-from qkms_node.ledger.member_records import MemberRecord
+from qkms_node.ledger.members.joining import check_token
+from qkms_node.ledger.members.records import MemberRecord
+from qkms_node.pki.ca import CaUnusable, SigningCa
+from qkms_node.pki.csr import CsrRefused, check_csr, check_renewal, hosts_of, node_uri
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members

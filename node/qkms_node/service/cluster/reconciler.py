@@ -13,13 +13,13 @@ the engine refuses, for now or for good, are reported and retried in the next pa
 
 import structlog
 
-from qkms_node.config import Config
+from qkms_node.config.node import Config
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.replica import ChangeRefused, ConsensusError, Replica, ReplicaStatus
 from qkms_node.consensus.raft.leading import CAUGHT_UP_ENTRIES
 from qkms_node.ledger.commands import FoundMembers, SettleHandover
-from qkms_node.ledger.member_records import HandoverRecord, MemberRecord, MemberRole
-from qkms_node.ledger.member_rules import HANDOVER
+from qkms_node.ledger.members.records import HandoverRecord, MemberRecord, MemberRole
+from qkms_node.ledger.members.rules import HANDOVER
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer

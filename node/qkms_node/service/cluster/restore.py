@@ -14,19 +14,19 @@ import msgspec
 import structlog
 from google.protobuf.message import DecodeError
 
-from qkms.backup import ChunkOpener, FrameReader, handover, read_preamble
+from qkms.crypto.backup import ChunkOpener, FrameReader, handover, read_preamble
+from qkms.crypto.hybrid_encryption import open_sealed_to
 from qkms.errors import BackupRejected, CryptoError, SealedRejected
-from qkms.sealed import open_sealed_to
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
-from qkms_node.config import Config
+from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
 from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import FinishRestore, Request, RestorePart
-from qkms_node.ledger.references import missing_record
-from qkms_node.ledger.restore_rules import gathered, require_empty
-from qkms_node.ledger.snapshot import SnapshotRejected, split
+from qkms_node.ledger.roots.restore import gathered, require_empty
+from qkms_node.ledger.store.references import missing_record
+from qkms_node.ledger.store.snapshot import SnapshotRejected, split
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer

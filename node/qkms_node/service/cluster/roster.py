@@ -18,7 +18,7 @@ from qkms_node.ledger.commands import (
     Request,
     TransferLeadership,
 )
-from qkms_node.ledger.member_records import MemberRecord, MemberRole
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.state import State
 from qkms_node.service.authorization import admit
 from qkms_node.service.cluster.reconciler import Membership

@@ -7,18 +7,18 @@ from importlib.metadata import version
 
 from qkms_node.access.guard import Guard
 from qkms_node.access.rule_warnings import RuleWarnings
-from qkms_node.config import Config
+from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, ReplicaStatus
 from qkms_node.consensus.raft.clocks import AGREE_MS
 from qkms_node.errors import QkmsError
-from qkms_node.ledger.cluster_version import cluster_version
 from qkms_node.ledger.commands import Outcome, Request, RequestRoot
-from qkms_node.ledger.recovery_rules import present_set
-from qkms_node.ledger.root_records import EpochState, RootRecord
+from qkms_node.ledger.members.cluster_version import cluster_version
+from qkms_node.ledger.roots.records import EpochState, RootRecord
+from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import State
 from qkms_node.service.capacity import Capacity
 from qkms_node.service.cluster.certificates import Certificates
-from qkms_node.service.cluster.upkeep import Upkeep
+from qkms_node.service.cluster.maintenance import Upkeep
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members

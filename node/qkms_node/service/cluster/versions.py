@@ -8,8 +8,8 @@ import structlog
 
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
-from qkms_node.ledger.cluster_version import FIRST_RECORDED, SUPPORTED, cluster_version, needed
 from qkms_node.ledger.commands import AnyCommand, RaiseVersion
+from qkms_node.ledger.members.cluster_version import FIRST_RECORDED, SUPPORTED, cluster_version, needed
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members

@@ -16,7 +16,7 @@ from qkms_node.service.authorization import EXACT
 from qkms_node.service.freshness import Wanted
 from qkms_node.service.keys.versions import Selection, Usable, Versions
 from qkms_node.service.waiting import wait_for
-from qkms_node.service.work import WorkQueue
+from qkms_node.service.work.queue import WorkQueue
 
 T = TypeVar("T")
 

@@ -9,14 +9,14 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from functools import cached_property
 
-from qkms.ciphertext import RANDOM_BYTES, ciphertext_version
+from qkms.crypto.ciphertext import RANDOM_BYTES, ciphertext_version
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import ENCRYPTION, SEALING
 from qkms_node.keys.data import DERIVED_BYTES, derived_key
 from qkms_node.keys.errors import PlaintextTooLong
 from qkms_node.keys.scheme import Scheme, SealingScheme
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.freshness import Wanted
 from qkms_node.service.keys.versions import Usable

@@ -3,7 +3,7 @@
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import KEMS
-from qkms_node.ledger.key_records import VersionRecord
+from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.freshness import Wanted
 

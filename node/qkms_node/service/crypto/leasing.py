@@ -9,17 +9,17 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from qkms_node.access.guard import Guard
-from qkms_node.access.trail import trail
+from qkms_node.audit.trail import trail
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import SEALING
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord
-from qkms_node.ledger.transitions import ENCRYPTS
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.keys.transitions import ENCRYPTS
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import missing_pairs, require_context
 from qkms_node.service.freshness import Level, Wanted
 from qkms_node.service.keys.versions import Versions
-from qkms_node.service.work import WorkQueue
+from qkms_node.service.work.queue import WorkQueue
 
 
 @dataclass(frozen=True, repr=False)

@@ -12,7 +12,7 @@ from qkms_node.keys.algorithms import MACS, SEALING
 from qkms_node.keys.data import HMAC_CONTEXT
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.scheme import MacScheme
-from qkms_node.ledger.key_records import VersionRecord, VersionState
+from qkms_node.ledger.keys.records import VersionRecord, VersionState
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
 from qkms_node.service.freshness import Wanted

@@ -2,11 +2,11 @@
 
 from collections.abc import Mapping
 
-from qkms import labels
-from qkms.hkdf import expand
+from qkms.crypto import labels
+from qkms.crypto.hkdf import expand
 from qkms_node.keys.algorithms import SEALING
 from qkms_node.keys.scheme import Scheme
-from qkms_node.ledger.key_records import VersionRecord
+from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
 from qkms_node.service.keys.versions import Usable

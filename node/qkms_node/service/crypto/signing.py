@@ -8,7 +8,7 @@ from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import SIGNATURES, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.scheme import Manner, SignatureScheme
-from qkms_node.ledger.key_records import VersionRecord
+from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.freshness import Wanted
 from qkms_node.service.keys.versions import Usable

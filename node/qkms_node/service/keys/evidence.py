@@ -13,8 +13,8 @@ import structlog
 
 from qkms_node.keys.errors import CheckValueMismatch, WrapRejected
 from qkms_node.ledger.commands import ConfirmVersion, RejectVersion
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord
-from qkms_node.ledger.root_records import RootRecord
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.ledger_store import LedgerStore

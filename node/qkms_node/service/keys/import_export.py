@@ -3,8 +3,8 @@
 import secrets
 import uuid
 
+from qkms.crypto.wrapping import RSA_BITS, Method, WrappingPrivateKey, WrappingRejected, wrap
 from qkms.errors import InvalidInput
-from qkms.wrapping import RSA_BITS, Method, WrappingPrivateKey, WrappingRejected, wrap
 from qkms_node.access.guard import Guard
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import InvalidField, QkmsError
@@ -19,8 +19,8 @@ from qkms_node.keys.importing import (
 )
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.commands import ImportVersion, NewVersion, OpenImport, Outcome, Request
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord, WrappingRecord
-from qkms_node.ledger.usage import Use, version_for
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
+from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.service.authorization import EXACT, decided_twice
 from qkms_node.service.freshness import Wanted
 from qkms_node.service.keys.key_material import Materials
@@ -28,7 +28,7 @@ from qkms_node.service.keys.staging import voters
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.work import WorkQueue
+from qkms_node.service.work.queue import WorkQueue
 
 IMPORT_TTL_MS = 3_600_000
 WRAP_MS = 1.0

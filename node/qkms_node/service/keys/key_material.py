@@ -11,9 +11,9 @@ from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import CheckValueMismatch, VersionBinding, check_version, unwrap_version
 from qkms_node.ledger.commands import AnyCommand, NewVersion, Outcome
-from qkms_node.ledger.key_conditions import PROPOSAL_STALE
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord
-from qkms_node.ledger.root_records import RootRecord
+from qkms_node.ledger.keys.conditions import PROPOSAL_STALE
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.ledger_store import LedgerStore

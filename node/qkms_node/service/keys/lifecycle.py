@@ -8,7 +8,6 @@ import asyncio
 from msgspec.structs import replace
 
 from qkms_node.access.guard import Guard
-from qkms_node.ledger.cluster_version import cluster_version
 from qkms_node.ledger.commands import (
     CompromiseVersion,
     CreateKey,
@@ -26,8 +25,9 @@ from qkms_node.ledger.commands import (
     RotateKey,
     UpdateKey,
 )
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord, VersionState
-from qkms_node.ledger.provenance_rules import provenance_of
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.members.cluster_version import cluster_version
+from qkms_node.ledger.roots.provenance import provenance_of
 from qkms_node.ledger.state import State
 from qkms_node.service.authorization import admit
 from qkms_node.service.freshness import Freshness, Wanted

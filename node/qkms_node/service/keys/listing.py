@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from qkms_node.ledger.key_records import KeyRecord
+from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.state import State
 
 MAX_SCANNED = 2_000

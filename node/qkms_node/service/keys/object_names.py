@@ -13,7 +13,7 @@ from itertools import count
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.kmip_labels import PREFIX, REPLACES, read_name, select_name
-from qkms_node.ledger.key_records import VersionState
+from qkms_node.ledger.keys.records import VersionState
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.keys.listing import MAX_SCANNED, KeyFilter, scan
 from qkms_node.service.ledger_store import LedgerStore

@@ -18,7 +18,7 @@ from qkms_node.consensus.model.replica import Replica, Role
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.commands import Request, RotateKey
-from qkms_node.ledger.key_records import KeyRecord, VersionState
+from qkms_node.ledger.keys.records import KeyRecord, VersionState
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.ledger_store import LedgerStore

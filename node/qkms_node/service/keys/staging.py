@@ -10,7 +10,7 @@ from qkms_node.ledger.commands import (
     StageVersion,
     ValidateVersion,
 )
-from qkms_node.ledger.staging_rules import quorum
+from qkms_node.ledger.keys.staging import quorum
 from qkms_node.ledger.state import State
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.keys.key_material import Materials

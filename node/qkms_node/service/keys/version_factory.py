@@ -16,7 +16,7 @@ from qkms_node.keys.version import VersionBinding, check_value, check_version, u
 from qkms_node.ledger.commands import NewVersion
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.work import LONG_MS, WorkQueue
+from qkms_node.service.work.queue import LONG_MS, WorkQueue
 
 
 class VersionFactory:

@@ -18,9 +18,9 @@ from qkms_node.keys.scheme import Scheme
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import VersionBinding, check_version, unwrap_version
 from qkms_node.kmip_labels import require_active_object
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord, VersionState
-from qkms_node.ledger.transitions import DECRYPTS
-from qkms_node.ledger.usage import Use, version_for
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.keys.transitions import DECRYPTS
+from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.service.freshness import LINEARIZABLE, STALE_OK, Freshness, Level, Wanted, bounded
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore

@@ -1,7 +1,7 @@
 """Applies admission rules and alarms to one QKD link, its KMEs and its keys.
 
-Satisfies `qkms_qkd.draw_policy.Oversight`, for links that choose the KME or the time of a draw themselves. `links`
-draws and collects the keys.
+Satisfies `qkms_qkd.links.draw_policy.Oversight`, for links that choose the KME or the time of a draw themselves.
+`links` draws and collects the keys.
 """
 
 import time

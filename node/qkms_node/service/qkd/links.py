@@ -20,13 +20,13 @@ from qkms_node.service.qkd.link_policy import LinkPolicy
 from qkms_node.service.qkd.monitoring.link_view import LinkView
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 from qkms_qkd.admission import AdmissionRules
-from qkms_qkd.draw_policy import Oversight
 from qkms_qkd.errors import LinkError
-from qkms_qkd.failover import FailoverLink
+from qkms_qkd.http.tls import TlsFilesError
 from qkms_qkd.link import Link, LinkStatus
-from qkms_qkd.link_factory import UnopenedLink
+from qkms_qkd.links.draw_policy import Oversight
+from qkms_qkd.links.factory import UnopenedLink
+from qkms_qkd.links.failover import FailoverLink
 from qkms_qkd.prefetch.store import PrefetchError, PrefetchStore
-from qkms_qkd.tls import TlsFilesError
 
 log = structlog.get_logger(__name__)
 

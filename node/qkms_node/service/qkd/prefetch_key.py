@@ -11,7 +11,7 @@ from pathlib import Path
 
 import structlog
 
-from qkms.programs.files import replace_durably
+from qkms.fs.atomic import replace_durably
 from qkms_node.errors import QkmsError
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import structlog
 
 from qkms_node.access.guard import Guard
-from qkms_node.config import Config
+from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import ConsensusError, Replica, Role
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.service.ledger_store import LedgerStore

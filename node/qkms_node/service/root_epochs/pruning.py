@@ -1,8 +1,8 @@
 """Deletes old aborted root epochs from the ledger; a failing KME can cause many."""
 
-from qkms_node.ledger.cluster_version import cluster_version, needed
 from qkms_node.ledger.commands import ForgetEpochs
-from qkms_node.ledger.root_records import EpochState
+from qkms_node.ledger.members.cluster_version import cluster_version, needed
+from qkms_node.ledger.roots.records import EpochState
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 

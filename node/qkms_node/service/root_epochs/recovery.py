@@ -10,18 +10,18 @@ from dataclasses import dataclass
 
 import structlog
 
+from qkms.crypto.hybrid_encryption import open_sealed_to, seal_to
+from qkms.crypto.kem import HybridPublicKey, try_out
+from qkms.crypto.recovery import handover, sealed_root
 from qkms.errors import CryptoError
-from qkms.kem import HybridPublicKey, try_out
-from qkms.recovery import handover, sealed_root
-from qkms.sealed import open_sealed_to, seal_to
 from qkms_node.access.guard import Guard
-from qkms_node.config import Config
+from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.root import check_commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import Outcome, SealToRecovery, SetRecovery
-from qkms_node.ledger.recovery_rules import NEEDED
-from qkms_node.ledger.root_records import RecoveryRecord, RootRecord
+from qkms_node.ledger.roots.records import RecoveryRecord, RootRecord
+from qkms_node.ledger.roots.recovery import NEEDED
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_epochs.redistribution import Redistribution

@@ -20,13 +20,13 @@ from functools import lru_cache
 
 import structlog
 
-from qkms.kem import HybridPublicKey, KemRejected, try_out
+from qkms.crypto.kem import HybridPublicKey, KemRejected, try_out
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.root_envelope import Binding, seal_envelope
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import ReplaceEnvelope
-from qkms_node.ledger.provenance_rules import Provenance, provenance_of_root, would_worsen
-from qkms_node.ledger.root_records import QBER_UNTOLD, EnvelopeRecord, EpochState, NodeRecord, RootRecord
+from qkms_node.ledger.roots.provenance import Provenance, provenance_of_root, would_worsen
+from qkms_node.ledger.roots.records import QBER_UNTOLD, EnvelopeRecord, EpochState, NodeRecord, RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer

@@ -18,11 +18,11 @@ import structlog
 from qkms_node.keys.errors import WrapRejected
 from qkms_node.keys.version import VersionBinding, unwrap_version, wrap_version
 from qkms_node.ledger.commands import DestroyRoot, Rewrapped, RewrapVersions
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord
-from qkms_node.ledger.provenance_rules import NO_DEMANDS, demands_of, names_demanding_more, provenance_of_root
-from qkms_node.ledger.rewrap_rules import movable
-from qkms_node.ledger.root_records import EpochState, RootRecord
-from qkms_node.ledger.tables import Captured
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.roots.provenance import NO_DEMANDS, demands_of, names_demanding_more, provenance_of_root
+from qkms_node.ledger.roots.records import EpochState, RootRecord
+from qkms_node.ledger.roots.rewrap import movable
+from qkms_node.ledger.store.tables import Captured
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore

@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 import structlog
 
-from qkms_node.config_quantum import RootSection
+from qkms_node.config.qkd import RootSection
 from qkms_node.ledger.commands import RefuseRoot
-from qkms_node.ledger.root_records import NodeRecord
+from qkms_node.ledger.roots.records import NodeRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer

@@ -19,13 +19,13 @@ from collections.abc import Callable
 
 import structlog
 
-from qkms_node.config import Config
+from qkms_node.config.kme_checks import find_kme_warnings
+from qkms_node.config.node import Config
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.root import Seed, commitment, mix_root
-from qkms_node.kme_checks import find_kme_warnings
 from qkms_node.ledger.commands import AbortRoot, ActivateRoot, StageRoot
-from qkms_node.ledger.root_records import NodeRecord, RootRecord
-from qkms_node.ledger.root_rules import quorum
+from qkms_node.ledger.roots.records import NodeRecord, RootRecord
+from qkms_node.ledger.roots.rules import quorum
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members

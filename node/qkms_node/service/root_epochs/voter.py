@@ -10,15 +10,15 @@ from collections.abc import Callable
 
 import structlog
 
+from qkms.crypto.kem import HybridCiphertext
 from qkms.errors import CryptoError
-from qkms.kem import HybridCiphertext
-from qkms_node.config import Config
+from qkms_node.config.node import Config
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.root import check_commitment
 from qkms_node.keys.root_envelope import Binding, RootEnvelope, open_envelope
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import ConfirmRoot, RegisterNode, RejectEnvelope
-from qkms_node.ledger.root_records import EnvelopeRecord, EpochState, RootRecord
+from qkms_node.ledger.roots.records import EnvelopeRecord, EpochState, RootRecord
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer

@@ -21,13 +21,13 @@ from pathlib import Path
 
 import msgspec
 
-from qkms.kem import HybridPrivateKey
-from qkms.programs.files import remove_durably, replace_durably
+from qkms.crypto.kem import HybridPrivateKey
+from qkms.fs.atomic import remove_durably, replace_durably
 from qkms.redacted import Redacted
 from qkms_node.errors import QkmsError
 from qkms_node.keys.root import derive_kek
 from qkms_node.keys.secret import KeyEncryptionKey, RootSecret
-from qkms_node.ledger.root_records import RootRecord
+from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.service.root_store.seals.making import SealMaker
 from qkms_node.service.root_store.seals.seal import Seal, SealError, SealRejected, SecretNeeded
 

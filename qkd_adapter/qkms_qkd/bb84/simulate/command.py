@@ -8,7 +8,7 @@ import secrets
 import sys
 from typing import TYPE_CHECKING
 
-from qkms.programs.arguments import STREAM
+from qkms.cli.arguments import STREAM
 
 if TYPE_CHECKING:
     from qkms_qkd.bb84.physics.attacks import Attack

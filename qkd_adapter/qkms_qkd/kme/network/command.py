@@ -6,7 +6,7 @@ from itertools import combinations
 
 import msgspec
 
-from qkms.programs.arguments import describe_input
+from qkms.cli.arguments import describe_input
 from qkms_qkd.bb84.decoy import GYS, figures
 from qkms_qkd.kme.network.file import NetworkFile, SpanSection
 from qkms_qkd.kme.network.reading import read_network

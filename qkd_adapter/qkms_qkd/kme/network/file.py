@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from qkms_qkd.identity import SaeIdentity
+from qkms_qkd.http.identity import SaeIdentity
 from qkms_qkd.kme.network.section import NetworkSection
 from qkms_qkd.kme.quotas import QuotaSection
 from qkms_qkd.kme.settings import (

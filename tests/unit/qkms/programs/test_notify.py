@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from qkms.programs.notify import notify
+from qkms.cli.systemd import notify
 
 
 def test_the_state_reaches_the_socket_that_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from qkms.programs import start
-from qkms.programs.ending import ended
-from qkms.programs.folders import FolderInUse, held_folder
+from qkms.cli import entry_points
+from qkms.cli.exits import ended
+from qkms.fs.lock import FolderInUse, held_folder
 from sample_files import KME_TOML
 
 PROGRAMS = ("qkms", "qkms_agent", "qkms_node", "qkms_kme", "qkms_chaos")
@@ -17,7 +17,7 @@ PROGRAMS = ("qkms", "qkms_agent", "qkms_node", "qkms_kme", "qkms_chaos")
 
 def shell(program: str, line: str, folder: Path) -> "subprocess.CompletedProcess[str]":
     """Runs a shell command in which PROGRAM stands for the program."""
-    code = f"import sys; from qkms.programs.start import {program}; sys.argv[0] = '{program}'; {program}()"
+    code = f"import sys; from qkms.cli.entry_points import {program}; sys.argv[0] = '{program}'; {program}()"
     command = shlex.join([sys.executable, "-c", code])
     done = subprocess.run(
         ["bash", "-c", line.replace("PROGRAM", command)], cwd=folder, capture_output=True, text=True, check=False
@@ -28,7 +28,7 @@ def shell(program: str, line: str, folder: Path) -> "subprocess.CompletedProcess
 
 
 def test_all_installed_programs_are_covered() -> None:
-    assert {name for name in vars(start) if name.startswith("qkms")} == set(PROGRAMS)
+    assert {name for name in vars(entry_points) if name.startswith("qkms")} == set(PROGRAMS)
 
 
 @pytest.mark.cluster

@@ -10,18 +10,18 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from qkms.programs.authority import private_pem
-from qkms.programs.paths import configured_path
-from qkms.programs.redaction import redact
+from qkms.fs.paths import configured_path
+from qkms.fs.redaction import redact
+from qkms.pki.authority import private_pem
 from qkms.v1.policy_pb2 import RevokeTokenRequest
-from qkms_chaos.cluster.waits import patient
 from qkms_client import Client, Profile, load_profile
 from qkms_client.errors import ProfileInvalid
-from qkms_client.renewal import renew
 from qkms_client.testing import MemoryServer
-from qkms_node import config
+from qkms_client.transport.renewal import renew
+from qkms_dev.cluster.waits import patient
 from qkms_node.api.call import resource_of
-from qkms_qkd.tls import TlsFiles, TlsFilesError, client_context
+from qkms_node.config import node
+from qkms_qkd.http.tls import TlsFiles, TlsFilesError, client_context
 
 PEM = private_pem(ec.derive_private_key(3**150, ec.SECP256R1())).decode()
 BODY = PEM.splitlines()[2]
@@ -62,7 +62,7 @@ def test_errors_hide_misplaced_secret(secret, tmp_path, monkeypatch):
     monkeypatch.setenv("QKMS_PROFILE", secret)
     (tmp_path / "node.toml").write_text(f'seal.mode = "{secret}"')
     for misuse in (
-        lambda: config.load(tmp_path / "node.toml"),
+        lambda: node.load(tmp_path / "node.toml"),
         lambda: client_context(TlsFiles(Path("ca.pem"), Path("me.pem"), Path(secret))),
         lambda: replace(PROFILE, private_key=secret),
         lambda: replace(PROFILE, private_key=secret.encode()),
@@ -71,7 +71,7 @@ def test_errors_hide_misplaced_secret(secret, tmp_path, monkeypatch):
         lambda: configured_path(tmp_path, secret),
         load_profile,
     ):
-        with pytest.raises((ProfileInvalid, ValueError, config.ConfigError, TlsFilesError)) as refused:
+        with pytest.raises((ProfileInvalid, ValueError, node.ConfigError, TlsFilesError)) as refused:
             misuse()
         assert secret[10:30] not in "".join(traceback.format_exception(refused.value))
 

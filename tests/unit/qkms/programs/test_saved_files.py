@@ -7,20 +7,20 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from qkms.programs import authority
-from qkms.programs.saved_text import decode, plain
+from qkms.fs.text import decode, plain
+from qkms.pki import authority
+from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_client import Profile, load_profile
-from qkms_client.credentials import Credentials
 from qkms_client.errors import ProfileInvalid
-from qkms_node.pki import Authority, Identity, Material
-from qkms_node.tls_files import TlsFilesInvalid, read, shake_hands
+from qkms_client.transport.credentials import Credentials
+from qkms_node.pki.tls_files import TlsFilesInvalid, read, shake_hands
 
 TEXT = 'name = "Zürich"\n'
 
 
 @pytest.fixture
 def files(tmp_path: Path) -> Material:
-    return Authority(tmp_path).issue(Identity("service", "payments"))
+    return DevelopmentPki(tmp_path).issue(Identity("service", "payments"))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
@@ -59,7 +59,7 @@ def test_an_encrypted_key_is_named_with_the_command_that_decrypts_it(files: Mate
 
 
 def test_the_key_of_another_certificate_is_named(files: Material, tmp_path: Path) -> None:
-    other = Authority(tmp_path).issue(Identity("service", "orders"))
+    other = DevelopmentPki(tmp_path).issue(Identity("service", "orders"))
     files.private_key.write_bytes(other.private_key.read_bytes())
     for message in refusals(files):
         assert f"{files.private_key} is not the key of the certificate" in message
@@ -97,7 +97,7 @@ def test_pem_works_however_it_was_saved(files, tmp_path, monkeypatch, save, memf
         monkeypatch.delattr("os.memfd_create", raising=False)
     for path in (files.ca, files.certificate, files.private_key):
         path.write_bytes(save(path.read_text()))
-    other = Authority(tmp_path / "other")
+    other = DevelopmentPki(tmp_path / "other")
     files.ca.write_bytes(save(other.certificate_path.read_text()) + files.ca.read_bytes())
     assert len(x509.load_pem_x509_certificates(read(files).ca)) == 2
     theirs = other.issue(Identity("node", "node-2"))

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from qkms.programs.secret_files import exposure
+from qkms.fs.secret_files import exposure
 
 
 @pytest.mark.parametrize(

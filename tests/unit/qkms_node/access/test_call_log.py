@@ -8,9 +8,9 @@ import pytest
 import pytest_asyncio
 
 from qkms.audit import Head, check_chain, fields_of
-from qkms_node.access import call_log
-from qkms_node.access.call_log import CallLog
-from qkms_node.access.chain_files import ChainFiles, lines_after
+from qkms_node.audit import call_log
+from qkms_node.audit.call_log import CallLog
+from qkms_node.audit.chain_files import ChainFiles, lines_after
 from qkms_node.errors import QkmsError
 
 START = Head(0, bytes(32))

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from local_node import local_node
-from qkms.programs.leaf import sign_leaf
+from qkms.pki.leaf import sign_leaf
 from qkms.v1 import cluster_pb2
 from qkms.v1.cluster_pb2_grpc import ClusterServiceStub
 from qkms_node.access.identity import principal

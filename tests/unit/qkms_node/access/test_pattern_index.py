@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qkms_node.access.pattern_index import PatternIndex
-from qkms_node.ledger.patterns import any_matches
+from qkms_node.ledger.access.patterns import any_matches
 
 patterns = st.lists(st.text("ab*", max_size=5), max_size=3).map(tuple)
 

@@ -6,7 +6,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms_node.access.refusals import MOST, ONE_BY_ONE, OTHERS, PERIOD_MS, Refusals
+from qkms_node.audit.refusals import MOST, ONE_BY_ONE, OTHERS, PERIOD_MS, Refusals
 
 
 def record(time_ms: int, caller: str = "eve", code: str = "PERMISSION_DENIED") -> dict[str, Any]:

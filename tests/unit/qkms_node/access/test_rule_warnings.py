@@ -6,9 +6,9 @@ from ledger_world import World, request
 from qkms_node.access import rule_warnings
 from qkms_node.access.guard import Guard
 from qkms_node.access.rule_warnings import MAX_WARNINGS, RuleWarnings, check_configured
-from qkms_node.config_sections import Rule
+from qkms_node.config.sections import Rule
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.access_records import RuleRecord
+from qkms_node.ledger.access.records import RuleRecord
 
 INEFFECTIVE = RuleRecord(("crypto.decrypt",), ("keys/payments",))
 

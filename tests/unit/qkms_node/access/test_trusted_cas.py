@@ -4,8 +4,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
+from qkms.pki.development import DevelopmentPki
 from qkms_node.access import trusted_cas
-from qkms_node.pki import Authority
 
 BROKEN = b"-----BEGIN CERTIFICATE-----\nA\n-----END CERTIFICATE-----\n"
 
@@ -13,7 +13,7 @@ BROKEN = b"-----BEGIN CERTIFICATE-----\nA\n-----END CERTIFICATE-----\n"
 @pytest.mark.parametrize("damage", [None, b"", b"\xff\x00", BROKEN])
 def test_only_a_readable_file_trusts(tmp_path, monkeypatch, damage):
     monkeypatch.setattr(trusted_cas, "RECHECK_S", 0)
-    path = Authority(tmp_path).certificate_path
+    path = DevelopmentPki(tmp_path).certificate_path
     pem = path.read_bytes()
     fingerprint, trusted = (
         x509.load_pem_x509_certificate(pem).fingerprint(SHA256()).hex(),

@@ -15,7 +15,7 @@ from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import AsyncClient, Grade, QkmsError, RateLimit
 from qkms_client import Rule as PolicyRule
-from qkms_node.config_sections import Rule
+from qkms_node.config.sections import Rule
 
 CRYPTO = ("crypto.*",)
 POLICIES = (

@@ -14,6 +14,7 @@ import pytest_asyncio
 from google.rpc import error_details_pb2, status_pb2
 
 from local_node import ALICE, BOB, LocalNode, create_key, local_node
+from qkms.pki.development import DevelopmentPki
 from qkms.session_ids import owned_id
 from qkms.v1 import (
     cluster_pb2,
@@ -26,7 +27,6 @@ from qkms.v1 import (
     session_pb2,
     session_pb2_grpc,
 )
-from qkms_node.pki import Authority
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -351,7 +351,7 @@ async def test_tags_have_a_minimum_and_a_maximum_size(node: LocalNode, size: int
 
 
 async def test_callers_without_a_certificate_of_the_cluster_are_refused(node: LocalNode, tmp_path: Path) -> None:
-    other = Authority(tmp_path / "other", name="another CA")
+    other = DevelopmentPki(tmp_path / "other", name="another CA")
     for channel in (
         node.channel(ALICE, authority=other),
         grpc.aio.insecure_channel(node.address),

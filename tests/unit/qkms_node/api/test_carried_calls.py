@@ -11,12 +11,12 @@ import structlog
 from google.rpc import error_details_pb2, status_pb2
 
 from local_node import ALICE, BOB, LocalNode, create_key, local_node
-from qkms.carrying import BY_FIELD, MAX_BATCH_CALLS
+from qkms.batchable import BY_FIELD, MAX_BATCH_CALLS
 from qkms.v1 import common_pb2, crypto_pb2_grpc, key_pb2
 from qkms.v1 import crypto_pb2 as pb
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_node.api.handlers.batches import MAX_STREAM_CALLS
-from qkms_node.config_sections import Rule
+from qkms_node.config.sections import Rule
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

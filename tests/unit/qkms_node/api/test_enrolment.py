@@ -20,20 +20,20 @@ from tests.unit.qkms_node.api.test_calls import refusal
 
 from eventually import eventually
 from local_node import LocalNode, local_node
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, enrol_pb2, enrol_pb2_grpc
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient, Invitation
-from qkms_node import joining
-from qkms_node.ca import encrypt_key
-from qkms_node.config import load
-from qkms_node.config_quantum import RootSection
-from qkms_node.config_sections import AuditSection, CaSection, EnrolSection
-from qkms_node.csr import hosts_of, make_csr
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.node import load
+from qkms_node.config.qkd import RootSection
+from qkms_node.config.sections import AuditSection, CaSection, EnrolSection
 from qkms_node.frontends.grpc.server import ENROL_CONNECTIONS
-from qkms_node.join_reading import JoinFailed, parse_token
-from qkms_node.joining import Place, join, review_config
-from qkms_node.pki import Authority, Identity
+from qkms_node.pki.ca import encrypt_key
+from qkms_node.pki.csr import hosts_of, make_csr
+from qkms_node.setup import join as joining
+from qkms_node.setup.join import Place, join, review_config
+from qkms_node.setup.join_input import JoinFailed, parse_token
 
 
 @dataclass
@@ -77,7 +77,7 @@ def _patience() -> Iterator[None]:
 
 @pytest.fixture
 async def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Cluster]:
-    authority = Authority(tmp_path / "pki")
+    authority = DevelopmentPki(tmp_path / "pki")
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"pass")
     encrypt_key(authority.key_path, tmp_path / "ca.key", b"pass")

@@ -19,11 +19,11 @@ from local_node import ALICE, BOB
 from qkms.access_patterns import ACTIONS
 from qkms.v1 import key_pb2, key_pb2_grpc
 from qkms_client import RateLimit, Rule
-from qkms_node import config_sections
-from qkms_node.access import refusals
-from qkms_node.access.chain_files import ChainFiles
 from qkms_node.api import pipeline
-from qkms_node.config_listeners import list_listeners
+from qkms_node.audit import refusals
+from qkms_node.audit.chain_files import ChainFiles
+from qkms_node.config import sections
+from qkms_node.config.listeners import list_listeners
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
@@ -36,8 +36,8 @@ MAX_CALLS = 4
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(refusals, "ONE_BY_ONE", 1_000_000)
-    rules = (config_sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
-    limits = config_sections.LimitsSection(max_concurrent_calls=MAX_CALLS)
+    rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
+    limits = sections.LimitsSection(max_concurrent_calls=MAX_CALLS)
     async with frontend_node(tmp_path, rules, limits=limits) as started:
         await started.admin.create_policy("bob", [EVERYTHING])
         await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])

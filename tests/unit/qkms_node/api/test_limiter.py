@@ -11,7 +11,7 @@ import pytest
 from eventually import eventually
 from local_node import ALICE, BOB, LocalNode, local_node
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
-from qkms_node.config_sections import LimitsSection
+from qkms_node.config.sections import LimitsSection
 
 MOST = 8
 

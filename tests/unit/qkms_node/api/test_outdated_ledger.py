@@ -11,11 +11,12 @@ from tests.unit.qkms_node.api.test_enrolment import cluster  # noqa: F401
 
 from ledger_world import request
 from local_node import ALICE, BOB, create_key, local_node
+from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms.v1 import common_pb2, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc, session_pb2, session_pb2_grpc
-from qkms.wrapping import Method, WrappingPrivateKey
-from qkms_client import AsyncClient, errors, renewal
-from qkms_client.status import error_of
-from qkms_node.config_sections import Rule
+from qkms_client import AsyncClient, errors
+from qkms_client.transport import renewal
+from qkms_client.transport.status import error_of
+from qkms_node.config.sections import Rule
 from qkms_node.ledger import commands
 from qkms_node.service.keys.watch import token
 

@@ -17,10 +17,10 @@ from local_node import ALICE, BOB
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import Rule
-from qkms_node import config_sections
 from qkms_node.api import pipeline
 from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
+from qkms_node.config import sections
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.http2 import calls
 from qkms_node.frontends.kmip.names import Operation, Reason, Tag
@@ -35,7 +35,7 @@ TRACEPARENT = (("traceparent", f"00-{TRACE}-b7ad6b7169203331-01"),)
 
 @pytest.fixture
 async def node(tmp_path):
-    rules = (config_sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
+    rules = (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)
     async with frontend_node(tmp_path, rules) as started:
         await started.admin.create_policy("bob", [Rule(("*",))])
         await started.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])

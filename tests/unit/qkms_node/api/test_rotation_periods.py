@@ -4,7 +4,7 @@ import pytest
 
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.convert import key_settings
-from qkms_node.config_sections import LimitsSection
+from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.command import Request
 

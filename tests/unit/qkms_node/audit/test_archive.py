@@ -10,14 +10,14 @@ from ledger_world import seeded
 from local_node import local_node
 from qkms.audit import AuditBroken, Head, append, calls_genesis, check_chain
 from qkms_client import AsyncClient
-from qkms_client.access_types import AuditChain
 from qkms_client.errors import HistoryCompacted
-from qkms_node.access.archived import RECORD, archive, chain_start
-from qkms_node.access.chain_files import ChainFiles, segments
-from qkms_node.access.spool import STEM, Spool
-from qkms_node.archive_command import run
-from qkms_node.config_sections import AuditSection
-from qkms_node.ledger import audit_rules
+from qkms_client.types.access import AuditChain
+from qkms_node.audit.archive import RECORD, archive, chain_start
+from qkms_node.audit.chain_files import ChainFiles, segments
+from qkms_node.audit.spool import STEM, Spool
+from qkms_node.cli.archive_audit import run
+from qkms_node.config.sections import AuditSection
+from qkms_node.ledger.access import audit
 
 START = Head(0, calls_genesis("c", "node-1"))
 LATER = 1e12
@@ -113,7 +113,7 @@ def test_a_damaged_file_stays(folder: Path) -> None:
 def test_a_node_that_began_with_a_snapshot_archives_its_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit_rules, "AUDIT_HISTORY", 20)
+    monkeypatch.setattr(audit, "AUDIT_HISTORY", 20)
     world, spool = seeded(), Spool(tmp_path / "audit", 4_096, batch=8)
     spool.start()
     for number in range(100):

@@ -9,14 +9,15 @@ import httpx
 
 from eventually import eventually
 from local_node import LocalNode, config, local_node
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
-from qkms_client import AsyncClient, audit_export
-from qkms_client.access_types import AuditChain
-from qkms_node.access.archived import delete_archived
-from qkms_node.access.chain_files import segments
-from qkms_node.config_sections import AuditSection, MetricsSection
-from qkms_node.pki import Authority, Identity
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms_client import AsyncClient
+from qkms_client.formats import audit_export
+from qkms_client.types.access import AuditChain
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.audit.archive import delete_archived
+from qkms_node.audit.chain_files import segments
+from qkms_node.config.sections import AuditSection, MetricsSection
 from qkms_node.service.audit.archiving import Archiving
 
 SECOND = 1 / 86_400
@@ -91,7 +92,7 @@ async def test_a_missing_archive_is_reported_until_it_is_there(tmp_path: Path) -
 
 
 def test_a_clock_that_is_ahead_deletes_nothing(tmp_path: Path) -> None:
-    material = Authority(tmp_path / "pki").issue(Identity("node", "node-1"))
+    material = DevelopmentPki(tmp_path / "pki").issue(Identity("node", "node-1"))
     audit = AuditSection(archive_dir=tmp_path, archive_keep_days=100)
     copy = tmp_path / "node-1" / "calls-000000000001.jsonl.gz"
     copy.parent.mkdir()

@@ -14,13 +14,13 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from eventually import eventually
 from local_node import ALICE, ANYTHING, LocalNode, local_node
 from qkms.audit import fields_of
+from qkms.pki.development import Identity
 from qkms.v1 import audit_pb2, audit_pb2_grpc
-from qkms_chaos.cluster.waits import patient
 from qkms_client import STALE_OK, AsyncClient, AuditChain
 from qkms_client import errors as e
-from qkms_node.access.refusals import ONE_BY_ONE
-from qkms_node.config_sections import AuditSection, Rule
-from qkms_node.pki import Identity
+from qkms_dev.cluster.waits import patient
+from qkms_node.audit.refusals import ONE_BY_ONE
+from qkms_node.config.sections import AuditSection, Rule
 
 CANARY = "canary-of-a-context-value"
 health_stub: Any = health_pb2_grpc.HealthStub

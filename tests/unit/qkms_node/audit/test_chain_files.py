@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from qkms.audit import AuditBroken, Head, append, calls_genesis, check_chain
-from qkms_node.access import chain_files
-from qkms_node.access.chain_files import ChainFiles, lines_after, segments
+from qkms_node.audit import chain_files
+from qkms_node.audit.chain_files import ChainFiles, lines_after, segments
 
 START = Head(0, calls_genesis("c", "node-1"))
 

@@ -6,9 +6,9 @@ import pytest
 
 from ledger_world import World, seeded
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, head_of, number_of
-from qkms_node.access.chain_files import lines_after, segments
-from qkms_node.access.spool import STEM, Spool
-from qkms_node.ledger import audit_rules
+from qkms_node.audit.chain_files import lines_after, segments
+from qkms_node.audit.spool import STEM, Spool
+from qkms_node.ledger.access import audit
 from qkms_node.service.audit.reader import Filter, Window, mutation_lines, mutation_page
 from qkms_node.service.audit.verifier import verify_mutations
 
@@ -17,7 +17,7 @@ START = Head(0, MUTATIONS_GENESIS)
 
 @pytest.fixture(autouse=True)
 def short_window(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_rules, "AUDIT_HISTORY", 20)
+    monkeypatch.setattr(audit, "AUDIT_HISTORY", 20)
 
 
 def window_of(world: World) -> Window:

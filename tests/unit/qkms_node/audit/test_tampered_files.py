@@ -9,10 +9,10 @@ import pytest
 from ledger_world import World, seeded
 from qkms.audit import AuditBroken, Head, append, calls_genesis
 from qkms.v1 import audit_pb2 as pb
-from qkms_node.access.chain_files import LINE_BYTES, ChainFiles, lines_after, segments
-from qkms_node.access.spool import STEM, Spool
 from qkms_node.api.handlers.audit import record
-from qkms_node.ledger import audit_rules
+from qkms_node.audit.chain_files import LINE_BYTES, ChainFiles, lines_after, segments
+from qkms_node.audit.spool import STEM, Spool
+from qkms_node.ledger.access import audit
 from qkms_node.service.audit.reader import Filter, Page, Window, call_page, mutation_page
 from qkms_node.service.audit.verifier import Verdict, verify_calls, verify_mutations
 
@@ -126,7 +126,7 @@ def test_a_last_line_with_too_high_a_number_is_not_treated_as_a_crash(tmp_path: 
 
 @pytest.fixture
 def spooled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[World, Window]:
-    monkeypatch.setattr(audit_rules, "AUDIT_HISTORY", 20)
+    monkeypatch.setattr(audit, "AUDIT_HISTORY", 20)
     world, spool = seeded(), Spool(tmp_path, 4_096, batch=8)
     spool.start()
     for _ in range(60):
@@ -165,7 +165,7 @@ def test_a_mutation_with_a_false_number_is_reported_and_the_others_returned(
 
 
 def test_a_query_does_not_report_a_gap_as_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_rules, "AUDIT_HISTORY", 20)
+    monkeypatch.setattr(audit, "AUDIT_HISTORY", 20)
     world, spool = seeded(), Spool(tmp_path, 4_096, batch=8)
     spool.start()
     for count in (20, 60, 30):

@@ -19,9 +19,9 @@ from pysyncobj import syncobj as library
 from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World
 from tests.unit.qkms_node.consensus.toy_cluster import ToyCluster, ToyMember
 
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
 from qkms_chaos.faults.faulty_disk import CompilerMissing, FaultyDisk, build_shim
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.settings import Timing, Tls
 from relays import Relays
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.messages import Forward, Hello, Message, Probe
 from qkms_node.consensus.model.settings import Limits, Timing, Tls
 from qkms_node.consensus.net.frames import frame

@@ -1,8 +1,8 @@
 """Digests of the PySyncObj methods that qkms overrides or relies on, so that an upgrade forces a review.
 
 If this test fails, read the changed method and compare it with the code that overrides or calls it. The
-docstring of the override names the defects it fixes (see docs/decisions/consensus-fixes-to-pysyncobj.md). Then
-update the digest.
+docstring of the override names the defects it fixes (see
+docs/internals/decisions/consensus-fixes-to-pysyncobj.md). Then update the digest.
 """
 
 import hashlib

@@ -1,8 +1,8 @@
 """Engines under faults, in one thread with a simulated clock and network.
 
 Some scenarios provoke defects of PySyncObj, named by the letters of
-docs/decisions/consensus-fixes-to-pysyncobj.md. The others run random schedules: each seed replays exactly, and
-WORLD_SEEDS=12,34 selects other seeds. `make soak` simulates thousands of new ones.
+docs/internals/decisions/consensus-fixes-to-pysyncobj.md. The others run random schedules: each seed replays
+exactly, and WORLD_SEEDS=12,34 selects other seeds. `make soak` simulates thousands of new ones.
 """
 
 import os

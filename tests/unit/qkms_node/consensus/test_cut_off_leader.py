@@ -13,7 +13,7 @@ from tests.unit.qkms_node.consensus.toy_cluster import ToyCluster, ToyMember
 from tests.unit.qkms_node.consensus.toy_load import REFUSED, Load, check_truth, code_of
 
 from eventually import eventually
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from relays import Relays
 
 pytestmark = pytest.mark.cluster

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.unit.qkms_node.consensus.test_consensus_mesh import Recorder, run
 
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.messages import Forward, Hello, KeyAnswer, KeyOffer, Message, Probe
 from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing
 from qkms_node.consensus.net.frames import SEALED, FrameReader, FrameRejected, frame, framed

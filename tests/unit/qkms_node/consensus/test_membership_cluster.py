@@ -11,7 +11,7 @@ from tests.unit.qkms_node.consensus.toy_cluster import LONG_S, Refused, ToyClust
 from tests.unit.qkms_node.consensus.toy_load import Load, check_truth
 
 from eventually import eventually
-from qkms_chaos.cluster.ports import free_ports
+from qkms_dev.cluster.ports import free_ports
 
 pytestmark = pytest.mark.cluster
 

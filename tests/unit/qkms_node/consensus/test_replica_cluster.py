@@ -10,7 +10,7 @@ from tests.unit.qkms_node.consensus.toy_cluster import LONG_S, ToyCluster, ToyMe
 from tests.unit.qkms_node.consensus.toy_load import Load, check_truth, code_of
 
 from eventually import eventually
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 
 pytestmark = pytest.mark.cluster
 

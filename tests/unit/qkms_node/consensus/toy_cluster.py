@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from eventually import eventually
-from qkms_chaos.cluster.waits import patient
 from qkms_chaos.faults.faulty_disk import FaultyDisk
+from qkms_dev.cluster.waits import patient
 
 LONG_S = 600.0  # for calls that must succeed, however slow the machine is
 MEMBER = Path(__file__).with_name("toy_member.py")

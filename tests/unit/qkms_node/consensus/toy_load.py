@@ -7,7 +7,7 @@ from collections.abc import Awaitable
 from tests.unit.qkms_node.consensus.toy_cluster import Refused, ToyCluster
 
 from eventually import eventually
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 
 REFUSED = {"NOT_COMMITTED", "NO_QUORUM"}  # certainly without effect
 UNKNOWN = {"OUTCOME_UNKNOWN", "GONE"}

@@ -13,16 +13,16 @@ from prometheus_client import generate_latest
 
 from kmip_node import creation
 from local_node import ALICE, local_node
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
+from qkms.pki.development import Identity
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
 from qkms_node.access.policy import Call
-from qkms_node.config_integrations import IntegrationsSection, XksSection
-from qkms_node.config_quantum import NorthboundSection
-from qkms_node.config_sections import MetricsSection, Rule
-from qkms_node.config_tls import ListenerSection
+from qkms_node.config.integrations import IntegrationsSection, XksSection
+from qkms_node.config.qkd import NorthboundSection
+from qkms_node.config.sections import MetricsSection, Rule
+from qkms_node.config.tls import ListenerSection
 from qkms_node.frontends.kmip.names import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
-from qkms_node.pki import Identity
 from signed_by_aws import ask
 
 pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")

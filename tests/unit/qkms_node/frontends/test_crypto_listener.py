@@ -14,9 +14,9 @@ from eventually import eventually
 from local_node import ALICE, BOB, LocalNode, create_key, local_node
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc, key_pb2, key_pb2_grpc
-from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient, Client, QkmsError, batch
-from qkms_node.config_sections import Rule
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import Rule
 
 RULES = (
     Rule(principals=("*",), actions=("*",)),

@@ -9,12 +9,12 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from eventually import eventually
 from local_node import BOB, create_key, local_node
+from qkms.pki.development import DevelopmentPki
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_node.api.handlers import batches
 from qkms_node.frontends.grpc import server
 from qkms_node.frontends.grpc.eviction import choose
 from qkms_node.frontends.grpc.health import HealthService
-from qkms_node.pki import Authority
 
 RANDOM = crypto_pb2.RandomBytesRequest(length=1)
 
@@ -25,7 +25,7 @@ async def status(channel):
 
 async def test_removing_a_ca_ends_its_calls_and_streams(tmp_path):
     async with local_node(tmp_path) as node:
-        other, ca = Authority(tmp_path / "other", "other CA"), node.config.tls.ca
+        other, ca = DevelopmentPki(tmp_path / "other", "other CA"), node.config.tls.ca
         own = ca.read_bytes()
         ca.write_bytes(own + other.certificate_path.read_bytes())
         async with node.channel() as staying, node.channel(BOB, other) as leaving:
@@ -121,7 +121,7 @@ async def test_a_busy_stream_ends_with_its_ca(tmp_path, monkeypatch):
     async with local_node(tmp_path) as node, node.channel() as admin:
         await create_key(admin, "k")
         monkeypatch.setattr(node.node.base.freshness, "_timeout_s", 3600.0)
-        other, ca = Authority(tmp_path / "other", "other CA"), node.config.tls.ca
+        other, ca = DevelopmentPki(tmp_path / "other", "other CA"), node.config.tls.ca
         own = ca.read_bytes()
         ca.write_bytes(own + other.certificate_path.read_bytes())
         later = {"level": "AT_LEAST", "revision": node.node.base.store.revision + 1}

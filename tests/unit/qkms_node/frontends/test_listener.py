@@ -12,12 +12,12 @@ from structlog.testing import capture_logs
 
 from listening import is_closed, listening, until
 from qkms import tls
-from qkms_chaos.cluster.waits import patient
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms_dev.cluster.waits import patient
 from qkms_node.access.identity import ExternalNames
 from qkms_node.frontends import connection, connection_limit, listener
 from qkms_node.frontends.connection import Served
 from qkms_node.frontends.connection_limit import ConnectionLimit
-from qkms_node.pki import Authority, Identity
 
 DROPPED = "qkms_connections_dropped_total"
 
@@ -157,7 +157,7 @@ async def test_handshakes_take_turns_with_other_work(tmp_path, monkeypatch):
 
 async def test_removing_a_ca_closes_its_connections(tmp_path):
     async with listening(tmp_path, Echo) as served:
-        own, other = served.ca.read_bytes(), Authority(tmp_path / "other", "other CA")
+        own, other = served.ca.read_bytes(), DevelopmentPki(tmp_path / "other", "other CA")
         served.ca.write_bytes(own + other.certificate_path.read_bytes())
         staying, leaving = await opened(served, "alice"), await opened(served, "bob", other)
         served.ca.write_bytes(b"damaged")
@@ -195,7 +195,9 @@ async def test_failed_handshakes_are_logged_at_a_limited_rate(tmp_path, monkeypa
     monkeypatch.setattr(listener, "LOG_WINDOW_S", 3_600)
     async with listening(tmp_path, Echo) as served:
         with capture_logs() as logged:
-            assert not await echoes(await served.connect(served.client("bob", Authority(tmp_path / "b", "b"))))
+            assert not await echoes(
+                await served.connect(served.client("bob", DevelopmentPki(tmp_path / "b", "b")))
+            )
             for _ in range(30):
                 reader, writer = await served.connect()
                 writer.write(b"GET / HTTP/1.1\r\n\r\n")

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_node.frontends.grpc.credentials import RenewedCertificates
-from qkms_node.pki import Authority, Identity, Material
 
 NODE = Identity("node", "node-1")
 CLIENTS = 16
@@ -25,7 +25,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 import grpc
-from qkms_node.pki import Material
+from qkms.pki.development import Material
 from qkms_node.frontends.grpc.credentials import RenewedCertificates
 
 server = grpc.server(ThreadPoolExecutor(1))
@@ -61,12 +61,12 @@ class Listener:
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    return Authority(tmp_path / "pki")
+def authority(tmp_path: Path) -> DevelopmentPki:
+    return DevelopmentPki(tmp_path / "pki")
 
 
 @pytest.fixture
-def material(authority: Authority) -> Material:
+def material(authority: DevelopmentPki) -> Material:
     return authority.issue(NODE)
 
 
@@ -83,20 +83,20 @@ def in_force(material: Material) -> int:
     return x509.load_pem_x509_certificate(material.certificate.read_bytes()).serial_number
 
 
-def renew(authority: Authority) -> None:
+def renew(authority: DevelopmentPki) -> None:
     authority.issue(NODE, not_after=datetime.now(UTC) + timedelta(days=30))
 
 
 @pytest.mark.cluster
 def test_new_connections_use_renewed_certificates(
-    authority: Authority, material: Material, listener: Listener
+    authority: DevelopmentPki, material: Material, listener: Listener
 ) -> None:
     for _ in range(3):
         assert listener.serial_number() == listener.serial_number() == in_force(material)
         renew(authority)
 
 
-def test_a_changed_certificate_is_reported_only_once(authority: Authority, material: Material) -> None:
+def test_a_changed_certificate_is_reported_only_once(authority: DevelopmentPki, material: Material) -> None:
     """Every configuration returned makes gRPC replace the object that handshakes start from."""
     certificates = RenewedCertificates(material)
     assert certificates.newer() is None
@@ -107,7 +107,7 @@ def test_a_changed_certificate_is_reported_only_once(authority: Authority, mater
 
 @pytest.mark.cluster
 def test_mismatched_files_leave_the_previous_certificate_in_use(
-    authority: Authority, material: Material, listener: Listener
+    authority: DevelopmentPki, material: Material, listener: Listener
 ) -> None:
     before, key = in_force(material), material.private_key.read_bytes()
     material.private_key.write_bytes(authority.issue(Identity("node", "node-2")).private_key.read_bytes())

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from frontend_node import frontend_node
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
-from qkms_chaos.cluster.waits import patient
-from qkms_node.config_sections import Rule
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import Rule
 from qkms_node.telemetry.files import earliest_expiry
 
 RULES = (Rule(principals=("*",), actions=("*",)),)

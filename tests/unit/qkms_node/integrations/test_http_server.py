@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from listening import is_closed, listening, until
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_node.api.limiter import Budget
 from qkms_node.frontends import conversation, http
 from qkms_node.frontends.http import HttpConnection, Response

@@ -6,9 +6,9 @@ import pytest
 
 from kmip_node import SYMMETRIC, attribute, creation, kmip_node, named
 from local_node import BOB
+from qkms.pki.development import Identity
 from qkms_node.frontends.kmip.names import CONTINUE, KEY_COMPROMISE, RAW, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
-from qkms_node.pki import Identity
 from qkms_node.service.keys.object_names import ObjectNames
 
 ABSENT = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "absent")

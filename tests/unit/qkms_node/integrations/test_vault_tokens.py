@@ -11,17 +11,17 @@ import pytest
 
 from eventually import eventually
 from local_node import ALICE, BOB, local_node
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import AsyncClient, AuditChain, errors
 from qkms_client import Rule as PolicyRule
-from qkms_node.config_integrations import IntegrationsSection
-from qkms_node.config_sections import LimitsSection, Rule
-from qkms_node.config_tls import ListenerSection
-from qkms_node.ledger import token_rules
-from qkms_node.ledger.cluster_version import cluster_version
-from qkms_node.pki import Authority, Identity
-from qkms_node.service.tokens import Tokens
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.integrations import IntegrationsSection
+from qkms_node.config.sections import LimitsSection, Rule
+from qkms_node.config.tls import ListenerSection
+from qkms_node.ledger.access import tokens as token_rules
+from qkms_node.ledger.members.cluster_version import cluster_version
+from qkms_node.service.access.tokens import Tokens
 
 CAROL = Identity("service", "carol")
 RULES = (
@@ -140,7 +140,7 @@ async def test_own_token_ends_with_the_certificate_and_an_issued_one_does_not(va
 
 
 async def test_login_ends_when_its_ca_is_removed(vault, tmp_path):
-    other, ca_file = Authority(tmp_path / "other", "another CA"), vault.node.config.tls.ca
+    other, ca_file = DevelopmentPki(tmp_path / "other", "another CA"), vault.node.config.tls.ca
     original = ca_file.read_bytes()
     ca_file.write_bytes(original + other.certificate_path.read_bytes())
     ending, staying = [(await vault.log_in(ca.issue(BOB)))["client_token"] for ca in (other, vault.node.authority)]
@@ -152,7 +152,7 @@ async def test_login_ends_when_its_ca_is_removed(vault, tmp_path):
 
 
 async def test_login_ends_when_the_listeners_own_ca_is_removed(tmp_path):
-    company = Authority(tmp_path / "company", "a company's CA")
+    company = DevelopmentPki(tmp_path / "company", "a company's CA")
     material = company.issue(BOB)
     async with vault_node(tmp_path, client_ca=company.certificate_path) as vault:
         auth = await vault.log_in(material)
@@ -228,7 +228,7 @@ async def test_logins_and_renewals_take_no_room_in_the_ledger(vault):
 
 @either_version
 async def test_renewal_that_gains_nothing_is_not_written(vault, monkeypatch):
-    monkeypatch.setattr("qkms_node.service.tokens.LEAST_GAIN_MS", 60_000)
+    monkeypatch.setattr("qkms_node.service.access.tokens.LEAST_GAIN_MS", 60_000)
     token = (await vault.log_in())["client_token"]
     revision = vault.node.node.base.store.revision
     assert await vault.renew(token) > 3_000

@@ -12,10 +12,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from local_node import ALICE, create_key, local_node
-from qkms_chaos.cluster.ports import free_ports
 from qkms_client import AsyncClient
-from qkms_node.config_integrations import IntegrationsSection, XksSection
-from qkms_node.config_sections import Rule
+from qkms_dev.cluster.ports import free_ports
+from qkms_node.config.integrations import IntegrationsSection, XksSection
+from qkms_node.config.sections import Rule
 from qkms_node.frontends.xks.credentials import Credentials
 from signed_by_aws import CALLER, ask
 

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
 from pqcrypto.kem import ml_kem_768, ml_kem_1024
 from pqcrypto.sign import ml_dsa_44, ml_dsa_65, ml_dsa_87, slh_dsa_sha2_128f
 
-from qkms import der
+from qkms.crypto import der
 from qkms_node.keys import identifiers
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, WITH_PUBLIC_KEY
 from qkms_node.keys.encoding import ENCODINGS

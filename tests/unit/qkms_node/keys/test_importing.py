@@ -2,7 +2,7 @@
 
 import pytest
 
-from qkms.wrapping import Method, WrappingPrivateKey
+from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms_node.keys.errors import WrapRejected
 from qkms_node.keys.importing import ImportBinding, open_import_key, seal_import_key
 from qkms_node.keys.secret import KeyEncryptionKey

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qkms.ciphertext import Cipher, ciphertext_version
+from qkms.crypto.ciphertext import Cipher, ciphertext_version
+from qkms.crypto.hybrid import hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
+from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey
 from qkms.errors import CiphertextRejected, CryptoError
-from qkms.hybrid import hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
-from qkms.kem import HybridCiphertext, HybridPrivateKey
 from qkms_node.keys import data
 from qkms_node.keys.local import open_local, seal_local
 from qkms_node.keys.root import Seed, check_commitment, commitment, derive_kek, mix_root, session_psk

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
+from qkms.crypto.kem import HybridPrivateKey, HybridPublicKey, KemRejected
 from qkms.errors import InvalidInput
-from qkms.kem import HybridPrivateKey, HybridPublicKey, KemRejected
 from qkms_node.keys.root_envelope import Binding, EnvelopeRejected, open_envelope, seal_envelope
 from qkms_node.keys.secret import QkdSecret, RootSecret
 

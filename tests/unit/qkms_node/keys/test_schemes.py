@@ -9,8 +9,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from qkms.crypto.labels import CHECK_VALUE, lp
 from qkms.errors import CiphertextMalformed, CiphertextRejected
-from qkms.labels import CHECK_VALUE, lp
 from qkms_node.keys.algorithms import ALGORITHMS, KEMS, MACS, PUBLIC_KEY_ENCRYPTION, SIGNATURES, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import InputRefused, PlaintextTooLong
 from qkms_node.keys.rsa import RsaOaep, RsaPss

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms.ciphertext import OVERHEAD, Cipher, ciphertext_version
+from qkms.crypto.ciphertext import OVERHEAD, Cipher, ciphertext_version
+from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey
 from qkms.errors import CiphertextMalformed, CiphertextRejected, CryptoError, InvalidInput
-from qkms.kem import HybridCiphertext, HybridPrivateKey
 from qkms_node.keys.data import ContextKeys, context_hash, derived_key
 from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
 from qkms_node.keys.root_envelope import Binding, EnvelopeRejected, RootEnvelope, open_envelope, seal_envelope

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_der_private_key,
 )
 
-from qkms import der
+from qkms.crypto import der
 from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.importing import exported_material, imported_material
 from qkms_node.keys.pkcs8 import PrivateKeyInfo

@@ -10,8 +10,8 @@ from ledger_machine import ANY_TIME, FEW_AND_MANY, LedgerMachine, run
 from ledger_world import request
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.access_records import AnchorRecord, RuleRecord
-from qkms_node.ledger.session_records import AnswerRecord, OfferRecord
+from qkms_node.ledger.access.records import AnchorRecord, RuleRecord
+from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord
 from qkms_node.ledger.state import SESSION_MEMORY_MS
 
 PEOPLE = ("alice", "bob", "carol")

@@ -9,13 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ledger_world import World, request, seeded
-from qkms_node.ledger import access_rules
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.access_records import RuleRecord
-from qkms_node.ledger.patterns import matches
-from qkms_node.ledger.session_records import OfferRecord
-from qkms_node.ledger.snapshot import digest, restore, snapshot
-from qkms_node.ledger.tallies import Tally, tenant_of
+from qkms_node.ledger.access import rules
+from qkms_node.ledger.access.patterns import matches
+from qkms_node.ledger.access.records import RuleRecord
+from qkms_node.ledger.sessions.records import OfferRecord
+from qkms_node.ledger.store.counted import Tally, tenant_of
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 RULE = RuleRecord(("crypto.*",))
 
@@ -172,8 +172,8 @@ def test_deleting_a_tenant_removes_its_quotas_and_keeps_its_keys() -> None:
 
 
 def test_tables_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(access_rules, "MAX_RECORDS", 1)
-    monkeypatch.setattr(access_rules, "MAX_GRANTS_OF_ONE", 1)
+    monkeypatch.setattr(rules, "MAX_RECORDS", 1)
+    monkeypatch.setattr(rules, "MAX_GRANTS_OF_ONE", 1)
     world = seeded()
     assert policy(world, "p").changed
     assert policy(world, "q").code == "QUOTA_EXCEEDED"

@@ -4,10 +4,10 @@ import pytest
 
 from ledger_world import World, request, seeded
 from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of
-from qkms_node.ledger import audit_rules
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.access_records import AnchorRecord
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.access import audit
+from qkms_node.ledger.access.records import AnchorRecord
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
 def records(world: World) -> list[dict[str, object]]:
@@ -36,14 +36,14 @@ def test_every_effect_has_exactly_one_record() -> None:
 
 def test_actions_of_nodes_and_the_clock_have_their_own_principals() -> None:
     world = seeded()
-    assert {r["principal"] for r in records(world)} == {audit_rules.CLUSTER}
+    assert {r["principal"] for r in records(world)} == {audit.CLUSTER}
     assert records(world)[-1]["resource"] == "rootEpochs/1"
     world.create("payments")
     world.rotate(1)
     world.do(c.DestroyVersion(request(), "payments", 1, 1_000))
     world.do(c.AdvanceTime(), later_ms=1_000)
     last = records(world)[-1]
-    assert (last["principal"], last["resource"]) == (audit_rules.CLOCK, "keys/payments/versions/1")
+    assert (last["principal"], last["resource"]) == (audit.CLOCK, "keys/payments/versions/1")
 
 
 def test_records_contain_only_names(request: pytest.FixtureRequest) -> None:
@@ -56,7 +56,7 @@ def test_records_contain_only_names(request: pytest.FixtureRequest) -> None:
 
 
 def test_the_window_is_bounded_and_continues_from_its_base(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_rules, "AUDIT_HISTORY", 5)
+    monkeypatch.setattr(audit, "AUDIT_HISTORY", 5)
     world = seeded()
     for number in range(10):
         world.create(f"k{number}")
@@ -70,10 +70,10 @@ def test_the_window_is_bounded_and_continues_from_its_base(monkeypatch: pytest.M
 
 
 def test_the_resource_is_taken_from_the_fields_of_a_command() -> None:
-    assert audit_rules.resource_of(c.AdvanceTime()) == ""
-    assert audit_rules.resource_of(c.CloseSession(request(), "s1")) == "sessions/s1"
-    assert audit_rules.resource_of(c.RegisterNode("node-1", b"", b"")) == "nodes/node-1"
-    assert audit_rules.resource_of(c.RequestRoot(request(), 3)) == "rootEpochs/3"
+    assert audit.resource_of(c.AdvanceTime()) == ""
+    assert audit.resource_of(c.CloseSession(request(), "s1")) == "sessions/s1"
+    assert audit.resource_of(c.RegisterNode("node-1", b"", b"")) == "nodes/node-1"
+    assert audit.resource_of(c.RequestRoot(request(), 3)) == "rootEpochs/3"
 
 
 def anchor(length: int, head: bytes = b"h", node: str = "node-1", key: str = "k1") -> c.AnchorAudit:
@@ -91,10 +91,10 @@ def test_anchors_only_move_forward_and_require_a_registered_key() -> None:
     assert world.do(anchor(3)).note == "already anchored"
     assert world.do(anchor(3, b"other")).code == "AUDIT_BROKEN"
     assert world.do(anchor(2)).metadata == {"anchored": "3", "offered": "2"}
-    for length in range(4, 4 + audit_rules.ANCHORS_KEPT):
+    for length in range(4, 4 + audit.ANCHORS_KEPT):
         assert world.do(anchor(length)).changed
-    assert len(world.state.anchors) == audit_rules.ANCHORS_KEPT
-    last = audit_rules.last_anchor(world.state, "k1")
+    assert len(world.state.anchors) == audit.ANCHORS_KEPT
+    last = audit.last_anchor(world.state, "k1")
     assert last is not None
-    assert last.length == 3 + audit_rules.ANCHORS_KEPT
-    assert audit_rules.last_anchor(world.state, "k2") is None
+    assert last.length == 3 + audit.ANCHORS_KEPT
+    assert audit.last_anchor(world.state, "k2") is None

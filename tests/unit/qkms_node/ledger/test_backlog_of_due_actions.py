@@ -5,8 +5,8 @@ import pytest
 from ledger_world import HOUR_MS, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import DUE_AT_ONCE, FORGOTTEN_AT_ONCE
-from qkms_node.ledger.cluster_version import SUPPORTED
-from qkms_node.ledger.key_records import VersionState
+from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.ledger.state import REQUEST_MEMORY_MS
 
 KEYS = 2 * DUE_AT_ONCE + 1

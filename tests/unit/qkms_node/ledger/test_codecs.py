@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from ledger_world import request, seeded
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.snapshot import SnapshotRejected, restore, snapshot
 from qkms_node.ledger.state import EVENT_HISTORY
+from qkms_node.ledger.store.snapshot import SnapshotRejected, restore, snapshot
 
 
 @pytest.mark.parametrize(

@@ -5,12 +5,12 @@ import pytest
 from ledger_world import HOUR_MS, World, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.cluster_version import needed
-from qkms_node.ledger.key_records import VersionState
+from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.keys.usage import Use, version_for
+from qkms_node.ledger.members.cluster_version import needed
 from qkms_node.ledger.records import EventType
-from qkms_node.ledger.snapshot import restore, snapshot
 from qkms_node.ledger.state import Refusal
-from qkms_node.ledger.usage import Use, version_for
+from qkms_node.ledger.store.snapshot import restore, snapshot
 
 
 def deactivate(world: World) -> c.Outcome:

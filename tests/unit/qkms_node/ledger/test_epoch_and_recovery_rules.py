@@ -5,13 +5,13 @@ import pytest
 from ledger_world import NODES, World, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.cluster_version import needed
-from qkms_node.ledger.member_records import MemberRecord, MemberRole
-from qkms_node.ledger.rewrap_rules import uses
-from qkms_node.ledger.root_records import EpochState
-from qkms_node.ledger.session_records import OfferRecord
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.members.cluster_version import needed
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.roots.records import EpochState
+from qkms_node.ledger.roots.rewrap import uses
+from qkms_node.ledger.sessions.records import OfferRecord
 from qkms_node.ledger.state import State
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 SET = "0011223344556677"
 OFFER = OfferRecord(b"m", b"x", b"n")

@@ -10,9 +10,9 @@ from key_model import STALENESS_MS, Key
 from ledger_machine import FEW_AND_MANY, run_alike
 from ledger_world import NODES, World, request, seeded
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.ledger.state import Refusal
-from qkms_node.ledger.usage import Use, version_for
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 KEYS = ("a", "b")
 PERIOD_MS = 400

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from ledger_world import HOUR_MS, NODES, World, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.session_records import AnswerRecord, OfferRecord
-from qkms_node.ledger.snapshot import TABLES, SnapshotRejected, digest, restore, snapshot, split
+from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord
 from qkms_node.ledger.state import State
-from qkms_node.ledger.tables import Sum, encode, prefix_of
+from qkms_node.ledger.store.snapshot import TABLES, SnapshotRejected, digest, restore, snapshot, split
+from qkms_node.ledger.store.tables import Sum, encode, prefix_of
 
 OFFER = OfferRecord(b"m", b"x", b"n")
 ANSWER = AnswerRecord(b"ct", b"x", b"n")

@@ -8,10 +8,10 @@ from hypothesis.stateful import initialize, invariant, rule
 from ledger_machine import FEW_AND_MANY, LedgerMachine, run
 from ledger_world import request
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.cluster_version import SUPPORTED, cluster_version
-from qkms_node.ledger.join_rules import MEMORY_MS
-from qkms_node.ledger.link_records import AlarmKind, AlarmSeverity, alarm_name
-from qkms_node.ledger.member_records import MemberRecord, MemberRole
+from qkms_node.ledger.members.cluster_version import SUPPORTED, cluster_version
+from qkms_node.ledger.members.joining import MEMORY_MS
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, alarm_name
 
 FOUNDERS = ("node-1", "node-2")
 names = st.sampled_from(("node-1", "node-2", "node-3", "node-4"))

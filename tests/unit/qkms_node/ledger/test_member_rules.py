@@ -8,10 +8,10 @@ from ledger_world import HOUR_MS, NODES, World, request, seeded, share
 from qkms_node.consensus.model import change_rules
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger import member_rules
-from qkms_node.ledger.member_records import MemberRecord, MemberRole
+from qkms_node.ledger.members import rules
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.records import EventType
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 TOKEN = hashlib.sha256(b"token").digest()
 CSR = hashlib.sha256(b"csr").digest()
@@ -107,14 +107,14 @@ def test_only_a_learner_that_has_joined_is_promoted(world: World) -> None:
 
 
 def test_limits_match_the_raft_engine(world: World) -> None:
-    assert (member_rules.MAX_VOTERS, member_rules.MAX_MEMBERS) == (
+    assert (rules.MAX_VOTERS, rules.MAX_MEMBERS) == (
         change_rules.MAX_VOTERS,
         change_rules.MAX_MEMBERS,
     )
-    for number in range(4, member_rules.MAX_MEMBERS + 1):
+    for number in range(4, rules.MAX_MEMBERS + 1):
         joined(world, f"node-{number}")
         refused = world.do(c.PromoteMember(request(), f"node-{number}"))
-        assert refused.code == ("MEMBER_LIMIT" if number > member_rules.MAX_VOTERS else "")
+        assert refused.code == ("MEMBER_LIMIT" if number > rules.MAX_VOTERS else "")
     assert world.do(adding("one-more")).code == "MEMBER_LIMIT"
 
 
@@ -164,7 +164,7 @@ def test_a_leadership_transfer_is_kept_until_it_is_settled(world: World) -> None
     asked = world.do(c.TransferLeadership(request("t"), "node-2", "node-1"))
     assert asked.changed
     assert world.do(c.TransferLeadership(request("t"), "node-2", "node-1")).replayed
-    wish = world.state.handovers[member_rules.HANDOVER]
+    wish = world.state.handovers[rules.HANDOVER]
     assert (wish.target, wish.revision) == ("node-2", asked.revision)
     assert not world.do(c.SettleHandover(wish.revision - 1)).changed
     assert world.do(c.SettleHandover(wish.revision)).changed

@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from ledger_world import NODES, World, new, request, seeded, share
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.key_records import VersionRecord
-from qkms_node.ledger.provenance_rules import MAX_NAME, MAX_RELAYS, Provenance, provenance_of, would_worsen
+from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.records import EventType
-from qkms_node.ledger.root_records import EpochState
+from qkms_node.ledger.roots.provenance import MAX_NAME, MAX_RELAYS, Provenance, provenance_of, would_worsen
+from qkms_node.ledger.roots.records import EpochState
 
 KEY = "payments"
 

@@ -9,15 +9,15 @@ from tests.unit.qkms_node.ledger.test_provenance_rules import KEY, rewrap, versi
 from ledger_world import NODES, World, new, request, seeded, share
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.provenance_rules import (
+from qkms_node.ledger.records import EventType
+from qkms_node.ledger.roots.provenance import (
     Provenance,
     names_demanding_more,
     provenance_of,
     provenance_of_root,
     would_worsen,
 )
-from qkms_node.ledger.records import EventType
-from qkms_node.ledger.root_records import QBER_UNTOLD, EpochState
+from qkms_node.ledger.roots.records import QBER_UNTOLD, EpochState
 
 LIMIT = 0.03
 

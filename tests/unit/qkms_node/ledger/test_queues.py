@@ -10,9 +10,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from qkms_node.ledger import queues
-from qkms_node.ledger.queues import Keep, Queue, in_memory
-from qkms_node.ledger.tables import Sum, encode, prefix_of
+from qkms_node.ledger.store import queues
+from qkms_node.ledger.store.queues import Keep, Queue, in_memory
+from qkms_node.ledger.store.tables import Sum, encode, prefix_of
 from qkms_node.service.scratch_files import Scratch
 
 ID = UUID("0af1c0de-0000-4000-8000-000000000000")

@@ -14,8 +14,8 @@ import pytest
 import qkms_node.ledger
 from qkms_node.ledger.apply import apply
 from qkms_node.ledger.commands import decode_command
-from qkms_node.ledger.snapshot import digest
 from qkms_node.ledger.state import State
+from qkms_node.ledger.store.snapshot import digest
 
 RECORDED = sorted((Path(__file__).parents[3] / "vectors").glob("ledger-*.json.xz"))
 

@@ -2,8 +2,8 @@
 
 from ledger_world import HOUR_MS, new, request, seeded
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.key_records import VersionState
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
 def test_a_repeated_rotation_is_answered_from_memory() -> None:

@@ -6,7 +6,7 @@ from hypothesis.stateful import invariant, rule
 from ledger_machine import ANY_TIME, FEW_AND_MANY, LedgerMachine, run
 from ledger_world import World, new, request, seeded
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.snapshot import snapshot
+from qkms_node.ledger.store.snapshot import snapshot
 
 PARTS = 2
 restores = st.sampled_from(("r", "r", "s"))

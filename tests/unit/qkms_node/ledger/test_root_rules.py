@@ -6,8 +6,8 @@ from ledger_world import NODES, World, request, seeded, share
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.records import EventType
-from qkms_node.ledger.root_records import EpochState
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.roots.records import EpochState
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
 def test_an_epoch_is_activated_by_a_quorum_of_confirmations() -> None:

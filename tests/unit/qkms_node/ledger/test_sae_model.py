@@ -8,7 +8,7 @@ from hypothesis.stateful import invariant, rule
 from ledger_machine import FEW_AND_MANY, LedgerMachine, run
 from ledger_world import request
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.sae_rules import TOMBSTONE_MS
+from qkms_node.ledger.sessions.sae_keys import TOMBSTONE_MS
 
 parties = st.sampled_from(("a", "b", "c"))
 numbers = st.integers(0, 4)

@@ -7,8 +7,8 @@ import pytest
 from ledger_world import HOUR_MS, World, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.sae_rules import TOMBSTONE_MS, waiting_keys
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.sessions.sae_keys import TOMBSTONE_MS, waiting_keys
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 A, B, C, D = "enc-a", "enc-b", "enc-c", "enc-d"
 

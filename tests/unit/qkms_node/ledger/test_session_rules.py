@@ -7,8 +7,8 @@ import pytest
 from ledger_world import HOUR_MS, World, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.session_records import AnswerRecord, OfferRecord, SessionState
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord, SessionState
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 OFFER = OfferRecord(b"m", b"x", b"n")
 ANSWER = AnswerRecord(b"ct", b"x", b"n")

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from ledger_world import World, new, request, seeded
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 CREATE = c.CreateKey(request("context"), "payments", "AES_256_GCM", 0, 30_000, {}, new(1))
 

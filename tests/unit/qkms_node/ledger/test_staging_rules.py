@@ -5,9 +5,9 @@ import pytest
 from ledger_world import HOUR_MS, NODES, World, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.key_records import VersionState
+from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.records import EventType
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 STALENESS_MS = 30_000
 

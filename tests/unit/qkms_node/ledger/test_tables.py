@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms_node.ledger import tables
-from qkms_node.ledger.root_records import NodeRecord
+from qkms_node.ledger.roots.records import NodeRecord
 from qkms_node.ledger.state import State
-from qkms_node.ledger.tables import Sum, Table, encode, prefix_of
-from qkms_node.ledger.tallies import Names
+from qkms_node.ledger.store import tables
+from qkms_node.ledger.store.counted import Names
+from qkms_node.ledger.store.tables import Sum, Table, encode, prefix_of
 
 KEYS = st.one_of(st.integers(0, 5), st.sampled_from("abcdef"), st.tuples(st.sampled_from("ab"), st.integers(0, 3)))
 STEPS = st.lists(

@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from ledger_world import HOUR_MS, World, request
 from qkms_node.ledger import commands as c
-from qkms_node.ledger import token_rules
-from qkms_node.ledger.cluster_version import needed
-from qkms_node.ledger.snapshot import digest, restore, snapshot
+from qkms_node.ledger.access import tokens
+from qkms_node.ledger.members.cluster_version import needed
+from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
 def at_version(version: int) -> World:
@@ -26,8 +26,8 @@ def issue(world: World, token_id: str, principal: str = "bob", **limits: int) ->
 
 @pytest.fixture
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(token_rules, "MAX_TOKENS_OF_ONE", 3)
-    monkeypatch.setattr(token_rules, "MAX_TOKENS", 5)
+    monkeypatch.setattr(tokens, "MAX_TOKENS_OF_ONE", 3)
+    monkeypatch.setattr(tokens, "MAX_TOKENS", 5)
 
 
 @pytest.mark.parametrize(("max_ttl_ms", "certificate_ms"), [(2_500, 9_000), (9_000, 2_500)])

@@ -7,9 +7,9 @@ import pytest
 
 from ledger_world import HOUR_MS, World, request, seeded
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.key_records import VersionState as S
-from qkms_node.ledger.snapshot import digest
-from qkms_node.ledger.transitions import DECRYPTS, ENCRYPTS, VERSION_TRANSITIONS, Step, next_state
+from qkms_node.ledger.keys.records import VersionState as S
+from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS, VERSION_TRANSITIONS, Step, next_state
+from qkms_node.ledger.store.snapshot import digest
 
 ARCHITECTURE = Path(__file__).parents[4] / "ARCHITECTURE.md"
 STATES = list(S)

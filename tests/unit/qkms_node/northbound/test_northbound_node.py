@@ -18,20 +18,20 @@ import pytest
 
 from eventually import eventually
 from local_node import LocalNode, local_node
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls import Session
-from qkms.tls_adapter import shake_hands_over
+from qkms.tls.adapter import shake_hands_over
 from qkms.v1 import audit_pb2, audit_pb2_grpc
-from qkms_chaos.cluster.northbound import Answer, Encryptor
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
-from qkms_node.config_quantum import NorthboundSection
-from qkms_node.config_sections import MetricsSection, Rule
-from qkms_node.config_tls import ListenerSection
+from qkms_chaos.workload.encryptors import Answer, Encryptor
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.qkd import NorthboundSection
+from qkms_node.config.sections import MetricsSection, Rule
+from qkms_node.config.tls import ListenerSection
 from qkms_node.ledger.commands import AdvanceTime, encode_command
-from qkms_node.pki import Authority, Identity
+from qkms_node.pki.tls_files import replace_pair
 from qkms_node.service.sae_keys import pair_name
-from qkms_node.tls_files import replace_pair
-from qkms_qkd.tls import TlsFiles, client_context
+from qkms_qkd.http.tls import TlsFiles, client_context
 
 A, B = "sae:a", "sae:b"
 NODE = "node-1"
@@ -141,7 +141,7 @@ async def test_unknown_callers_get_401_without_a_body(tmp_path: Path) -> None:
                 for url in (f"{served.url}/api/v1/keys/{B}/enc_keys", f"{served.skip_url}/capabilities"):
                     answer = await stranger.get(url)
                     assert (answer.status_code, answer.content) == (401, b"")
-        other = Authority(tmp_path / "other").issue(Identity("sae", "a"))
+        other = DevelopmentPki(tmp_path / "other").issue(Identity("sae", "a"))
         pretender = client_context(TlsFiles(served.a.files.ca, other.certificate, other.private_key))
         async with httpx.AsyncClient(verify=pretender, trust_env=False, timeout=patient(5)) as stranger:
             with pytest.raises(ssl.SSLError, match="unknown ca"):
@@ -223,7 +223,7 @@ async def test_a_renewed_certificate_is_used_for_the_next_connection(tmp_path: P
         tls = served.node.config.tls
         before = tls.certificate.read_bytes()
         now = datetime.now(UTC)
-        aside = Authority(tmp_path / "pki").issue(
+        aside = DevelopmentPki(tmp_path / "pki").issue(
             Identity("node", "node-renewed"), not_before=now, not_after=now + timedelta(days=1)
         )
         shown = await asyncio.to_thread(certificate_at, served)

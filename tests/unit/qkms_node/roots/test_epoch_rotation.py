@@ -9,17 +9,17 @@ from msgspec.structs import replace
 from tests.unit.qkms_node.service.test_seeding import NODES, Cluster
 
 from ledger_world import request
-from qkms.kem import HybridPrivateKey
-from qkms.recovery import handover, sealed_root
-from qkms.sealed import open_sealed_to, seal_to
+from qkms.crypto.hybrid_encryption import open_sealed_to, seal_to
+from qkms.crypto.kem import HybridPrivateKey
+from qkms.crypto.recovery import handover, sealed_root
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import VersionBinding, unwrap_version, wrap_version
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.key_records import VersionRecord
-from qkms_node.ledger.root_records import EpochState
-from qkms_node.ledger.session_records import OfferRecord
+from qkms_node.ledger.keys.records import VersionRecord
+from qkms_node.ledger.roots.records import EpochState
+from qkms_node.ledger.sessions.records import OfferRecord
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_epochs import rewrapper
 

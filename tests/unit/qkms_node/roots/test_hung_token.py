@@ -10,14 +10,14 @@ from tests.unit.qkms_node.roots.test_seal_modes import settled
 import softhsm
 from eventually import eventually
 from local_node import local_node
-from qkms_chaos.cluster.config import EVERY_NODE
-from qkms_chaos.cluster.driver import Cluster
-from qkms_chaos.cluster.layout import open_layout
-from qkms_chaos.cluster.waits import NotYet, patient, wait_for
-from qkms_chaos.cluster.world import world_of
 from qkms_client import AsyncClient
 from qkms_client import errors as e
-from qkms_node.config_sections import SealSection
+from qkms_dev.cluster.config import EVERY_NODE
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.world import world_of
+from qkms_node.config.sections import SealSection
 from qkms_node.keys.secret import RootSecret
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals import hsm

@@ -8,7 +8,7 @@ from tests.unit.qkms_node.roots.test_relayed_epochs import lose_store
 from tests.unit.qkms_node.service.test_seeding import NODES, Cluster
 
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.root_records import QBER_UNTOLD, EpochState
+from qkms_node.ledger.roots.records import QBER_UNTOLD, EpochState
 
 
 @pytest.mark.parametrize(("told", "noted"), [(0.021, 0.021), (None, QBER_UNTOLD)])

@@ -12,16 +12,16 @@ import grpc
 import pytest
 
 from local_node import LocalNode, local_node
-from qkms.kem import HybridPrivateKey
+from qkms.crypto.kem import HybridPrivateKey
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import cluster_pb2_grpc
 from qkms_chaos.canary import search_tree
-from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient
 from qkms_client import errors as e
-from qkms_client.backup_file import open_backup, read_info, verify
+from qkms_client.formats.backup_file import open_backup, read_info, verify
 from qkms_client.types import EpochState, NodeStatus
-from qkms_node.config_sections import SealSection
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import SealSection
 
 PEERS = SealSection(mode="peers")
 PASSPHRASE = b"a long passphrase for backups"
@@ -232,9 +232,9 @@ async def test_a_backup_with_missing_records_changes_nothing(
 async def test_parts_of_a_restore_may_be_repeated_but_not_left_out(
     source: tuple[LocalNode, AsyncClient], tmp_path: Path
 ) -> None:
-    from qkms.backup import handover
-    from qkms.kem import HybridPublicKey
-    from qkms.sealed import seal_to
+    from qkms.crypto.backup import handover
+    from qkms.crypto.hybrid_encryption import seal_to
+    from qkms.crypto.kem import HybridPublicKey
 
     _, kms = source
     await kms.create_key("payments")

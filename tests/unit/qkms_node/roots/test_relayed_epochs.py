@@ -17,7 +17,7 @@ from tests.unit.qkms_node.service.test_seeding import NODES, Cluster
 
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.root_records import EpochState
+from qkms_node.ledger.roots.records import EpochState
 from qkms_node.service.root_epochs import rewrapper
 
 RELAYS = ("kme-9", "kme-7")

@@ -12,18 +12,18 @@ from tests.unit.qkms_client.test_secret_input import BINARY, TEXT_FILES, TYPED
 
 import softhsm
 from local_node import local_node
-from qkms.programs.passphrases import list_unseal_attempts
+from qkms.fs.passphrases import list_unseal_attempts
+from qkms.pki.development import Identity
 from qkms_chaos.canary import search_tree
-from qkms_chaos.cluster.waits import patient
 from qkms_client import AsyncClient
 from qkms_client import errors as e
 from qkms_client.cli.main import main
 from qkms_client.types import NodeStatus
-from qkms_node.config_sections import SealSection
-from qkms_node.pki import Identity
+from qkms_dev.cluster.waits import patient
+from qkms_node.cli.unseal import UnsealFailed, unseal
+from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.roots import RootStoreError
 from qkms_node.service.root_store.seals.making import SealMaker
-from qkms_node.unseal_command import UnsealFailed, unseal
 
 PASSPHRASE = b"correct horse battery staple"
 WITH_STORE = ("keyfile", "passphrase", "passphrase from a file", "pkcs11", "pkcs11 with a PIN file")

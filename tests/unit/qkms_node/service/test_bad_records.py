@@ -13,10 +13,10 @@ import pytest
 
 from local_node import local_node
 from qkms_client import AsyncClient
-from qkms_node.ledger.access_records import TokenRecord
+from qkms_node.ledger.access.records import TokenRecord
 from qkms_node.ledger.commands import AdvanceTime, encode_command
-from qkms_node.ledger.queues import Queue
 from qkms_node.ledger.state import State
+from qkms_node.ledger.store.queues import Queue
 from qkms_node.service.background_loop import lasting
 
 HINTS = typing.get_type_hints(State) | {"tokens": dict[str, TokenRecord]}

@@ -8,11 +8,11 @@ import pytest
 
 from ledger_world import request
 from qkms_chaos.bench import ledger_fill as fill
-from qkms_node.config_sections import LimitsSection
+from qkms_node.config.sections import LimitsSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.access_records import RuleRecord
+from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.service import capacity
 from qkms_node.service.capacity import Capacity
 from qkms_node.service.holdings import HOUR_MS, Holdings

@@ -11,9 +11,9 @@ from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.model.replica import ReplicaStatus
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.cluster_version import SUPPORTED, cluster_version
-from qkms_node.ledger.member_records import MemberRecord, MemberRole
-from qkms_node.ledger.snapshot import SnapshotRejected, restore, snapshot
+from qkms_node.ledger.members.cluster_version import SUPPORTED, cluster_version
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.store.snapshot import SnapshotRejected, restore, snapshot
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members

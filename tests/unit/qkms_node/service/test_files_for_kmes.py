@@ -3,13 +3,13 @@
 from pathlib import Path
 
 from purchased_kme import Serials, listening
-from qkms_chaos.cluster.waits import patient
-from qkms_node.config import load
+from qkms_dev.cluster.waits import patient
+from qkms_node.assembly.wiring import make_links
+from qkms_node.config.node import load
 from qkms_node.service.qkd.links import Links
-from qkms_node.wiring import make_links
 from qkms_qkd.admission import AdmissionRules
-from qkms_qkd.link_factory import LinkOpener, LinkSource
-from qkms_qkd.tls import TlsFiles
+from qkms_qkd.http.tls import TlsFiles
+from qkms_qkd.links.factory import LinkOpener, LinkSource
 from sample_files import NODE_TOML
 from vendor_pki import Pair, Vendor
 

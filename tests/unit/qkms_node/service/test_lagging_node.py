@@ -7,8 +7,8 @@ import pytest
 
 from ledger_world import NODES, request
 from qkms_node.access.guard import Guard
-from qkms_node.access.trail import Trail, trail
-from qkms_node.config_sections import Rule, SealSection
+from qkms_node.audit.trail import Trail, trail
+from qkms_node.config.sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
@@ -25,7 +25,7 @@ from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
 from qkms_node.service.waiting import MustWait
-from qkms_node.service.work import WorkQueue
+from qkms_node.service.work.queue import WorkQueue
 
 BOUND = Wanted(Level.BOUNDED, 0, 60_000)
 CHECK = commitment(RootSecret(bytes(32)), "test", 1)

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from ledger_world import NODES, new, request
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.snapshot import digest, restore
+from qkms_node.ledger.store.snapshot import digest, restore
 from qkms_node.service.ledger_store import LedgerStore
 
 SNAPSHOTS = 20

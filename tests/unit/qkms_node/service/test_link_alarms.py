@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms_node.config_quantum import AlarmsSection
-from qkms_node.ledger.link_records import AlarmKind, AlarmSeverity
+from qkms_node.config.qkd import AlarmsSection
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.monitoring.alarms import Alarm
 from qkms_node.service.qkd.monitoring.findings import Thresholds
 from qkms_node.service.qkd.monitoring.history_file import FILE_NAME

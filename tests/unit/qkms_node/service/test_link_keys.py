@@ -8,13 +8,13 @@ from collections.abc import Sequence
 import pytest
 
 from ledger_world import World, seeded
-from qkms_node.config_quantum import AlarmsSection
+from qkms_node.config.qkd import AlarmsSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.net.peer_keys import Drawn
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.link_records import AlarmKind, AlarmSeverity, alarm_name
 from qkms_node.ledger.records import EventType
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, alarm_name
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.link_keys import LinkKeySource
@@ -28,7 +28,7 @@ from qkms_node.telemetry.metrics import Metrics
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.reading import read_keys
-from qkms_qkd.http_answers import HttpAnswer
+from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.link import LinkStatus, QkdKey
 
 # Distillation time, an hour ago, from before the first sample.

@@ -4,11 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 import local_node
-from qkms_node.config_fields import ConfigError
-from qkms_node.ledger.member_records import MemberRecord, MemberRole
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms_node.config.fields import ConfigError
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.state import State
-from qkms_node.pki import Authority, Identity
-from qkms_node.service.member_file import load_members, member_file, save_members, select_unlisted
+from qkms_node.service.cluster.member_file import load_members, member_file, save_members, select_unlisted
 from qkms_node.service.members import Members
 
 LATER = MemberRecord("node-2", "127.0.0.2:9101", "127.0.0.2:9201", "sae-2", MemberRole.LEARNER)
@@ -16,7 +16,7 @@ LATER = MemberRecord("node-2", "127.0.0.2:9101", "127.0.0.2:9201", "sae-2", Memb
 
 @pytest.fixture
 def config(tmp_path):
-    return local_node.config(tmp_path, Authority(tmp_path / "pki").issue(Identity("node", "node-1")), ())
+    return local_node.config(tmp_path, DevelopmentPki(tmp_path / "pki").issue(Identity("node", "node-1")), ())
 
 
 def test_file_exists_only_while_there_are_unlisted_members(config):

@@ -9,13 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from local_node import config as make_config
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.model.change_rules import Change, changed
 from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.replica import ChangeRefused, NotCommitted, ReplicaStatus, Role
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.member_records import MemberRecord, MemberRole
-from qkms_node.pki import Authority, Identity
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.service.cluster.reconciler import Membership, due, heirs
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members
@@ -23,8 +23,8 @@ from qkms_node.service.proposer import Proposer
 from qkms_node.service.proposer import request as make_request
 from qkms_node.service.qkd.links import Links
 from qkms_qkd.admission import AdmissionRules
-from qkms_qkd.draw_policy import Oversight
 from qkms_qkd.link import LinkStatus, QkdKey
+from qkms_qkd.links.draw_policy import Oversight
 
 IDS = [f"node-{n}" for n in range(1, 6)]
 ADDRESSES = {node: f"{node}:1" for node in IDS}
@@ -119,7 +119,7 @@ class Leader:
     """node-1, the leader of three founders."""
 
     def __init__(self, folder: Path) -> None:
-        authority = Authority(folder / "pki")
+        authority = DevelopmentPki(folder / "pki")
         settings = make_config(folder, authority.issue(Identity("node", "node-1")), ())
         self.store = LedgerStore(asyncio.get_running_loop())
         self.engine = Engine(self.store, Configuration({n: ADDRESSES[n] for n in IDS[:3]}))

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from ledger_world import NODES, request
-from qkms_chaos.cluster.waits import patient
+from qkms_dev.cluster.waits import patient
 from qkms_node.access.guard import Guard
-from qkms_node.config_sections import Rule, SealSection
+from qkms_node.config.sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.model.replica import NotCommitted, OutcomeUnknown
 from qkms_node.errors import QkmsError
@@ -18,7 +18,7 @@ from qkms_node.keys.grade import Grade
 from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.access_records import RuleRecord
+from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.service import sae_keys
 from qkms_node.service.freshness import Freshness
 from qkms_node.service.ledger_store import LedgerStore

@@ -10,9 +10,9 @@ import pytest
 
 from ledger_world import request
 from qkms_node.access.guard import Guard
-from qkms_node.config import Config
-from qkms_node.config_quantum import QkdSection, RootSection
-from qkms_node.config_sections import (
+from qkms_node.config.node import Config
+from qkms_node.config.qkd import QkdSection, RootSection
+from qkms_node.config.sections import (
     AccessSection,
     ClusterSection,
     Member,
@@ -28,7 +28,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import FoundMembers, RegisterNode, RemoveMember, RequestRoot
 from qkms_node.ledger.records import EventType
-from qkms_node.ledger.root_records import EpochState, RootRecord
+from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer

@@ -10,9 +10,9 @@ import pytest
 
 from eventually import eventually
 from qkms_node.api.convert import link_messages
-from qkms_node.config_quantum import AlarmsSection
-from qkms_node.config_sections import SealSection
-from qkms_node.ledger.link_records import AlarmKind, AlarmSeverity
+from qkms_node.config.qkd import AlarmsSection
+from qkms_node.config.sections import SealSection
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.link_policy import LinkPolicy
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds
@@ -22,10 +22,10 @@ from qkms_node.service.qkd.prefetch_key import PrefetchUnlocking
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
 from qkms_qkd.admission import AdmissionRules
-from qkms_qkd.draw_policy import Oversight
 from qkms_qkd.errors import LinkError
-from qkms_qkd.failover import FailoverLink, KmeLink
 from qkms_qkd.link import Link, LinkStatus, QkdKey
+from qkms_qkd.links.draw_policy import Oversight
+from qkms_qkd.links.failover import FailoverLink, KmeLink
 from qkms_qkd.prefetch.link import Marks, PrefetchLink
 from qkms_qkd.prefetch.rows import Place
 from qkms_qkd.prefetch.store import PrefetchStore

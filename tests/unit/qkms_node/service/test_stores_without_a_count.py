@@ -2,14 +2,14 @@
 
 import pytest
 
-from qkms_node.config_quantum import AlarmsSection
+from qkms_node.config.qkd import AlarmsSection
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus
-from qkms_qkd.zero_count import ZeroCountLink
+from qkms_qkd.links.zero_count import ZeroCountLink
 
 from .test_link_keys import OLD, Store
 

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from ledger_world import NODES, request
 from qkms_node.api.convert.fields import request_id as request_id_of_callers
-from qkms_node.config_sections import SealSection
+from qkms_node.config.sections import SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.key_records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.records import EventType
 from qkms_node.service.freshness import Freshness
 from qkms_node.service.keys.evidence import Witness
@@ -28,7 +28,7 @@ from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
-from qkms_node.service.work import WorkQueue
+from qkms_node.service.work.queue import WorkQueue
 
 ROOT = RootSecret(bytes(range(32)))
 PERIOD_MS = 60_000

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from eventually import eventually
 from qkms_node.access.guard import Guard
-from qkms_node.config_sections import Rule, SealSection
+from qkms_node.config.sections import Rule, SealSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, SIGNATURES
@@ -32,7 +32,7 @@ from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer, accepted
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.making import SealMaker
-from qkms_node.service.work import WorkQueue
+from qkms_node.service.work.queue import WorkQueue
 
 QUICK = sorted(name for name in ALGORITHMS if "RSA" not in name)
 

@@ -22,9 +22,9 @@ from qkms_node.keys.algorithms import ALGORITHMS, MACS, SIGNATURES
 from qkms_node.keys.errors import MaterialRejected, SecretWiped
 from qkms_node.keys.importing import imported_material
 from qkms_node.keys.scheme import Manner
-from qkms_node.service.fair_queue import BUDGETS_IN_TOTAL, FairQueue
-from qkms_node.service.work import LONG_BUDGET_MS, SHORT_BUDGET_MS, WorkQueue, usable_cores
-from qkms_node.service.work_messages import decode_result
+from qkms_node.service.work.fair_queue import BUDGETS_IN_TOTAL, FairQueue
+from qkms_node.service.work.messages import decode_result
+from qkms_node.service.work.queue import LONG_BUDGET_MS, SHORT_BUDGET_MS, WorkQueue, usable_cores
 
 SLH_DSA = SIGNATURES["SLH_DSA_SHA2_128F"]
 ED25519 = SIGNATURES["ED25519"]
@@ -238,7 +238,7 @@ async def test_busy_worker_process_that_crashes_or_is_sealed(work, end, code):
 
 def test_worker_process_ends_with_a_killed_node():
     program = (
-        "import os, sys; from qkms_node.service.work_process import WorkerProcesses as W; w = W();"
+        "import os, sys; from qkms_node.service.work.process import WorkerProcesses as W; w = W();"
         "print(w.call(os.getpid, (), lambda: True), flush=True); sys.stdin.read()"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as node:

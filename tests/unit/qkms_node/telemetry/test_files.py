@@ -4,8 +4,8 @@ from pathlib import Path
 
 from cryptography import x509
 
-from qkms_node.config import load
-from qkms_node.pki import Authority, Identity
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms_node.config.node import load
 from qkms_node.telemetry.files import FileState
 from sample_files import NODE_TOML
 
@@ -20,7 +20,7 @@ def end_of(path: Path) -> float:
 
 
 def test_the_expiry_of_every_certificate_is_told(tmp_path: Path) -> None:
-    authority = Authority(tmp_path / "pki")
+    authority = DevelopmentPki(tmp_path / "pki")
     node, sae = (authority.issue(Identity("node", name)) for name in ("node-1", "sae"))
     text = NODE_TOML.replace('"ca.pem"', f'"{node.ca}"').replace('"node.pem"', f'"{node.certificate}"')
     own = f'certificate = "{sae.certificate}"\nprivate_key = "{sae.private_key}"\n'

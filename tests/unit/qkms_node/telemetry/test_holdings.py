@@ -9,7 +9,7 @@ from ledger_world import World, request, seeded
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.tables import Table
+from qkms_node.ledger.store.tables import Table
 from qkms_node.telemetry.state import NodeState
 
 Samples = dict[str, list[tuple[dict[str, str], float]]]

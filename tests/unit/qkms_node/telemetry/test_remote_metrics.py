@@ -13,13 +13,13 @@ import pytest
 from eventually import eventually
 from listening import is_closed, until
 from local_node import ALICE, BOB, LocalNode, local_node
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
+from qkms.pki.development import DevelopmentPki, Identity
 from qkms_client import AsyncClient, QkmsError
-from qkms_client.access_types import AuditChain, AuditRecord
-from qkms_node.config_sections import MetricsSection, Rule
-from qkms_node.descriptors import METRICS_CONNECTIONS
-from qkms_node.pki import Authority, Identity
+from qkms_client.types.access import AuditChain, AuditRecord
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import MetricsSection, Rule
+from qkms_node.frontends.descriptors import METRICS_CONNECTIONS
 
 RULES = (
     Rule(principals=(ALICE.uri,), actions=("metrics.read", "audit.query", "cluster.status")),
@@ -33,7 +33,9 @@ def metrics() -> MetricsSection:
     return MetricsSection(listen=f"127.0.0.1:{plain}", tls_listen=f"127.0.0.1:{secured}")
 
 
-def trusting(node: LocalNode, identity: Identity | None = None, issuer: Authority | None = None) -> ssl.SSLContext:
+def trusting(
+    node: LocalNode, identity: Identity | None = None, issuer: DevelopmentPki | None = None
+) -> ssl.SSLContext:
     """A client's context, with a certificate for `identity` if there is one."""
     context = ssl.create_default_context(cafile=node.authority.certificate_path)
     if identity is not None:
@@ -60,7 +62,7 @@ async def test_only_callers_with_the_right_can_read(tmp_path: Path, metrics: Met
             assert BOB.uri in json.loads(refused.text)["error"]
         for stranger, why in (
             (trusting(node), "alert certificate required"),
-            (trusting(node, ALICE, Authority(tmp_path / "other")), "alert (unknown ca|decrypt error)"),
+            (trusting(node, ALICE, DevelopmentPki(tmp_path / "other")), "alert (unknown ca|decrypt error)"),
         ):
             with pytest.raises(ssl.SSLError, match=why):
                 await get(node, "/metrics", stranger)

@@ -19,11 +19,11 @@ from prometheus_client.parser import text_string_to_metric_families
 from eventually import eventually
 from local_node import LocalNode, local_node
 from qkms.v1 import common_pb2, key_pb2, key_pb2_grpc
-from qkms_chaos.cluster.ports import free_ports
-from qkms_chaos.cluster.waits import patient
-from qkms_node.config import load
-from qkms_node.config_fields import ConfigError
-from qkms_node.config_sections import MetricsSection, TracingSection
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.node import load
+from qkms_node.config.sections import MetricsSection, TracingSection
 from qkms_node.telemetry.traces import NoSpans
 from sample_files import NODE_TOML
 

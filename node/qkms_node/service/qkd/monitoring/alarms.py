@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from qkms_node.ledger.link_records import AlarmKind, AlarmSeverity
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.monitoring.findings import CLEARED, Finding
 
 AT_ONCE = frozenset({AlarmKind.QBER_HIGH, AlarmKind.QBER_RISE})

@@ -8,8 +8,8 @@ import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from qkms_node.config_quantum import AlarmsSection
-from qkms_node.ledger.link_records import AlarmKind, AlarmSeverity
+from qkms_node.config.qkd import AlarmsSection
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.monitoring.figures import Figures
 from qkms_node.service.qkd.monitoring.sample import LinkSample
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from qkms.programs.files import write_durably
+from qkms.fs.atomic import write_durably
 from qkms_node.service.qkd.monitoring.alarms import Alarm
 from qkms_node.service.qkd.monitoring.baseline import Baseline
 from qkms_node.service.qkd.monitoring.sample import LinkSample

@@ -8,7 +8,7 @@ may have measured the pulses of their blocks.
 from collections import Counter, deque
 from collections.abc import Iterator
 
-from qkms_node.ledger.link_records import AlarmKind, AlarmSeverity
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.monitoring.alarms import Alarm, Alarms
 from qkms_node.service.qkd.monitoring.baseline import Baseline
 from qkms_node.service.qkd.monitoring.figures import CONSUMPTION_S, Figures, figures

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import structlog
 
-from qkms_node.config_quantum import AlarmsSection
-from qkms_node.ledger.link_records import AlarmSeverity
+from qkms_node.config.qkd import AlarmsSection
+from qkms_node.ledger.roots.records import AlarmSeverity
 from qkms_node.service.qkd.monitoring.alarms import Alarm
 from qkms_node.service.qkd.monitoring.findings import Thresholds
 from qkms_node.service.qkd.monitoring.history_file import History, HistoryFile

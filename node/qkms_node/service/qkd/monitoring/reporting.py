@@ -8,7 +8,7 @@ of the ledger when a link flaps.
 from collections.abc import Callable
 
 from qkms_node.ledger.commands import ReportLinkAlarm
-from qkms_node.ledger.link_records import AlarmKind, AlarmSeverity
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor

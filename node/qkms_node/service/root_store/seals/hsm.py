@@ -17,12 +17,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from qkms import labels
+from qkms.crypto import labels
 from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals import token_session
 from qkms_node.service.root_store.seals.seal import SealError
-from qkms_node.service.work_process import Worker
+from qkms_node.service.work.process import Worker
 
 FORMAT = b"\x03"
 TIMEOUT_S = 20.0

@@ -3,8 +3,8 @@
 import secrets
 from pathlib import Path
 
-from qkms.programs.files import replace_durably
-from qkms.programs.secret_files import exposure
+from qkms.fs.atomic import replace_durably
+from qkms.fs.secret_files import exposure
 from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected

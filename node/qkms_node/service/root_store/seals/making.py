@@ -6,13 +6,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from qkms.errors import InvalidInput
-from qkms.programs.passphrases import (
+from qkms.fs.passphrases import (
     MAX_SEAL_INPUT_BYTES,
     list_unseal_attempts,
 )
-from qkms.programs.redaction import describe_secret_file
-from qkms.programs.secret_files import exposure
-from qkms_node.config_sections import SealSection
+from qkms.fs.redaction import describe_secret_file
+from qkms.fs.secret_files import exposure
+from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.passphrase import PassphraseSeal
 from qkms_node.service.root_store.seals.seal import Seal, SealError, SealRejected, SecretNeeded

@@ -8,8 +8,8 @@ configuration apply when the passphrase is set, that is with a new store. The pa
 
 import secrets
 
+from qkms.crypto.passphrase import CHECK_BYTES, ENCODED_BYTES, SALT_BYTES, Argon2Parameters, passphrase_keys
 from qkms.errors import InvalidInput, PassphraseRejected
-from qkms.passphrase import CHECK_BYTES, ENCODED_BYTES, SALT_BYTES, Argon2Parameters, passphrase_keys
 from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected

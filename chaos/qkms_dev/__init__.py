@@ -1,0 +1,1 @@
+"""The development cluster and the demo: real nodes and simulated KMEs on one machine."""

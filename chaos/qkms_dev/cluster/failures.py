@@ -1,0 +1,20 @@
+"""The errors of commands that run a cluster, and their handling."""
+
+import sys
+from typing import NoReturn
+
+from rich.console import Console
+from rich.text import Text
+
+from qkms_client.errors import QkmsError
+from qkms_dev.cluster.layout import LayoutError
+from qkms_dev.cluster.process import ProcessDied, ProcessHangs
+from qkms_dev.cluster.waits import WaitExpired
+
+FAILURES = (LayoutError, ProcessDied, ProcessHangs, WaitExpired, QkmsError, OSError)
+
+
+def end_with(console: Console, error: Exception) -> NoReturn:
+    """Prints the error and exits with status 1."""
+    console.print(Text.assemble(("error: ", "bold red"), str(error)), soft_wrap=True)
+    sys.exit(1)

@@ -1,0 +1,55 @@
+"""Sets faults on the simulated KMEs through their admin API."""
+
+import ssl
+from typing import Any
+
+import httpx
+
+from qkms.pki.development import Material
+from qkms_dev.cluster.layout import Layout
+from qkms_dev.cluster.network import Network
+from qkms_dev.cluster.waits import patient
+
+TIMEOUT_S = 5.0
+
+
+class KmeAdmin:
+    """Talks to every KME of a layout as the operator. Calls raise httpx.HTTPError."""
+
+    def __init__(self, layout: Layout, network: Network, operator: Material) -> None:
+        self._layout = layout
+        self._network = network
+        tls = ssl.create_default_context(cafile=str(operator.ca))
+        tls.load_cert_chain(operator.certificate, operator.private_key)
+        self._http = httpx.Client(verify=tls, timeout=patient(TIMEOUT_S), trust_env=False)
+
+    def links(self, kme: str) -> Any:
+        """The KME's report on its links."""
+        return self._http.get(self._url(kme, "links")).raise_for_status().json()
+
+    def cut(self, kme: str, peer: str) -> None:
+        """Cuts the quantum channel between two KMEs."""
+        self.set_faults(kme, peer, cut=True)
+
+    def eavesdrop(self, kme: str, peer: str, fraction: float) -> None:
+        """Measures and resends a fraction (0 to 1) of the pulses, which adds a quarter of it to the QBER."""
+        self.set_faults(kme, peer, intercept_resend=fraction)
+
+    def heal(self, kme: str, peer: str) -> None:
+        """Removes all faults from the link between two KMEs."""
+        self.set_faults(kme, peer)
+
+    def set_faults(self, kme: str, peer: str, **faults: bool | float) -> None:
+        """Sets exactly these faults on a link and removes all others."""
+        self._http.put(self._url(kme, f"links/{peer}/faults"), json=faults).raise_for_status()
+
+    def set_kme_faults(self, kme: str, **faults: bool | float) -> None:
+        """Sets exactly these faults on the KME as a whole and removes all others."""
+        self._http.put(self._url(kme, "faults"), json=faults).raise_for_status()
+
+    def close(self) -> None:
+        """Closes the connections."""
+        self._http.close()
+
+    def _url(self, kme: str, path: str) -> str:
+        return f"https://{self._network.host(kme)}:{self._layout.site(kme).etsi014_port}/admin/v1/{path}"

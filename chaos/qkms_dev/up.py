@@ -1,0 +1,117 @@
+"""`qkms dev` and `qkms-chaos up`: runs a cluster in the foreground and shows its state until it is stopped.
+
+Resumes the cluster in the folder. Members that die are shown, not restarted, so that one can kill members by hand
+and watch the cluster react.
+"""
+
+import signal
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from rich.console import Console
+from rich.live import Live
+
+from qkms.cli.signals import set_on_signals
+from qkms_dev.cluster.driver import Cluster
+from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.frontends import write_faces
+from qkms_dev.cluster.layout import open_layout, with_free_ports
+from qkms_dev.cluster.observe import Observer
+from qkms_dev.cluster.world import world_of
+from qkms_dev.status_table import View, lines, render
+
+LOOK_EVERY_S = 1.0
+
+
+def up(folder: Path, nodes: int | None) -> None:
+    """Runs until SIGINT or SIGTERM, then stops every process. Exits with status 1 if the cluster fails."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    console = Console()
+    try:
+        _run(console, folder, nodes)
+    except FAILURES as error:
+        end_with(console, error)
+
+
+def _run(console: Console, folder: Path, nodes: int | None) -> None:
+    layout = open_layout(folder, nodes)
+    resumed = layout.log(layout.nodes[0]).exists()
+    if resumed:
+        with layout.held():
+            layout = with_free_ports(layout)
+    with Cluster(layout) as cluster:
+        try:
+            console.print(f"{'Resuming' if resumed else 'Starting'} the cluster in {folder}", highlight=False)
+            cluster.start(lambda what: console.print(f"{what} …", highlight=False))
+            say_how_to_reach(console, cluster)
+            with world_of(cluster) as world:
+                faces = write_faces(layout, cluster.network, cluster.authority, world.operator)
+                if faces is not None:
+                    console.print(f"others:    {faces} for Vault, AWS, KMIP and encryptors\n", highlight=False)
+                _show(console, cluster, world.observer, _stop_asked())
+        except KeyboardInterrupt:
+            _stop_asked()
+        console.print("Stopping every process …", highlight=False)
+        codes = cluster.stop()
+    ends = ", ".join(f"{name} ({code})" for name, code in codes.items())
+    console.print(f"All processes are stopped: {ends}", highlight=False, soft_wrap=True)
+
+
+def _stop_asked() -> threading.Event:
+    """An event that SIGINT and SIGTERM set from now on, instead of interrupting the program.
+
+    An exception raised while the cluster is being queried could get lost in a library or leave it in a state that
+    cannot be closed. Stopping takes bounded time, so a second signal, such as one passed on by a launcher, must
+    not cut it short.
+    """
+    asked = threading.Event()
+    set_on_signals(asked)
+    return asked
+
+
+def say_how_to_reach(console: Console, cluster: Cluster) -> None:
+    """Prints one command for the operator, one for each service, and the location of the logs."""
+    layout, qkms = cluster.layout, _beside_python("qkms")
+    console.print(f"operator:  {qkms} --profile {layout.profile} status", highlight=False, soft_wrap=True)
+    for service in layout.services:
+        profile = layout.service_profile(service)
+        console.print(f"service:   {qkms} --profile {profile} keys list", highlight=False, soft_wrap=True)
+    console.print(f"logs:      {layout.logs}\nCtrl-C stops every process.\n", highlight=False, soft_wrap=True)
+
+
+def _beside_python(command: str) -> Path:
+    """The path of a command in this environment, as typed from the current folder; it need not be on PATH."""
+    path = Path(sys.executable).with_name(command)
+    return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
+
+
+def _show(console: Console, cluster: Cluster, observer: Observer, stop: threading.Event) -> None:
+    if not console.is_terminal:
+        _show_changes(console, observer, stop)
+        return
+    title = f"qkms cluster in {cluster.layout.folder}(Ctrl-C stops it)"
+    with Live(console=console, auto_refresh=False, transient=True) as live:
+        while not stop.is_set():
+            live.update(render(look(observer), title), refresh=True)
+            stop.wait(LOOK_EVERY_S)
+
+
+def _show_changes(console: Console, observer: Observer, stop: threading.Event) -> None:
+    known: set[str] = set()
+    while not stop.is_set():
+        now = lines(look(observer))
+        for line in now:
+            if line not in known:
+                console.print(line, highlight=False, soft_wrap=True)
+        known = set(now)
+        stop.wait(LOOK_EVERY_S)
+
+
+def look(observer: Observer) -> View:
+    """Queries the status and links of all nodes at the same time."""
+    with ThreadPoolExecutor(max_workers=len(observer.nodes)) as pool:
+        links = pool.map(observer.links, observer.nodes)
+        statuses = observer.statuses()
+        return View(observer.nodes, statuses, dict(zip(observer.nodes, links, strict=True)))

@@ -1,0 +1,212 @@
+"""Runs `--batch`: sends input lines in batches and writes the results in order, with bounded memory."""
+
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import Any
+
+import click
+
+from qkms.batchable import MAX_BATCH_BYTES, MAX_BATCH_CALLS
+from qkms.cli.arguments import STREAM
+from qkms_client import batch
+from qkms_client.batch import Item
+from qkms_client.cli.batch_lines import (
+    DECRYPT,
+    ENCRYPT,
+    INPUT_INVALID,
+    Form,
+    LineInvalid,
+    LineItem,
+    failed,
+    failed_by,
+    line_id,
+    parsed,
+    read_lines,
+    written,
+)
+from qkms_client.cli.data import open_input, text
+from qkms_client.cli.failure import SOME_FAILED
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_json
+from qkms_client.cli.output_files import Output
+from qkms_client.consistency import Consistency
+from qkms_client.errors import QkmsError, Retryable
+from qkms_client.sync.client import Client
+from qkms_client.types import Encrypted
+from qkms_client.types.secret import Decrypted
+
+TOLD_EVERY_S = 2.0
+BLANK = b"\n"
+"""The answer to a blank line, which is no item."""
+
+
+@dataclass(frozen=True)
+class Work:
+    """Turns items into calls and results into lines. `context`, `aad`: defaults for items without them."""
+
+    form: Form
+    item: Callable[[LineItem], Item[Any]]
+    result: Callable[[Any], Mapping[str, Any]]
+    context: Mapping[str, str]
+    aad: bytes
+
+
+def encryption(key: str, context: Mapping[str, str], aad: bytes, consistency: Consistency | None) -> Work:
+    """The work of `qkms encrypt --batch`."""
+
+    def item(line: LineItem) -> Item[Encrypted]:
+        return batch.encrypt(key, line.data, context=line.context, aad=line.aad, consistency=consistency)
+
+    def result(made: Encrypted) -> dict[str, str | int]:
+        return {"ciphertext": text(made.ciphertext), "version": made.version, "grade": made.grade.name}
+
+    return Work(ENCRYPT, item, result, context, aad)
+
+
+def decryption(
+    key: str,
+    version: int | None,
+    context: Mapping[str, str],
+    aad: bytes,
+    consistency: Consistency | None,
+    *,
+    as_text: bool,
+) -> Work:
+    """The work of `qkms decrypt --batch`. `version`: default for items without one.
+
+    `as_text`: return plaintexts in UTF-8 as `text`, and others as `plaintext` in base64.
+    """
+
+    def item(line: LineItem) -> Item[Decrypted]:
+        number = version if line.version is None else line.version
+        return batch.decrypt(
+            key, line.data, version=number, context=line.context, aad=line.aad, consistency=consistency
+        )
+
+    def result(opened: Decrypted) -> dict[str, str | int]:
+        if as_text:
+            with suppress(UnicodeDecodeError):
+                return {"text": opened.plaintext.decode(), "version": opened.version}
+        return {"plaintext": text(opened.plaintext), "version": opened.version}
+
+    return Work(DECRYPT, item, result, context, aad)
+
+
+class _Progress:
+    def __init__(self) -> None:
+        self.lines = self.items = self.failed = 0
+        self._begun = self._told = time.monotonic()
+        self._shown = sys.stderr.isatty()
+
+    def add(self, answers: Sequence[bytes], failures: int) -> None:
+        self.lines += len(answers)
+        self.items += len(answers) - answers.count(BLANK)
+        self.failed += failures
+        now = time.monotonic()
+        if self._shown and now - self._told >= TOLD_EVERY_S:
+            self._told = now
+            rate = self.items / (now - self._begun)
+            click.echo(f"{self.items} items, {self.failed} failed, {rate:.0f} per second", err=True)
+
+
+def run(settings: Settings, source: str, target: str, work: Work, *, encoded: bool) -> None:
+    """Processes all lines. `encoded`: --base64 was given.
+
+    Raises QkmsError if the cluster cannot serve, SystemExit if items failed, click.UsageError.
+    """
+    if encoded:
+        raise click.UsageError("omit --base64: --batch always uses base64")
+    progress = _Progress()
+    with open_input(source) as lines, _created(target) as write, settings.client() as client:
+        for some in read_lines(lines):
+            for chunk in chunks(some):
+                answers, failures = _answered(client, chunk, work, progress.lines)
+                try:
+                    write(b"".join(answers))
+                except OSError:
+                    _tell_done(progress.lines)
+                    raise
+                progress.add(answers, failures)
+    if settings.json:
+        print_json({"items": progress.items, "failed": progress.failed}, err=target == STREAM)
+    elif progress.failed:
+        click.echo(
+            f"qkms: {progress.failed} of {progress.items} items failed; their output lines say why", err=True
+        )
+    if progress.failed:
+        raise SystemExit(SOME_FAILED)
+
+
+def chunks(lines: Sequence[bytes | None]) -> Iterator[Sequence[bytes | None]]:
+    """Splits lines into batches that should fit into a message, judging by their lengths."""
+    begin, size = 0, 0
+    for number, line in enumerate(lines):
+        length = len(line or b"")
+        if number > begin and (number - begin == MAX_BATCH_CALLS or size + length > MAX_BATCH_BYTES):
+            yield lines[begin:number]
+            begin, size = number, 0
+        size += length
+    yield lines[begin:]
+
+
+def _answered(client: Client, lines: Sequence[bytes | None], work: Work, done: int) -> tuple[list[bytes], int]:
+    """Returns the output lines and the number of failures. Raises Retryable if every call ended with one."""
+    failures = 0
+    items: dict[int, LineItem] = {}
+    answers: dict[int, bytes] = {}
+    for number, line in enumerate(lines):
+        if line is not None and not line.strip():
+            answers[number] = BLANK
+            continue
+        try:
+            items[number] = parsed(line, work.form, work.context, work.aad)
+        except LineInvalid as problem:
+            failures += 1
+            answers[number] = failed(INPUT_INVALID, str(problem), line_id(line))
+    results = client.batch([work.item(item) for item in items.values()]) if items else []
+    unserved = [result for result in results if isinstance(result, Retryable)]
+    if unserved and len(unserved) == len(results):
+        _tell_done(done)
+        raise unserved[0]
+    for (number, item), result in zip(items.items(), results, strict=True):
+        if isinstance(result, QkmsError):
+            failures += 1
+            answers[number] = failed_by(result, item.echo)
+        else:
+            answers[number] = written({**item.echo, **work.result(result)})
+    return [answers[number] for number in range(len(lines))], failures
+
+
+def _tell_done(lines: int) -> None:
+    click.echo(f"qkms: {lines} lines are done; continue with the input after line {lines}", err=True)
+
+
+@contextmanager
+def _created(target: str) -> Iterator[Callable[[bytes], None]]:
+    """Yields a function that writes output lines. If a write to a file fails, no partial line remains."""
+    if target == STREAM:
+        yield Output(encoded=False).write
+        return
+    try:
+        descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    except FileExistsError:
+        raise click.UsageError(f"{target} already exists; choose another file") from None
+    except OSError as error:
+        raise click.UsageError(f"cannot write {target}: {error.strerror}") from None
+
+    def write(lines: bytes) -> None:
+        whole = file.tell()
+        try:
+            rest = memoryview(lines)
+            while rest:
+                rest = rest[file.write(rest) :]
+        except OSError as error:
+            file.truncate(whole)
+            raise OSError(error.errno, error.strerror, target) from None
+
+    with os.fdopen(descriptor, "wb", buffering=0) as file:
+        yield write

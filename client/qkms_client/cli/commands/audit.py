@@ -1,0 +1,270 @@
+"""`qkms audit`: queries, exports and verifies the audit log."""
+
+from dataclasses import asdict
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+import click
+
+from qkms.cli.parameters import DiskPath
+from qkms_client.cli import options
+from qkms_client.cli.failure import UNAVAILABLE, UNTRUSTED
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_json, print_lines, table
+from qkms_client.cli.output_files import new_folder
+from qkms_client.errors import QkmsError
+
+if TYPE_CHECKING:
+    from qkms_client.sync.client import Client
+    from qkms_client.types.access import AuditRecord, AuditVerdict
+
+MUTATIONS, CALLS = "mutations", "calls"
+EXPORT_PAGE = 1_000
+DETAILS = ("listener", "credential", "tls_group", "subject")
+TAMPERED = """\
+  what to do: the records were altered, by someone or by a faulty disk. Keep the files unchanged, export the
+  chain from the other nodes too, and compare; SECURITY.md, Audit, explains how a node begins a new chain."""
+
+
+class TimeType(click.ParamType[datetime]):
+    """A time in RFC 3339; UTC if it has no offset."""
+
+    name = "time"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> datetime:
+        """Parses the time. Raises click.BadParameter."""
+        try:
+            time = value if isinstance(value, datetime) else datetime.fromisoformat(str(value))
+            return time.astimezone(UTC) if time.tzinfo else time.replace(tzinfo=UTC)
+        except (ValueError, OverflowError):
+            raise click.BadParameter(f"{value!r} is not a time like 2026-01-31T12:00:00Z", ctx, param) from None
+
+
+@click.group()
+@options.in_front
+def audit() -> None:
+    """Query, export and verify the audit log.
+
+    There are two kinds of chain: `mutations`, the changes in the ledger, equal at every node; and `calls`,
+    the calls that each node has answered.
+
+    \b
+    Examples:
+      qkms audit query calls --node node-1 --code PERMISSION_DENIED
+      qkms audit verify
+      qkms audit export audit-2026-01 && qkms audit verify audit-2026-01
+    """
+
+
+@audit.command()
+@click.argument("chain", type=click.Choice([MUTATIONS, CALLS]))
+@click.option("--node", help="Node to ask. Default: any healthy one.")
+@click.option("--principal", default="", metavar="PATTERN", help="Such as spiffe://qkms.dev/service/*.")
+@click.option("--method", default="", metavar="PATTERN", help="Such as CryptoService/Encrypt or CreateKey.")
+@click.option("--resource", default="", metavar="PATTERN", help="Such as keys/payments.")
+@click.option("--code", default="", metavar="PATTERN", help="Such as OK or PERMISSION_DENIED.")
+@click.option("--of-request", default="", metavar="UUID", help="Only records with this request id.")
+@click.option("--start", type=TimeType(), help="Only records from this time on.")
+@click.option("--end", type=TimeType(), help="Only records before this time.")
+@click.option("--limit", type=click.IntRange(1), default=1_000, show_default=True)
+@options.common
+def query(
+    settings: Settings,
+    chain: str,
+    node: str | None,
+    principal: str,
+    method: str,
+    resource: str,
+    code: str,
+    of_request: str,
+    start: datetime | None,
+    end: datetime | None,
+    limit: int,
+) -> None:
+    """Print records, oldest first. In a PATTERN, `*` matches any text.
+
+    A record that breaks the chain is always printed, whatever the filters, and reported on stderr with its
+    file and line; the exit code is then 6.
+    """
+    from qkms_client.types.access import AuditChain  # loads every type of the SDK
+
+    found: list[AuditRecord] = []
+    with settings.client() as client:
+        for record in client.query_audit(
+            AuditChain[chain.upper()],
+            node=node,
+            principal=principal,
+            method=method,
+            resource=resource,
+            code=code,
+            request_id=of_request,
+            start_time=start,
+            end_time=end,
+        ):
+            found.append(record)
+            if len(found) == limit:
+                break
+    if settings.json:
+        for record in found:
+            click.echo(record.line.decode("ascii", "replace"))
+    else:
+        columns = ("number", "time", "principal", "method", "resource", "code", "decided by")
+        # Details that no record has get no column.
+        details = [name for name in DETAILS if any(getattr(record, name) for record in found)]
+        rows = [(*_row(record), *(getattr(record, name) or None for name in details)) for record in found]
+        click.echo(table((*columns, *(name.replace("_", " ") for name in details)), rows))
+    _tell_damage([f"{chain}: {record.damage}" for record in found if record.damage])
+
+
+@audit.command()
+@click.argument("folder", required=False, type=DiskPath(file_okay=False, exists=True))
+@click.option(
+    "--trust",
+    multiple=True,
+    metavar="KEY_ID",
+    callback=options.warn_about_lists,
+    help="With FOLDER: trust only anchors signed by this audit key; may be repeated. See `qkms audit head`.",
+)
+@options.common
+def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...]) -> None:
+    """Verify the audit logs.
+
+    Verifies the export in FOLDER offline; without FOLDER, every node verifies its own files. Shows the
+    first broken record of each chain; the exit code is 6 if there is one.
+    """
+    if trust and folder is None:
+        raise click.UsageError("--trust needs FOLDER: nodes verify with their own keys")
+    if folder is not None:
+        from qkms_client.formats import audit_export  # loads the library's signatures
+
+        verdicts = [("-", verdict) for verdict in audit_export.check(folder, trust)]
+        failed = False
+    else:
+        verdicts, failed = _ask_all(settings)
+    if settings.json:
+        # The names of an export's chains tell the node.
+        print_json([asdict(verdict) | ({} if folder else {"node": node}) for node, verdict in verdicts])
+    else:
+        columns = ("node", "chain", "intact", "first", "records", "anchors", "first broken", "problem")
+        click.echo(table(columns, [_verdict_row(node, verdict) for node, verdict in verdicts]))
+    broken = [(node, verdict) for node, verdict in verdicts if not verdict.intact]
+    _tell_damage([f"{n}: {v.chain}: record {v.broken_record} {v.problem}" for n, v in broken])
+    if failed:
+        raise click.exceptions.Exit(UNAVAILABLE)
+
+
+@audit.command()
+@click.argument("folder", type=DiskPath())
+@options.common
+def export(settings: Settings, folder: Path) -> None:
+    """Export the audit logs to a new FOLDER.
+
+    The export has the records and anchors of all nodes in the profile. Damaged records are exported unchanged
+    and reported on stderr; the exit code is then 6.
+    """
+    from qkms_client.formats import audit_export  # loads the library's signatures
+
+    damage: list[str] = []
+    with new_folder(folder) as made, settings.client() as client:
+        # Heads first: later records are exported too, which does no harm.
+        heads = [client.audit_heads(node) for node in client.endpoints]
+        anchors, keys = client.list_anchors()
+        cluster_id = client.status().cluster_id
+        counts = {"mutations": _write(client, made / "mutations.jsonl", MUTATIONS, None, damage)}
+        for node in client.endpoints:
+            file = made / audit_export.calls_file(node)
+            counts[f"calls of {node}"] = _write(client, file, CALLS, node, damage)
+        audit_export.write_anchors(made, cluster_id, keys, anchors, heads)
+    if settings.json:
+        print_json(counts)
+    else:
+        click.echo(table(("chain", "records"), counts.items()))
+    _tell_damage(damage)
+
+
+@audit.command()
+@options.common
+def head(settings: Settings) -> None:
+    """Show length, head and audit key of each node's chains."""
+    with settings.client() as client:
+        heads = [client.audit_heads(node) for node in client.endpoints]
+    if settings.json:
+        print_json(heads)
+        return
+    rows = [
+        (h.node_id, h.mutations_length, h.mutations_head.hex()[:12], h.calls.length, h.calls.key_id, h.failure)
+        for h in heads
+    ]
+    click.echo(table(("node", "mutations", "head", "calls", "audit key", "failure"), rows))
+
+
+@audit.command()
+@click.argument("node")
+@options.request_id
+@options.common
+def anchor(settings: Settings, node: str, request_id: UUID | None) -> None:
+    """Anchor the call chain of NODE in the ledger now."""
+    with settings.client() as client:
+        made = client.anchor_audit(node, request_id=request_id)
+    if settings.json:
+        print_json(made)
+    else:
+        click.echo(f"{made.node_id} anchored {made.length} calls at revision {made.revision}")
+
+
+def _ask_all(settings: Settings) -> "tuple[list[tuple[str, AuditVerdict]], bool]":
+    verdicts: list[tuple[str, AuditVerdict]] = []
+    failed = False
+    with settings.client() as client:
+        for node in client.endpoints:
+            try:
+                verdicts += [(node, verdict) for verdict in client.verify_audit(node)]
+            except QkmsError as error:
+                failed = True
+                print_lines(f"qkms: {node}: {error}", err=True)
+    return verdicts, failed
+
+
+def _tell_damage(found: list[str]) -> None:
+    """Reports damage, if any, and exits with code 6."""
+    if not found:
+        return
+    for each in found:
+        print_lines(f"qkms: damaged audit: {each}", err=True)
+    click.echo(TAMPERED, err=True)
+    raise click.exceptions.Exit(UNTRUSTED)
+
+
+def _write(client: "Client", path: Path, chain: str, node: str | None, damage: list[str]) -> int:
+    from qkms_client.types.access import AuditChain  # loads every type of the SDK
+
+    count = 0
+    with path.open("xb") as file:
+        for record in client.query_audit(AuditChain[chain.upper()], node=node, page_size=EXPORT_PAGE):
+            file.write(record.line + b"\n")
+            count += 1
+            if record.damage:
+                damage.append(f"{path.name}, line {count}: {record.damage}")
+    return count
+
+
+def _row(record: "AuditRecord") -> tuple[object, ...]:
+    last = record.decisions[-1] if record.decisions else None
+    decided = None if last is None else (last.rule or "no rule")
+    return (
+        record.number or "damaged",
+        record.time,
+        record.principal,
+        record.method,
+        record.resource,
+        f"{record.code}, {record.count} times" if record.count else record.code,
+        decided,
+    )
+
+
+def _verdict_row(node: str, verdict: "AuditVerdict") -> tuple[object, ...]:
+    intact = "yes" if verdict.intact else "NO"
+    first, broken = verdict.first_record or None, verdict.broken_record or None
+    return node, verdict.chain, intact, first, verdict.records, verdict.anchors, broken, verdict.problem

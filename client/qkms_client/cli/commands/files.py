@@ -1,0 +1,96 @@
+"""`qkms seal-file` and `qkms open-file`: encrypt and decrypt files of any size, in the age format."""
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO, cast
+
+import click
+
+from qkms.cli.arguments import STREAM
+from qkms.cli.escaping import bypass_escaping
+from qkms.printable import escape_controls
+from qkms_client.cli import options
+from qkms_client.cli.data import open_input, pairs
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output_files import Outputs
+
+SUFFIX = ".age"
+
+source_file = click.argument("source", type=options.FileName())
+
+
+@click.command("seal-file")
+@click.argument("key")
+@source_file
+@click.option(
+    "--out", "target", type=options.FileName(), help="New file. Default: SOURCE.age; for stdin (-): stdout."
+)
+@options.context
+@options.common
+def seal_file(settings: Settings, key: str, source: str, target: str | None, context: tuple[str, ...]) -> None:
+    """Encrypt a file of any size under a key.
+
+    The file is encrypted here, in the age format (age-encryption.org). Only its own key of 16 bytes goes to the
+    cluster, to be encrypted. `open-file` and `age -d -j qkms` decrypt it.
+
+    \b
+    Examples:
+      qkms seal-file backups dump.sql
+      tar c photos | qkms seal-file backups - > photos.tar.age
+    """
+    bound = pairs(context, "--context")
+    with (
+        _streams(source, target or _beside(source, f"{source}{SUFFIX}")) as (read, write, done),
+        settings.client() as client,
+    ):
+        client.seal_file(key, read, write, context=bound, done=done)
+
+
+@click.command("open-file")
+@source_file
+@click.option(
+    "--out",
+    "target",
+    type=options.FileName(),
+    help="New file. Default: SOURCE without .age; for stdin (-): stdout.",
+)
+@options.context
+@options.common
+def open_file(settings: Settings, source: str, target: str | None, context: tuple[str, ...]) -> None:
+    """Decrypt a file that `seal-file` or `age` encrypted under a key.
+
+    The file names the key. A truncated or altered file writes nothing to --out. With stdout, discard the output
+    unless the exit code is 0.
+
+    \b
+    Examples:
+      qkms open-file dump.sql.age
+      qkms open-file - < photos.tar.age | tar x
+    """
+    if target is None and source != STREAM and Path(source).suffix != SUFFIX:
+        raise click.UsageError(f"{source} does not end in {SUFFIX}; name the new file with --out")
+    bound = pairs(context, "--context")
+    with (
+        _streams(source, target or _beside(source, source.removesuffix(SUFFIX))) as (read, write, done),
+        settings.client() as client,
+    ):
+        client.open_file(read, write, context=bound, done=done)
+
+
+@contextmanager
+def _streams(source: str, target: str) -> Iterator[tuple[BinaryIO, BinaryIO, Callable[[int], None]]]:
+    """The open source, the new file, and a function that shows the progress at a terminal."""
+    with open_input(source) as file, Outputs() as outputs:
+        write = cast(BinaryIO, outputs.open(target))
+        if source == STREAM or not sys.stderr.isatty():
+            yield file, write, lambda _: None
+            return
+        path, terminal = Path(source), bypass_escaping(sys.stderr)
+        with click.progressbar(length=path.stat().st_size, label=escape_controls(path.name), file=terminal) as bar:
+            yield file, write, bar.update
+
+
+def _beside(source: str, name: str) -> str:
+    return STREAM if source == STREAM else name

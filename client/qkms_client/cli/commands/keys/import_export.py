@@ -1,0 +1,195 @@
+"""`qkms keys import-parameters`, `import` and `export`: import and export of wrapped key material."""
+
+from uuid import UUID
+
+import click
+
+from qkms.crypto.wrapping import Method
+from qkms_client.cli import options
+from qkms_client.cli.commands.keys.importing import check_material, import_material, read_material
+from qkms_client.cli.commands.keys.records import show_versions
+from qkms_client.cli.data import read_data
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_json
+from qkms_client.cli.output_files import STREAM, Outputs
+from qkms_client.cli.secrets import SecretCommand, passphrase_file
+from qkms_client.codec.names import key_name
+from qkms_client.formats.cloud_imports import Cloud, wrap_for
+from qkms_client.formats.key_material import Format
+
+METHODS = {method.name.lower().replace("_", "-"): method for method in Method}
+
+_method = click.option(
+    "--method",
+    type=click.Choice(list(METHODS)),
+    default="mlkem768-aes-kwp",
+    show_default=True,
+    help="Wrapping method. RSA is not secure against quantum computers.",
+)
+
+
+@click.command("import-parameters")
+@click.argument("key")
+@_method
+@click.option(
+    "--public-out",
+    type=options.FileName(),
+    required=True,
+    help="New file for the public key (RSA: DER, ML-KEM: raw).",
+)
+@options.request_id
+@options.common
+def import_parameters(settings: Settings, key: str, method: str, public_out: str, request_id: UUID | None) -> None:
+    """Get a one-time public key to wrap material for import.
+
+    Prints the name of the import parameters, for `qkms keys import --parameters`; on stderr with --public-out -.
+
+    rsa-oaep-sha256-aes-kwp is RSA_AES_KEY_WRAP_SHA_256 in AWS KMS and RSA_OAEP_4096_SHA256_AES_256 in Google
+    Cloud KMS; it can wrap private keys. rsa-oaep-sha256 wraps up to 318 bytes.
+
+    \b
+    Example, with openssl and a private key in PEM:
+      qkms keys create codesign --algorithm ECDSA_P256_SHA256 --no-version
+      name=$(qkms keys import-parameters codesign --method rsa-oaep-sha256-aes-kwp --public-out pub.der)
+      openssl rand -out once 32
+      openssl pkcs8 -topk8 -nocrypt -in key.pem -outform DER | openssl enc -id-aes256-wrap-pad \\
+        -iv A65959A6 -K $(od -An -v -tx1 once | tr -d ' \\n') -out sealed
+      openssl pkeyutl -encrypt -pubin -keyform DER -inkey pub.der -in once \\
+        -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:sha256 -pkeyopt rsa_mgf1_md:sha256 |
+        cat - sealed > wrapped
+      qkms keys import codesign --parameters "$name" --in wrapped
+    """
+    with Outputs() as outputs, settings.client() as client:
+        out = outputs.open(public_out)
+        parameters = client.get_import_parameters(key, METHODS[method], request_id=request_id)
+        out.write(parameters.public_key)
+        if settings.json:
+            print_json(parameters, err=public_out == STREAM)
+        else:
+            click.echo(parameters.name, err=public_out == STREAM)
+
+
+@click.command("import", cls=SecretCommand)
+@click.argument("key")
+@options.input_file
+@options.encoded
+@click.option(
+    "--format",
+    type=click.Choice(Format, case_sensitive=False),
+    help="Format of the input. Default: detect PEM, DER, JWK and PKCS #12; anything else is raw.",
+)
+@click.option("--parameters", metavar="NAME", help="Import parameters that the input is already wrapped with.")
+@_method
+@passphrase_file
+@options.request_id
+@options.common
+def import_(
+    settings: Settings,
+    key: str,
+    source: str,
+    encoded: bool,
+    format: Format | None,
+    parameters: str | None,
+    method: str,
+    passphrase_file: str | None,
+    request_id: UUID | None,
+) -> None:
+    """Import key material as a staged version of grade IMPORTED.
+
+    Validate and activate the version next. Without --parameters, the input is the material in clear, and the
+    command wraps it before sending: a symmetric key, or a private key. If that is encrypted, the command asks
+    for its passphrase or reads it from --passphrase-file. Hex and base64 are decoded only with --format.
+    --request-id needs --parameters.
+
+    \b
+    Examples:
+      qkms keys create signing --algorithm ECDSA_P256_SHA256 --no-version
+      qkms keys import signing --in key.pem
+      qkms keys validate signing 1 && qkms keys activate signing 1
+      qkms keys create partner --algorithm HMAC_SHA256 --no-version
+      openssl rand -hex 32 | qkms keys import partner --format hex
+    """
+    if request_id is not None and parameters is None:
+        raise click.UsageError("--request-id needs --parameters: wrapping again makes a different request")
+    if passphrase_file is not None and parameters is not None:
+        raise click.UsageError(
+            "give --passphrase-file or --parameters, not both: wrapped material has no passphrase"
+        )
+    if parameters is not None and not parameters.startswith(f"{key_name(key)}/"):
+        raise click.UsageError(f"--parameters {parameters} do not belong to {key_name(key)}")
+    if format is not None and (encoded or parameters is not None):
+        raise click.UsageError("--format cannot be combined with --base64 or --parameters; omit one")
+    if parameters is not None:
+        wrapped = read_data(source, encoded=encoded)
+        with settings.client() as client:
+            done = client.import_wrapped(parameters, wrapped, request_id=request_id)
+    else:
+        material = read_material(source, Format.BASE64 if encoded else format, passphrase_file)
+        with settings.client() as client:
+            check_material(client, key, material)
+            done = import_material(settings, client, key, material.data, METHODS[method])
+    show_versions(settings, [done], single=True)
+
+
+@click.command()
+@click.argument("key")
+@click.argument("version", type=click.IntRange(1), required=False)
+@click.option(
+    "--public-key",
+    type=options.FileName(),
+    help="Public key to wrap the material with (RSA: DER SubjectPublicKeyInfo, ML-KEM: raw).",
+)
+@_method
+@click.option(
+    "--for",
+    "cloud",
+    type=(click.Choice([cloud.value for cloud in Cloud]), options.FileName()),
+    metavar="CLOUD FILE",
+    help="Wrap for the import into a cloud (aws, azure or gcp) with its public key in FILE.",
+)
+@click.option("--kid", default="", help="For azure: the identifier of the key in FILE.")
+@options.output_file
+@options.encoded
+@options.common
+def export(
+    settings: Settings,
+    key: str,
+    version: int | None,
+    public_key: str | None,
+    method: str,
+    cloud: tuple[str, str] | None,
+    kid: str,
+    target: str,
+    encoded: bool,
+) -> None:
+    """Export the material of a version (default: the primary one), wrapped with a public key.
+
+    The key must be exportable. The wrapped content is what import accepts: the bytes of a symmetric key, or a
+    private key as PKCS #8 in DER. --json also prints details: on stdout with --out, else on stderr.
+
+    \b
+    Examples:
+      qkms keys export tde --for azure kek.pem --kid https://example.vault.azure.net/keys/kek/1 --out tde.byok
+      qkms keys export tde --for aws WrappingPublicKey.bin --out EncryptedKeyMaterial.bin
+    """
+    if (public_key is None) is (cloud is None):
+        raise click.UsageError("give either --public-key or --for")
+    recipient = read_data(cloud[1] if cloud else str(public_key), encoded=False)
+    with Outputs() as outputs, settings.client() as client:
+        out = outputs.open(target, encoded=encoded)
+        version = version or client.get_key(key).primary_version
+        if not version:
+            raise click.UsageError(f"{key_name(key)} has no primary version: name the version to export")
+        if cloud is None:
+            told_as = METHODS[method].name
+            wrapped = client.export_wrapped(key, version, method=METHODS[method], public_key=recipient)
+        else:
+            told_as = cloud[0]
+            wrapped = wrap_for(Cloud(cloud[0]), recipient, client.export_version(key, version).material, kid)
+        out.write(wrapped)
+        if settings.json:
+            told = {"key": key, "version": version, "method": told_as, "size": len(wrapped)}
+            print_json(told, err=target == STREAM)
+
+
+TRANSPORT = (import_parameters, import_, export)

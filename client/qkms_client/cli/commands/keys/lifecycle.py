@@ -1,0 +1,156 @@
+"""`qkms keys update`, `delete`, `stage`, `validate`, `activate`, `abort`, `compromise`: the lifecycle of keys."""
+
+from typing import Any
+from uuid import UUID
+
+import click
+
+from qkms_client.cli import options
+from qkms_client.cli.commands.keys.records import show_keys, show_versions
+from qkms_client.cli.commands.keys.settings import arguments, updates
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_json
+from qkms_client.cli.periods import confirm_period
+
+_version = click.argument("version", type=click.IntRange(1))
+_reason = click.option("--reason", default="", help="Reason to store with the version; up to 256 characters.")
+
+
+@click.command()
+@click.argument("key")
+@click.option("--etag", default="", help="Refuse if the key's current etag is a different one.")
+@updates
+@options.request_id
+@options.common
+def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
+    """Change the given settings of a key.
+
+    \b
+    Example:
+      qkms keys update payments --rotation-period 90d --deletion-protection
+    """
+    wanted = arguments(given)
+    confirm_period(given["rotation_period"], yes=yes)
+    with settings.client() as client:
+        try:
+            changed = client.update_key(key, etag=etag, request_id=request_id, **wanted)
+        except ValueError as error:
+            raise click.UsageError(str(error)) from error
+    show_keys(settings, [changed], single=True)
+
+
+@click.command()
+@click.argument("key")
+@click.option("--etag", default="", help="Refuse if the key's current etag is a different one.")
+@options.request_id
+@options.common
+def delete(settings: Settings, key: str, etag: str, request_id: UUID | None) -> None:
+    """Delete a key whose versions are all destroyed.
+
+    Its name cannot be used again.
+    """
+    with settings.client() as client:
+        show_keys(settings, [client.delete_key(key, etag=etag, request_id=request_id)], single=True)
+
+
+@click.command()
+@click.argument("key")
+@options.request_id
+@options.common
+def stage(settings: Settings, key: str, request_id: UUID | None) -> None:
+    """Create a version that is not used before its activation.
+
+    Every node opens it in advance.
+
+    \b
+    Example; `activate` tells if it is still too early:
+      qkms keys create orders
+      qkms keys stage orders
+      qkms keys validate orders 2
+      qkms keys activate orders 2
+    """
+    with settings.client() as client:
+        show_versions(settings, [client.stage_version(key, request_id=request_id)], single=True)
+
+
+@click.command()
+@click.argument("key")
+@_version
+@options.request_id
+@options.common
+def validate(settings: Settings, key: str, version: int, request_id: UUID | None) -> None:
+    """Mark a staged version as valid.
+
+    A quorum of nodes must have opened it.
+    """
+    with settings.client() as client:
+        show_versions(settings, [client.validate_version(key, version, request_id=request_id)], single=True)
+
+
+@click.command()
+@click.argument("key")
+@_version
+@click.option(
+    "--expected-primary-version",
+    type=click.IntRange(0),
+    help="Refuse if a different version is primary. Default: the current one.",
+)
+@options.request_id
+@options.common
+def activate(
+    settings: Settings, key: str, version: int, expected_primary_version: int | None, request_id: UUID | None
+) -> None:
+    """Make a validated version the primary one.
+
+    Older versions still decrypt. Refused until the key's max-staleness has passed since staging.
+    """
+    with settings.client() as client:
+        done = client.activate_version(
+            key, version, expected_primary_version=expected_primary_version, request_id=request_id
+        )
+    if settings.json:
+        print_json(done)
+        return
+    said = "was already the primary version" if done.already_active else "is the primary version"
+    click.echo(f"version {done.version.version} of {done.key.name} {said}")
+
+
+@click.command()
+@click.argument("key")
+@_version
+@_reason
+@options.request_id
+@options.common
+def abort(settings: Settings, key: str, version: int, reason: str, request_id: UUID | None) -> None:
+    """Abandon a staged version and destroy it immediately."""
+    with settings.client() as client:
+        done = client.abort_version(key, version, reason=reason, request_id=request_id)
+    show_versions(settings, [done], single=True)
+
+
+@click.command()
+@click.argument("key")
+@_version
+@_reason
+@options.request_id
+@options.common
+def compromise(settings: Settings, key: str, version: int, reason: str, request_id: UUID | None) -> None:
+    """Mark a version as compromised, permanently.
+
+    It no longer encrypts or signs, and decrypts only if the key has --allow-compromised-decrypt. If it was
+    the primary version, rotate the key.
+    """
+    with settings.client() as client:
+        done = client.compromise_version(key, version, reason=reason, request_id=request_id)
+    show_versions(settings, [done], single=True)
+
+
+LIFECYCLE = (
+    update,
+    delete,
+    stage,
+    validate,
+    activate,
+    abort,
+    compromise,
+)

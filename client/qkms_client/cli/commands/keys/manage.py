@@ -1,0 +1,263 @@
+"""`qkms keys`: manages keys and versions, and watches their events."""
+
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import click
+
+from qkms.cli.parameters import DiskPath, Duration
+from qkms_client.cli import options
+from qkms_client.cli.commands.keys.records import show_event, show_keys, show_versions
+from qkms_client.cli.commands.keys.settings import arguments, creates
+from qkms_client.cli.data import pairs
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_json
+from qkms_client.cli.output_files import replace_file
+from qkms_client.cli.periods import confirm_grace, confirm_period
+from qkms_client.consistency import Consistency
+from qkms_client.types import Algorithm, KeyState, VersionState
+
+KEY_STATES = {s.name.lower(): s for s in KeyState if s}
+VERSION_STATES = {s.name.lower(): s for s in VersionState if s}
+
+
+@click.group()
+@options.in_front
+def keys() -> None:
+    """Create, show, rotate and watch keys.
+
+    KEY is the id of a key, such as payments, or its full name, keys/payments.
+
+    \b
+    Examples:
+      qkms keys create payments --label team=billing
+      qkms keys rotate payments
+      qkms keys versions payments
+      qkms keys watch --json
+    """
+
+
+@keys.command()
+@click.argument("key_id")
+@click.option(
+    "--algorithm",
+    type=click.Choice([a.value for a in Algorithm], case_sensitive=False),
+    default=Algorithm.AES_256_GCM.value,
+    show_default=True,
+    help="Determines what the key can do. Cannot be changed later.",
+)
+@creates
+@click.option(
+    "--no-version", is_flag=True, help="Create the key without a version, to stage or import the first one."
+)
+@options.request_id
+@options.common
+def create(
+    settings: Settings,
+    key_id: str,
+    algorithm: str,
+    no_version: bool,
+    yes: bool,
+    request_id: UUID | None,
+    **given: Any,
+) -> None:
+    """Create a key with version 1.
+
+    \b
+    Operations of each algorithm:
+      AES_256_GCM                   encrypt, decrypt, rewrap, datakey, derive
+      HMAC_*                        mac, verify-mac
+      ED25519, ECDSA_*, RSA_*_PSS_* sign, verify, public-key
+      ML_DSA_*                      the same, post-quantum
+      SLH_DSA_*                     the same, post-quantum and hash-based; experimental
+      RSA_*_OAEP_*                  encrypt, decrypt, public-key
+      ML_KEM_*, X25519MLKEM768      encapsulate, decapsulate, public-key
+    """
+    confirm_period(given["rotation_period"], yes=yes)
+    wanted = arguments(given)
+    with settings.client() as client:
+        key = client.create_key(
+            key_id, algorithm=algorithm, skip_initial_version=no_version, request_id=request_id, **wanted
+        )
+    show_keys(settings, [key], single=True)
+
+
+@keys.command()
+@click.argument("key")
+@options.consistency
+@options.common
+def get(settings: Settings, key: str, consistency: Consistency | None) -> None:
+    """Show one key."""
+    with settings.client() as client:
+        show_keys(settings, [client.get_key(key, consistency=consistency)], single=True)
+
+
+@keys.command("list")
+@click.option(
+    "--label", "labels", multiple=True, metavar="NAME=VALUE", help="Only keys with this label; may be repeated."
+)
+@click.option("--algorithm", help="Only keys of this algorithm, such as AES_256_GCM.")
+@click.option("--prefix", default="", help="Only keys whose id begins with this text.")
+@click.option(
+    "--state", type=click.Choice(list(KEY_STATES)), help="Only keys in this state. Default: all but deleted ones."
+)
+@options.consistency
+@options.common
+def list_(
+    settings: Settings,
+    labels: tuple[str, ...],
+    algorithm: str | None,
+    prefix: str,
+    state: str | None,
+    consistency: Consistency | None,
+) -> None:
+    """List the keys that you have access to."""
+    wanted = pairs(labels, "--label")
+    with settings.client() as client:
+        try:
+            found = client.list_keys(
+                labels=wanted,
+                algorithm=algorithm,
+                prefix=prefix,
+                state=KEY_STATES[state] if state else None,
+                consistency=consistency,
+            )
+            show_keys(settings, list(found))
+        except ValueError as error:
+            raise click.UsageError(f"--algorithm {algorithm}: {error}") from error
+
+
+@keys.command()
+@click.argument("key")
+@click.option("--state", "states", multiple=True, type=click.Choice(list(VERSION_STATES)), help="May be repeated.")
+@options.consistency
+@options.common
+def versions(settings: Settings, key: str, states: tuple[str, ...], consistency: Consistency | None) -> None:
+    """List the versions of a key, with their states and grades."""
+    wanted = [VERSION_STATES[s] for s in states]
+    with settings.client() as client:
+        show_versions(settings, client.list_versions(key, states=wanted, consistency=consistency))
+
+
+@keys.command()
+@click.argument("key")
+@click.option(
+    "--expected-primary-version",
+    type=click.IntRange(1),
+    help="Refuse if a different version is primary. Default: the current one.",
+)
+@options.request_id
+@options.common
+def rotate(settings: Settings, key: str, expected_primary_version: int | None, request_id: UUID | None) -> None:
+    """Create a new primary version; older ones still decrypt.
+
+    To repeat a rotation whose outcome is unknown, pass both options that the error shows.
+    """
+    with settings.client() as client:
+        rotation = client.rotate_key(key, expected_primary_version=expected_primary_version, request_id=request_id)
+    if settings.json:
+        print_json(rotation)
+        return
+    done = "was already rotated by this request" if rotation.replayed else "rotated"
+    click.echo(
+        f"{rotation.key.name} {done}: primary version {rotation.version.version}, grade {rotation.version.grade}"
+    )
+
+
+@keys.command()
+@click.argument("key")
+@click.argument("version", type=click.IntRange(1), required=False)
+@options.request_id
+@options.common
+def disable(settings: Settings, key: str, version: int | None, request_id: UUID | None) -> None:
+    """Disable a version, or the whole key without VERSION."""
+    with settings.client() as client:
+        if version is None:
+            show_keys(settings, [client.disable_key(key, request_id=request_id)], single=True)
+            return
+        show_versions(settings, [client.disable_version(key, version, request_id=request_id)], single=True)
+
+
+@keys.command()
+@click.argument("key")
+@click.argument("version", type=click.IntRange(1), required=False)
+@options.request_id
+@options.common
+def enable(settings: Settings, key: str, version: int | None, request_id: UUID | None) -> None:
+    """Enable a version, or the whole key without VERSION."""
+    with settings.client() as client:
+        if version is None:
+            show_keys(settings, [client.enable_key(key, request_id=request_id)], single=True)
+            return
+        show_versions(settings, [client.enable_version(key, version, request_id=request_id)], single=True)
+
+
+@keys.command()
+@click.argument("key")
+@click.argument("version", type=click.IntRange(1))
+@click.option(
+    "--grace",
+    type=Duration(0, options.MOST),
+    help="Time during which `restore` can undo it, such as 7d. Default: set by the cluster. 0: immediately.",
+)
+@click.option("--yes", is_flag=True, help="Accept a --grace under a day without asking.")
+@options.request_id
+@options.common
+def destroy(
+    settings: Settings, key: str, version: int, grace: float | None, yes: bool, request_id: UUID | None
+) -> None:
+    """Schedule the destruction of a version.
+
+    Everything encrypted with it is then lost. `retire` first makes sure that nobody still needs the version.
+    """
+    confirm_grace(grace, f"version {version} of {key}", yes=yes)
+    delay = None if grace is None else timedelta(seconds=grace)
+    with settings.client() as client:
+        done = client.destroy_version(key, version, grace=delay, request_id=request_id)
+    show_versions(settings, [done], single=True)
+
+
+@keys.command()
+@click.argument("key")
+@click.argument("version", type=click.IntRange(1))
+@options.request_id
+@options.common
+def restore(settings: Settings, key: str, version: int, request_id: UUID | None) -> None:
+    """Cancel a scheduled destruction; the version stays disabled."""
+    with settings.client() as client:
+        show_versions(settings, [client.restore_version(key, version, request_id=request_id)], single=True)
+
+
+@keys.command()
+@click.argument("key", required=False)
+@click.option("--count", type=click.IntRange(1), help="Stop after this many events. Default: never.")
+@click.option(
+    "--token-file",
+    type=DiskPath(dir_okay=False),
+    help="Resume from the position stored in this file, and keep it up to date.",
+)
+@options.common
+def watch(settings: Settings, key: str | None, count: int | None, token_file: Path | None) -> None:
+    """Print the events of one key, or of all keys, as they happen.
+
+    Prints one line per event. If a node fails, the watch continues at another one. Stop it with Ctrl-C.
+    """
+    token = resume_token(token_file) if token_file is not None and token_file.exists() else None
+    with settings.client() as client, client.watch_keys(key, resume_token=token or None) as events:
+        for number, event in enumerate(events, start=1):
+            show_event(settings, event)
+            if token_file is not None and events.resume_token is not None:
+                replace_file(token_file, events.resume_token)
+            if number == count:
+                return
+
+
+def resume_token(path: Path) -> str:
+    """Reads the resume token that an earlier watch stored. Raises click.UsageError."""
+    try:
+        return path.read_text(encoding="ascii").strip()
+    except (OSError, UnicodeDecodeError) as error:
+        why = error.strerror if isinstance(error, OSError) else "it has no resume token"
+        raise click.UsageError(f"{path}: cannot be read: {why}; remove it to start with new events") from None

@@ -1,0 +1,132 @@
+"""The settings of a key as options of `qkms keys create` and `qkms keys update`, each defined once."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, TypeVar
+
+import click
+
+from qkms.cli.parameters import Duration
+from qkms_client.cli import options
+from qkms_client.cli.data import pairs
+from qkms_client.cli.options import GRADES
+
+F = TypeVar("F", bound=Callable[..., Any])
+Option = Callable[[Any], Any]
+
+
+@dataclass(frozen=True)
+class Setting:
+    """`name`: the SDK's argument, and the option's. `create`, `update`: the option there; None: there is none.
+
+    `value` converts what the option gives; None leaves the setting out.
+    """
+
+    name: str
+    create: Option | None
+    update: Option | None
+    value: Callable[[Any], object] = lambda given: given
+
+
+def creates(command: F) -> F:
+    """Adds the settings that a new key can have."""
+    return _with([setting.create for setting in SETTINGS], command)
+
+
+def updates(command: F) -> F:
+    """Adds the settings that can change, and options that empty a list."""
+    return _with([*(setting.update for setting in SETTINGS), *_CLEARS.values()], command)
+
+
+def arguments(given: Mapping[str, Any]) -> dict[str, Any]:
+    """The SDK's arguments for the options that were given. Raises click.UsageError."""
+    values = {setting.name: setting.value(given[setting.name]) for setting in SETTINGS if setting.name in given}
+    for name in _CLEARS:
+        if given.get(f"clear_{name}"):
+            if values[name]:
+                option = (
+                    "--label, which replaces all labels," if name == "labels" else f"--{name.replace('_', '-')}"
+                )
+                raise click.UsageError(f"give {option} or --clear-{name.replace('_', '-')}, not both")
+            values[name] = {} if name == "labels" else ()
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def _with(added: list[Option | None], command: F) -> F:
+    for option in reversed(added):
+        command = command if option is None else option(command)
+    return command
+
+
+def _flag(name: str, help_: str) -> Setting:
+    option = name.replace("_", "-")
+    return Setting(
+        name,
+        click.option(f"--{option}", is_flag=True, help=help_),
+        click.option(f"--{option}/--no-{option}", default=None, help="See `create`."),
+    )
+
+
+def _label(help_: str) -> Option:
+    return click.option("--label", "labels", multiple=True, metavar="NAME=VALUE", help=help_)
+
+
+def _staleness(help_: str) -> Option:
+    return click.option("--max-staleness", type=Duration(0, options.MOST), help=help_)
+
+
+def _to_timedelta(seconds: float | None) -> timedelta | None:
+    return None if seconds is None else timedelta(seconds=seconds)
+
+
+def _oldest(use: str) -> Setting:
+    text = f"Oldest version that may {use}. 0: no limit."
+    name = f"min_{use}_version"
+    return Setting(name, None, click.option(f"--min-{use}-version", type=click.IntRange(0), help=text))
+
+
+SETTINGS = (
+    Setting(
+        "labels",
+        _label("May be repeated."),
+        _label("Replace all labels; may be repeated."),
+        lambda given: pairs(given, "--label") or None,
+    ),
+    Setting(
+        "required_grade",
+        options.required_grade,
+        options.required_grade,
+        lambda name: GRADES[name] if name else None,
+    ),
+    _flag("prefer_qkd", "If made while the root lacks QKD, rotate the key once QKD is back."),
+    _flag("refuse_relays", "Refuse a root seeded with relayed QKD keys."),
+    Setting("max_qber", options.max_qber, options.max_qber),
+    Setting("required_context", options.required_context, options.required_context, lambda names: names or None),
+    Setting(
+        "max_staleness",
+        _staleness("How long a node without a quorum may keep using the key. 0: every use needs a quorum."),
+        _staleness("See `create`."),
+        _to_timedelta,
+    ),
+    Setting("rotation_period", options.rotation_period, options.rotation_period, _to_timedelta),
+    _oldest("decrypt"),
+    _oldest("encrypt"),
+    Setting(
+        "exportable",
+        click.option(
+            "--exportable", is_flag=True, help="Allow wrapped export of the key material. Cannot be changed later."
+        ),
+        None,
+    ),
+    _flag("deletion_protection", "Refuse to destroy the key's versions."),
+    _flag("allow_leases", "Let services hold the key for a while, to encrypt and decrypt by themselves."),
+    _flag("allow_compromised_decrypt", "Let compromised versions still decrypt."),
+)
+
+_CLEARS = {
+    "labels": click.option("--clear-labels", is_flag=True, help="Remove all labels."),
+    "required_context": click.option(
+        "--clear-required-context", is_flag=True, help="Require no names in the context."
+    ),
+}

@@ -1,0 +1,169 @@
+"""`qkms links`: state, history and alarms of the quantum links."""
+
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+import click
+
+from qkms.cli.parameters import Duration
+from qkms_client.cli import options
+from qkms_client.cli.commands.links_watch import watch_links
+from qkms_client.cli.failure import UNAVAILABLE
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_json, print_lines, table
+from qkms_client.errors import QkmsError
+from qkms_client.sync.client import Client
+from qkms_client.types import Link, LinkAlarm
+
+Found = TypeVar("Found")
+
+FIGURES = ("qber", "baseline", "bit/s", "eskr", "drawn", "stored", "fill", "empty at")
+COLUMNS = ("node", "peer", "kme", "state", *FIGURES, "alarms")
+
+node_option = options.shared_option("--node", help="Only the links of this node. Default: all nodes.")
+
+
+@click.group(invoke_without_command=True)
+@node_option
+@options.common
+def links(settings: Settings, node: str | None) -> None:
+    """Show the state of the quantum links.
+
+    Rates are in bit/s. "bit/s" is the secret key rate of the KME, "eskr" the rate at which keys reach the
+    store, and "drawn" the consumption by the node; none of them counts what other nodes and encryptors take
+    from the same store. Nodes that do not answer are listed on stderr; the exit code is 4 if none answers.
+    """
+    if click.get_current_context().invoked_subcommand is not None:
+        return
+    with settings.client() as client:
+        found, answered = of_nodes(client, node, settings, client.list_links)
+    if settings.json:
+        print_json(found)
+    else:
+        click.echo(table(COLUMNS, map(_row, found)))
+        for link in found:
+            if link.error:
+                print_lines(f"{link.node_id} to {link.peer_node_id}: {link.error}")
+            for kme in link.kmes:
+                if kme.error and not link.error:
+                    print_lines(f"{link.node_id} to {link.peer_node_id}, KME {kme.kme_id}: {kme.error}")
+    _end(answered)
+
+
+@links.command("alarms")
+@node_option
+@click.option("--history", is_flag=True, help="All recorded alarm changes, oldest first.")
+@options.common
+def show_alarms(settings: Settings, node: str | None, history: bool) -> None:
+    """Show the active alarms of the links.
+
+    Severities are those of ITU-T X.733. Each node keeps the last thousand alarm changes, also across restarts.
+    """
+
+    def ask(each: str, *, timeout: float | None) -> list[LinkAlarm]:
+        return client.list_link_alarms(each, history=history, timeout=timeout)
+
+    with settings.client() as client:
+        found, answered = of_nodes(client, node, settings, ask)
+    if history:
+        found.sort(key=lambda alarm: alarm.change_time.timestamp() if alarm.change_time is not None else 0.0)
+    if settings.json:
+        print_json(found)
+    elif found or history:
+        columns = ("since" if not history else "time", "node", "peer", "kme", "alarm", "severity", "cause")
+        click.echo(table(columns, [_alarm_row(alarm, history) for alarm in found]))
+    elif answered:
+        click.echo("no active alarms")
+    _end(answered)
+
+
+@links.command()
+@node_option
+@click.option(
+    "--interval",
+    type=Duration(0.1, 3600),
+    default=2.0,
+    show_default=True,
+    help="Time between updates.",
+)
+@click.option("--count", type=click.IntRange(1), help="Stop after this many updates. Default: never.")
+@options.common
+def watch(settings: Settings, node: str | None, interval: float, count: int | None) -> None:
+    """Watch the links.
+
+    On a terminal, redraws a table with sparklines of the last minutes; otherwise prints one line per link and
+    update. Stop it with Ctrl-C.
+    """
+    with settings.client() as client:
+
+        def look() -> list[Link]:
+            found, answered = of_nodes(client, node, settings, client.list_links)
+            _end(answered)
+            return found
+
+        watch_links(client, settings, look, interval, count)
+
+
+def of_nodes(
+    client: Client, node: str | None, settings: Settings, ask: Callable[..., Sequence[Found]]
+) -> tuple[list[Found], bool]:
+    """Asks one node or all. Returns the answers, and whether there was one. Raises QkmsError of a single node."""
+    found: list[Found] = []
+    asked = [node] if node is not None else list(client.endpoints)
+    failed = 0
+    for each in asked:
+        try:
+            found += ask(each, timeout=settings.timeout or client.profile.attempt_timeout_s)
+        except QkmsError as error:
+            if node is not None:
+                raise
+            failed += 1
+            print_lines(f"qkms: {each}: {error}", err=True)
+    return found, failed < len(asked)
+
+
+def _end(answered: bool) -> None:
+    if not answered:
+        raise click.exceptions.Exit(UNAVAILABLE)
+
+
+def _row(link: Link) -> tuple[object, ...]:
+    return (
+        link.node_id,
+        link.peer_node_id,
+        _kme(link),
+        link.state.name,
+        percent(link.qber),
+        percent(link.qber_baseline),
+        link.skr,
+        link.eskr,
+        link.expected_consumption,
+        link.stored_key_count,
+        f"{link.fill:.0%}" if link.fill is not None else None,
+        link.expected_exhaustion_time,
+        ", ".join(_alarm(alarm, named=bool(link.kmes)) for alarm in link.alarms),
+    )
+
+
+def _kme(link: Link) -> str:
+    """The KME in use; if none of several is usable, the preferred one in brackets."""
+    if not link.kmes:
+        return link.source_kme_id
+    serving = next((kme.kme_id for kme in link.kmes if kme.serves), "")
+    return serving or f"({link.kmes[0].kme_id})"
+
+
+def _alarm(alarm: LinkAlarm, *, named: bool) -> str:
+    text = f"{alarm.kind.name} {alarm.severity.name.lower()}"
+    return f"{alarm.kme_id}: {text}" if named else text
+
+
+def _alarm_row(alarm: LinkAlarm, history: bool) -> tuple[object, ...]:
+    time = alarm.change_time if history else alarm.raise_time
+    kind, severity = alarm.kind.name, alarm.severity.name
+    return time, alarm.node_id, alarm.peer_node_id, alarm.kme_id, kind, severity, alarm.cause
+
+
+def percent(fraction: float | None) -> str | None:
+    """Formats a fraction as a percentage with two decimals."""
+    return f"{fraction:.2%}" if fraction is not None else None

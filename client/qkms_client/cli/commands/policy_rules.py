@@ -1,0 +1,167 @@
+"""Builds the rules of a policy from options or a TOML file."""
+
+import re
+import tomllib
+from typing import Any
+
+import click
+
+from qkms.cli.arguments import describe_input
+from qkms.fs.text import decode
+from qkms_client.cli.data import read_data
+from qkms_client.cli.options import GRADES, Command, FileName
+from qkms_client.cli.output import warn
+from qkms_client.types.access import RateLimit, Rule
+
+_NUMBER = re.compile("[0-9]{1,9}")
+_RULE_FIELDS = {"effect", "actions", "keys", "context_keys", "grades", "per_minute", "burst"}
+
+
+def rule_options(command: Command) -> Command:
+    """Adds the options that `rules_of` reads, and --description."""
+    for option in (
+        click.option(
+            "--allow",
+            multiple=True,
+            metavar="ACTIONS",
+            help="Allow actions that match this pattern; may be repeated.",
+        ),
+        click.option("--deny", multiple=True, metavar="ACTIONS", help="Deny actions; overrides every allow."),
+        click.option(
+            "--key",
+            "keys",
+            multiple=True,
+            metavar="PATTERN",
+            help="Key ids that the rules cover; may be repeated. Default: all.",
+        ),
+        click.option(
+            "--context-key",
+            "context_keys",
+            multiple=True,
+            help="With --allow: require this name in the encryption context.",
+        ),
+        click.option(
+            "--grade",
+            "grades",
+            multiple=True,
+            type=click.Choice(list(GRADES)),
+            help="With --allow: require one of these grades.",
+        ),
+        click.option(
+            "--rate", metavar="PER_MINUTE:BURST", help="With --allow: rate limit per principal and node."
+        ),
+        click.option(
+            "--file",
+            type=FileName(),
+            multiple=True,
+            callback=_require_single,
+            help="TOML file with [[rules]]: effect, actions, keys, context_keys, grades, per_minute, burst.",
+        ),
+        click.option("--description", default=""),
+    ):
+        command = option(command)
+    return command
+
+
+def rules_of(
+    allow: tuple[str, ...],
+    deny: tuple[str, ...],
+    keys: tuple[str, ...],
+    context_keys: tuple[str, ...],
+    grades: tuple[str, ...],
+    rate: str | None,
+    file: str | None,
+) -> list[Rule]:
+    """Builds the rules from the options or the file. Raises click.UsageError."""
+    conditions = {"--context-key": context_keys, "--grade": grades, "--rate": rate}
+    if file is not None:
+        others = {"--allow": allow, "--deny": deny, "--key": keys, **conditions}
+        for option in (option for option, value in others.items() if value):
+            raise click.UsageError(f"give --file or {option}, not both: the file defines complete rules")
+        return _from_file(file)
+    if not allow and not deny:
+        raise click.UsageError("a policy needs a rule: give --allow, --deny or --file")
+    for option in (option for option, value in conditions.items() if value and not allow):
+        raise click.UsageError(f"{option} needs --allow: --deny has no conditions and refuses every matching call")
+    if allow and deny and len(keys) > 1:
+        warn("every --key applies to both --allow and --deny; for rules on different keys, use --file")
+    rules = []
+    if allow:
+        chosen = tuple(GRADES[grade] for grade in grades)
+        rules.append(Rule(allow, keys or ("*",), True, context_keys, chosen, _rate(rate)))
+    if deny:
+        rules.append(Rule(deny, keys or ("*",), allow=False))
+    return rules
+
+
+def _require_single(ctx: click.Context, param: click.Parameter, files: tuple[str, ...]) -> str | None:
+    """Refuses a repeated option, of which click would keep only the last."""
+    if len(files) > 1:
+        raise click.BadParameter("may be given only once; put all rules into one file")
+    return files[0] if files else None
+
+
+def _from_file(file: str) -> list[Rule]:
+    path = describe_input(file)
+    try:
+        content = tomllib.loads(decode(read_data(file, encoded=False)))
+    except ValueError as error:
+        raise click.UsageError(f"{path}: cannot be read: {error}") from error
+    except RecursionError:
+        raise click.UsageError(f"{path}: cannot be read: nested too deeply") from None
+    tables = content.pop("rules", None)
+    for name, value in content.items():
+        raise click.UsageError(f"{path}: {name[:80]!r} is outside [[rules]]; {_advise(name, value)}")
+    if not isinstance(tables, list) or not tables:
+        raise click.UsageError(f"{path}: write each rule as a table [[rules]]")
+    return [_from_table(f"{path}: rules[{number}]", each) for number, each in enumerate(tables)]
+
+
+def _advise(name: str, value: Any) -> str:
+    if name in _RULE_FIELDS:
+        return "move it into each rule that it applies to"
+    if name == "description":
+        return "give it with --description"
+    return "write each rule as a table [[rules]]" if isinstance(value, list | dict) else "remove it"
+
+
+def _from_table(where: str, given: Any) -> Rule:
+    if not isinstance(given, dict):
+        raise click.UsageError(f"{where}: write each rule as a table [[rules]]")
+    unknown = sorted(set(given) - _RULE_FIELDS)
+    if unknown:
+        raise click.UsageError(
+            f"{where}: unknown field {unknown[0]}; the fields are {', '.join(sorted(_RULE_FIELDS))}"
+        )
+    effect = given.get("effect", "allow")
+    if effect not in ("allow", "deny"):
+        raise click.UsageError(f"{where}: effect: {effect!r} must be allow or deny")
+    names = {field: given.get(field, []) for field in ("actions", "keys", "context_keys", "grades")}
+    for field, value in names.items():
+        if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
+            raise click.UsageError(f"{where}: {field}: must be a list of strings")
+    if given.get("keys") == []:
+        raise click.UsageError(f'{where}: keys: is empty; name the keys, or write ["*"] for all')
+    unheard = [grade for grade in names["grades"] if grade not in GRADES]
+    if unheard:
+        raise click.UsageError(f"{where}: grades: {unheard[0]!r} must be one of {', '.join(GRADES)}")
+    limited = "per_minute" in given or "burst" in given
+    return Rule(
+        actions=tuple(names["actions"]),
+        keys=tuple(names["keys"]) or ("*",),
+        allow=effect == "allow",
+        context_keys=tuple(names["context_keys"]),
+        grades=tuple(GRADES[grade] for grade in names["grades"]),
+        rate_limit=_rate(f"{given.get('per_minute', '')}:{given.get('burst', '')}") if limited else None,
+    )
+
+
+def _rate(text: str | None) -> RateLimit | None:
+    if text is None:
+        return None
+    per_minute, _, burst = text.partition(":")
+    if not _NUMBER.fullmatch(per_minute) or not _NUMBER.fullmatch(burst):
+        raise click.UsageError(
+            f"the rate must be PER_MINUTE:BURST, two numbers of up to 9 digits, not {text[:40]!r}"
+        )
+    return RateLimit(int(per_minute), int(burst))

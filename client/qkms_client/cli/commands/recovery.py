@@ -1,0 +1,151 @@
+"""`qkms recovery`: recovery shares, which open the root when no node can."""
+
+from pathlib import Path
+
+import click
+
+from qkms.cli.parameters import DiskPath
+from qkms_client.cli import options, secrets
+from qkms_client.cli.effects import effects
+from qkms_client.cli.failure import exit_code, explanation
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_json
+from qkms_client.cli.output_files import FileOutput, Outputs
+from qkms_client.errors import OutcomeUnknown, QkmsError
+from qkms_client.types.roots import RecoveryShares
+
+
+@click.group()
+@options.in_front
+def recovery() -> None:
+    """Manage the recovery key and its shares.
+
+    A threshold of the shares opens the root when no node can.
+    """
+
+
+@recovery.command()
+@click.option(
+    "--shares", type=click.IntRange(2, 255), default=5, show_default=True, help="Number of shares to make."
+)
+@click.option(
+    "--threshold", type=click.IntRange(2, 255), default=3, show_default=True, help="Number of shares needed."
+)
+@click.option("--replace", metavar="SET", help="Set id of the current shares, which stop working.")
+@click.option(
+    "--out-dir",
+    type=DiskPath(file_okay=False, exists=True),
+    help="Write each share to its own file in this folder. Default: print them.",
+)
+@options.common
+def init(settings: Settings, shares: int, threshold: int, replace: str | None, out_dir: Path | None) -> None:
+    """Create a recovery key and split it into shares.
+
+    The shares are shown once and stored nowhere. Give each to a different person or safe: anyone
+    with enough of them can open every key.
+    """
+    if threshold > shares:
+        raise click.UsageError(f"--threshold {threshold} is more than --shares {shares}")
+    with Outputs() as outputs, settings.client() as client:
+        # Temporary targets: the final names contain the set id, which the cluster assigns.
+        files = [outputs.file(out_dir / f".share-{n}") for n in range(1, shares + 1)] if out_dir else []
+        try:
+            made = client.init_recovery(shares, threshold, replace=replace)
+        except OutcomeUnknown:
+            effects().again = (
+                "the shares are lost in either case: see `qkms recovery show`, then run init again with --replace "
+                "for the set that it shows"
+            )
+            raise
+        try:
+            _give_out(settings, made, files)
+        except OSError:
+            click.echo(
+                "qkms: the new recovery key is in place, but its shares are lost; run init again with --replace "
+                f"{made.set_id}",
+                err=True,
+            )
+            raise
+
+
+@recovery.command()
+@options.common
+def show(settings: Settings) -> None:
+    """Show the current set of shares and the root epochs it opens."""
+    with settings.client() as client:
+        known = client.get_recovery()
+    if settings.json:
+        print_json(known)
+    elif not known.set_id:
+        click.echo("there is no recovery key; create one with qkms recovery init")
+    else:
+        epochs = ", ".join(map(str, known.epochs)) or "none yet"
+        click.echo(
+            f"set {known.set_id}: any {known.threshold} of {known.share_count} shares open root epochs {epochs}"
+        )
+
+
+@recovery.command()
+@secrets.share_files
+@options.common
+def verify(settings: Settings, share_files: tuple[str, ...]) -> None:
+    """Test shares: show the root epochs that they would open."""
+    texts = secrets.read_shares(share_files)
+    with settings.client() as client:
+        epochs = client.verify_recovery(texts)
+    if settings.json:
+        print_json({"epochs": list(epochs)})
+    else:
+        click.echo(f"the shares open root epochs {', '.join(map(str, epochs)) or 'none'}")
+
+
+@recovery.command("open")
+@secrets.share_files
+@click.option(
+    "--node", "nodes", multiple=True, help="Give the root to this node; may be repeated. Default: all nodes."
+)
+@options.common
+def open_(settings: Settings, share_files: tuple[str, ...], nodes: tuple[str, ...]) -> None:
+    """Open the root with shares and give it to the nodes.
+
+    The root is encrypted for each node. Nodes must be running and unsealed. One node is enough: it passes the
+    root on to the others.
+    """
+    texts = secrets.read_shares(share_files)
+    opened: dict[str, list[int]] = {}
+    failures: list[QkmsError] = []
+    with settings.client() as client:
+        for node in nodes or client.endpoints:
+            try:
+                opened[node] = list(client.open_recovery(node, texts, timeout=settings.timeout))
+            except QkmsError as error:
+                failures.append(error)
+                click.echo(f"{node}: {explanation(error)}", err=True)
+    if settings.json:
+        print_json(opened)
+    else:
+        for node, epochs in opened.items():
+            click.echo(f"{node} holds root epochs {', '.join(map(str, epochs))}")
+    if not opened:
+        raise click.exceptions.Exit(exit_code(failures[0]))
+
+
+def _give_out(settings: Settings, made: RecoveryShares, files: list[FileOutput]) -> None:
+    heads = [
+        f"share {number} of {len(made.texts)} of recovery set {made.set_id}; any {made.threshold} open the root"
+        for number in range(1, len(made.texts) + 1)
+    ]
+    if files:
+        for number, (file, head, text) in enumerate(zip(files, heads, made.texts, strict=True), start=1):
+            file.target = file.target.with_name(f"recovery-{made.set_id}-{number}.txt")
+            file.write(f"# {head}\n{text}\n".encode())
+        names = [click.format_filename(file.target) for file in files]
+        if settings.json:
+            print_json({"set_id": made.set_id, "threshold": made.threshold, "files": names})
+        else:
+            click.echo("\n".join(names))
+    elif settings.json:
+        print_json({"set_id": made.set_id, "threshold": made.threshold, "shares": list(made.texts)})
+    else:
+        for head, text in zip(heads, made.texts, strict=True):
+            click.echo(f"# {head}\n{text}\n")

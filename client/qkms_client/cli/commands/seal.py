@@ -1,0 +1,144 @@
+"""`qkms seal` and `qkms unseal`, for one node or all nodes."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+import click
+
+from qkms.errors import InvalidInput
+from qkms.fs.passphrases import (
+    list_unseal_attempts,
+)
+from qkms_client.cli import options, secrets
+from qkms_client.cli.failure import exit_code
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import plain, print_json, table
+from qkms_client.errors import QkmsError, UnsealRejected
+from qkms_client.sync.client import Client
+from qkms_client.types import SealStatus
+
+Answer = SealStatus | QkmsError
+
+
+@click.command()
+@click.option("--node", help="The node to seal.")
+@click.option("--all", "everywhere", is_flag=True, help="Seal every node of the profile; no key can then be used.")
+@click.option(
+    "--even-if-last", is_flag=True, help="In mode peers: seal the node even if no other one holds the root."
+)
+@options.common
+def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: bool) -> None:
+    """Seal a node: wipe its roots and keys from memory.
+
+    The node stays sealed across restarts until you unseal it. It keeps replicating, and refuses calls that
+    need a key with SEALED. Sealing needs no quorum.
+    """
+    with settings.client() as client:
+        answers: dict[str, Answer] = {}
+        for each in _nodes(client, node, everywhere):
+            try:
+                answers[each] = client.seal(each, even_if_last=even_if_last, timeout=_limit(settings, client))
+            except QkmsError as error:
+                answers[each] = error
+    _show(settings, answers)
+
+
+@click.command(cls=secrets.SecretCommand)
+@click.option("--node", help="The node to unseal.")
+@click.option(
+    "--all", "everywhere", is_flag=True, help="Unseal every sealed node of the profile, with the same secret."
+)
+@click.option(
+    "--secret-file",
+    type=options.FileName(),
+    metavar="FILE",
+    help='Read the passphrase or PIN from the first line of FILE, or all of a binary FILE; "-" for stdin.',
+)
+@options.common
+def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: str | None) -> None:
+    """Unseal a node: open its root store.
+
+    Asks for the passphrase or PIN if the node needs one. If the node has no root store yet, the passphrase
+    becomes the one that protects it.
+    """
+    with settings.client() as client:
+        nodes = _nodes(client, node, everywhere)
+        seals = _fetch_seals(client, nodes, _limit(settings, client))
+        content = _read_secret(seals.values(), secret_file)
+        attempts = {each: _list_attempts(content, seals.get(each)) for each in nodes}
+        answers: dict[str, Answer] = {}
+        for each in nodes:
+            try:
+                answers[each] = _unseal(client, each, attempts[each], settings.timeout)
+            except QkmsError as error:
+                answers[each] = error
+    _show(settings, answers)
+
+
+def _nodes(client: Client, node: str | None, everywhere: bool) -> list[str]:
+    if (node is None) != everywhere:
+        raise click.UsageError("give either --node NODE or --all")
+    return [node] if node is not None else list(client.endpoints)
+
+
+def _limit(settings: Settings, client: Client) -> float:
+    return settings.timeout or client.profile.attempt_timeout_s
+
+
+def _fetch_seals(client: Client, nodes: list[str], limit: float) -> dict[str, SealStatus]:
+    seals = {}
+    for node in nodes:
+        with suppress(QkmsError):
+            if status := client.status(node, timeout=limit).seal:
+                seals[node] = status
+    return seals
+
+
+def _read_secret(seals: Iterable[SealStatus], source: str | None) -> bytes:
+    waiting = [status for status in seals if status.sealed and status.needs_secret]
+    if source is None and not waiting:
+        return b""
+    if any(status.mode == "passphrase" and not status.stored for status in waiting):
+        return secrets.read_new_passphrase(source)
+    what = "PIN" if waiting and all(status.mode == "pkcs11" for status in waiting) else "Passphrase"
+    return secrets.read_secret(source, what)
+
+
+def _list_attempts(content: bytes, status: SealStatus | None) -> list[bytes]:
+    stored = status is not None and status.mode == "passphrase" and status.stored
+    try:
+        return list_unseal_attempts(content, stored_passphrase=stored) if content else [b""]
+    except InvalidInput as error:
+        raise click.UsageError(str(error)) from None
+
+
+def _unseal(client: Client, node: str, attempts: list[bytes], timeout: float | None) -> SealStatus:
+    for secret in attempts[:-1]:
+        with suppress(UnsealRejected):
+            return client.unseal(node, secret, timeout=timeout)
+    return client.unseal(node, attempts[-1], timeout=timeout)
+
+
+def _show(settings: Settings, answers: dict[str, Answer]) -> None:
+    failures = [answer for answer in answers.values() if isinstance(answer, QkmsError)]
+    if settings.json:
+        print_json(
+            {
+                node: {"error": {"reason": a.reason, "message": a.message}}
+                if isinstance(a, QkmsError)
+                else plain(a)
+                for node, a in answers.items()
+            }
+        )
+    else:
+        rows = [
+            (node, None, None, a) if isinstance(a, QkmsError) else (node, a.mode, _word(a), a.reason)
+            for node, a in answers.items()
+        ]
+        click.echo(table(("node", "mode", "state", "note"), rows))
+    if failures:
+        raise click.exceptions.Exit(exit_code(failures[0]))
+
+
+def _word(status: SealStatus) -> str:
+    return "sealed" if status.sealed else "open"

@@ -1,0 +1,218 @@
+"""`qkms sign`, `verify`, `mac`, `verify-mac`: signatures and MACs for files and pipes."""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import click
+
+from qkms_client.cli import options
+from qkms_client.cli.data import give, raw_to_terminal, read_data, text
+from qkms_client.cli.failure import UNTRUSTED
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_json
+from qkms_client.cli.output_files import Outputs
+from qkms_client.consistency import Consistency
+from qkms_client.types import Verification
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+
+def manner(command: Command) -> Command:
+    """Adds --digested, --signature-context and --p1363."""
+    for option in (
+        click.option("--p1363", is_flag=True, help="ECDSA: signature as r || s (as in JWS) instead of DER."),
+        click.option(
+            "--signature-context",
+            default="",
+            metavar="TEXT",
+            help="ML-DSA and SLH-DSA: context string of the signature, up to 255 bytes.",
+        ),
+        click.option(
+            "--digested",
+            is_flag=True,
+            help="The input is the raw digest of the message: SHA-256, SHA-384 for P-384, mu for ML-DSA.",
+        ),
+    ):
+        command = option(command)
+    return command
+
+
+expected_version = click.option(
+    "--version",
+    type=click.IntRange(1),
+    help="Refuse unless this is the primary version; for input that names it, such as a JWT with a kid.",
+)
+
+
+@click.command()
+@click.argument("key")
+@options.input_file
+@options.output_file
+@options.encoded
+@expected_version
+@manner
+@options.consistency
+@options.common
+def sign(
+    settings: Settings,
+    key: str,
+    source: str,
+    target: str,
+    encoded: bool,
+    version: int | None,
+    digested: bool,
+    signature_context: str,
+    p1363: bool,
+    consistency: Consistency | None,
+) -> None:
+    """Sign up to 64 KiB, or the digest of a longer message.
+
+    Signs with the key's primary version and shows its number on stderr: keep it, `qkms verify` needs it. The
+    signature has the standard format of the algorithm, so any library can verify it with the key from
+    `qkms public-key`.
+
+    \b
+    Examples:
+      qkms keys create releases --algorithm ML_DSA_65
+      qkms sign releases --in app.tar --out app.sig
+      qkms keys create images --algorithm ECDSA_P256_SHA256
+      openssl dgst -sha256 -binary big.iso | qkms sign images --digested --base64
+    """
+    raw_to_terminal(target, encoded=encoded, json=settings.json)
+    message, context = read_data(source, encoded=False), signature_context.encode()
+    with Outputs() as outputs, settings.client() as client:
+        out = outputs.open(target, encoded=encoded)
+        made = client.sign(
+            key,
+            message,
+            version=version,
+            digested=digested,
+            context=context,
+            p1363=p1363,
+            consistency=consistency,
+        )
+        shown = {"signature": text(made.signature), "version": made.version, "grade": made.grade.name}
+        give(out, made.signature, shown, as_json=settings.json)
+    if not settings.json:
+        click.echo(f"version {made.version}", err=True)
+
+
+@click.command()
+@click.argument("key")
+@options.input_file
+@click.option("--signature", type=options.FileName(), required=True, metavar="FILE", help="The signature.")
+@click.option("--version", type=click.IntRange(1), required=True, help="The version that sign showed.")
+@click.option("--base64", "encoded", is_flag=True, help="The signature is in base64.")
+@manner
+@options.consistency
+@options.common
+def verify(
+    settings: Settings,
+    key: str,
+    source: str,
+    signature: str,
+    version: int,
+    encoded: bool,
+    digested: bool,
+    signature_context: str,
+    p1363: bool,
+    consistency: Consistency | None,
+) -> None:
+    """Verify a signature.
+
+    The exit code is 0 if the signature is valid, 6 if not.
+
+    \b
+    Example:
+      qkms verify releases --in app.tar --signature app.sig --version 1
+    """
+    message, made = read_data(source, encoded=False), read_data(signature, encoded=encoded)
+    with settings.client() as client:
+        result = client.verify(
+            key,
+            message,
+            made,
+            version=version,
+            digested=digested,
+            context=signature_context.encode(),
+            p1363=p1363,
+            consistency=consistency,
+        )
+    _show(settings, result, "signature")
+
+
+@click.command()
+@click.argument("key")
+@options.input_file
+@options.output_file
+@options.encoded
+@expected_version
+@options.consistency
+@options.common
+def mac(
+    settings: Settings,
+    key: str,
+    source: str,
+    target: str,
+    encoded: bool,
+    version: int | None,
+    consistency: Consistency | None,
+) -> None:
+    """Compute the MAC of up to 64 KiB.
+
+    For keys of HMAC_SHA256 and HMAC_SHA512. The version is shown on stderr: keep it for the verification.
+
+    \b
+    Examples:
+      qkms keys create webhooks --algorithm HMAC_SHA256
+      qkms mac webhooks --in body.json --out body.mac
+    """
+    raw_to_terminal(target, encoded=encoded, json=settings.json)
+    data = read_data(source, encoded=False)
+    with Outputs() as outputs, settings.client() as client:
+        out = outputs.open(target, encoded=encoded)
+        made = client.mac(key, data, version=version, consistency=consistency)
+        shown = {"mac": text(made.mac), "version": made.version, "grade": made.grade.name}
+        give(out, made.mac, shown, as_json=settings.json)
+    if not settings.json:
+        click.echo(f"version {made.version}", err=True)
+
+
+@click.command("verify-mac")
+@click.argument("key")
+@options.input_file
+@click.option("--mac", "made", type=options.FileName(), required=True, metavar="FILE", help="The MAC.")
+@click.option("--version", type=click.IntRange(1), required=True, help="The version that mac showed.")
+@click.option("--base64", "encoded", is_flag=True, help="The MAC is in base64.")
+@options.consistency
+@options.common
+def verify_mac(
+    settings: Settings,
+    key: str,
+    source: str,
+    made: str,
+    version: int,
+    encoded: bool,
+    consistency: Consistency | None,
+) -> None:
+    """Verify a MAC.
+
+    The exit code is 0 if the MAC is valid, 6 if not.
+
+    \b
+    Example:
+      qkms verify-mac webhooks --in body.json --mac body.mac --version 1
+    """
+    data, given = read_data(source, encoded=False), read_data(made, encoded=encoded)
+    with settings.client() as client:
+        result = client.verify_mac(key, data, given, version=version, consistency=consistency)
+    _show(settings, result, "MAC")
+
+
+def _show(settings: Settings, result: Verification, what: str) -> None:
+    if settings.json:
+        print_json({"valid": result.valid, "version": result.version})
+    else:
+        click.echo(f"{what} {'valid' if result else 'NOT valid'}, version {result.version}")
+    if not result:
+        click.get_current_context().exit(UNTRUSTED)

@@ -1,0 +1,202 @@
+"""Writes results to stdout, or to new files that appear complete or not at all.
+
+Files are created under temporary names before anything is sent, with mode 0600 because they may hold a
+secret, and with space reserved for a small result. Existing files are never overwritten.
+"""
+
+import base64
+import errno
+import os
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from types import TracebackType
+from typing import Self
+
+import click
+
+from qkms.cli.arguments import STREAM as STREAM
+from qkms.cli.exits import stdout_is_closed
+
+_ROOM_BYTES = 4096
+
+
+class Output:
+    """Writes one result to stdout: as raw bytes, or `encoded` as a line of base64."""
+
+    def __init__(self, *, encoded: bool) -> None:
+        self._encoded = encoded
+
+    def write(self, data: bytes) -> None:
+        """Writes a part of the result, or all of it if it is encoded. Raises OSError."""
+        self._take(base64.b64encode(data) + b"\n" if self._encoded else data)
+
+    def _take(self, data: bytes) -> None:
+        if stdout_is_closed():
+            raise OSError(errno.EBADF, "stdout is closed")
+        sys.stdout.buffer.write(data)
+        sys.stdout.buffer.flush()
+
+
+class FileOutput(Output):
+    """Writes one result to a file under a temporary name; `target` is its final name."""
+
+    def __init__(self, target: Path, *, encoded: bool) -> None:
+        super().__init__(encoded=encoded)
+        self.target = target
+        self._size = 0
+        try:
+            self._aside = target.with_name(f".qkms-{os.urandom(8).hex()}")
+            if os.path.lexists(target):
+                raise click.UsageError(f"{target} already exists; choose another file")
+            # Created with its final mode: with a later chmod, others could read the file until then.
+            self._descriptor = os.open(self._aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        except (OSError, ValueError) as error:
+            raise click.UsageError(f"cannot write {target}: {_why(error)}") from None
+        try:
+            _reserve(self._descriptor)
+        except OSError as error:
+            self.discard()
+            raise click.UsageError(f"cannot write {target}: {_why(error)}") from None
+
+    def _take(self, data: bytes) -> None:
+        view = memoryview(data)
+        try:
+            while view:
+                written = os.write(self._descriptor, view)
+                self._size, view = self._size + written, view[written:]
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, str(self.target)) from None
+
+    def finish(self) -> None:
+        """Flushes the content to disk. Raises OSError."""
+        try:
+            os.ftruncate(self._descriptor, self._size)
+            os.fsync(self._descriptor)
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, str(self.target)) from None
+
+    def appear(self) -> None:
+        """Gives the file its final name. Raises OSError, FileExistsError if the name is taken."""
+        try:
+            os.link(self._aside, self.target)
+        except FileExistsError:
+            raise FileExistsError(errno.EEXIST, "already exists", str(self.target)) from None
+        except OSError:  # file systems without hard links, such as FAT
+            os.close(os.open(self.target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+            self._aside.replace(self.target)
+        _sync(self.target.parent)
+
+    def discard(self) -> None:
+        """Closes the file and removes its temporary name."""
+        with suppress(OSError):
+            os.close(self._descriptor)
+        with suppress(OSError):
+            self._aside.unlink(missing_ok=True)
+
+
+class Outputs:
+    """The outputs of one command. At the end of the block all files appear; after an error, none does."""
+
+    def __init__(self) -> None:
+        self._files: list[FileOutput] = []
+
+    def open(self, target: str | Path, *, encoded: bool = False) -> Output:
+        """Returns stdout for "-", else a new file. Raises click.UsageError if it exists or cannot be created."""
+        return Output(encoded=encoded) if target == STREAM else self.file(Path(target), encoded=encoded)
+
+    def named(self, **targets: str | None) -> dict[str, Output]:
+        """Opens an output for each result whose target is not None. Raises click.UsageError."""
+        streams = list(targets.values()).count(STREAM)
+        if streams > 1:
+            raise click.UsageError("only one result can go to stdout (-); name a file for the other")
+        if streams and sys.stdout.isatty():
+            raise click.UsageError("raw bytes would garble the terminal; name a file instead of -, or use a pipe")
+        return {name: self.open(target) for name, target in targets.items() if target is not None}
+
+    def file(self, target: Path, *, encoded: bool = False) -> FileOutput:
+        """Creates a new file. Raises click.UsageError if it exists or cannot be created."""
+        if target in [other.target for other in self._files]:
+            raise click.UsageError(f"{target} is given for two results; choose a different file for one of them")
+        made = FileOutput(target, encoded=encoded)
+        self._files.append(made)
+        return made
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        appeared: list[FileOutput] = []
+        try:
+            if kind is None:
+                for file in self._files:
+                    file.finish()
+                for file in self._files:
+                    file.appear()
+                    appeared.append(file)
+        except BaseException:
+            for file in appeared:
+                file.target.unlink(missing_ok=True)
+            raise
+        finally:
+            for file in self._files:
+                file.discard()
+
+
+@contextmanager
+def new_folder(target: Path) -> Iterator[Path]:
+    """Yields a temporary folder that becomes `target`, or is removed after an error. Raises click.UsageError."""
+    try:
+        if os.path.lexists(target):
+            raise FileExistsError(errno.EEXIST, "File exists")
+        aside = target.with_name(f".qkms-{os.urandom(8).hex()}")
+        aside.mkdir(mode=0o700, parents=True)
+    except OSError as error:
+        raise click.UsageError(f"cannot create {target}: {error.strerror}; choose a new folder") from None
+    try:
+        yield aside
+        aside.rename(target)
+        _sync(target.parent)
+    except BaseException:
+        shutil.rmtree(aside, ignore_errors=True)
+        raise
+
+
+def replace_file(target: Path, text: str) -> None:
+    """Replaces the content of a file atomically. Raises OSError."""
+    aside = target.with_name(f".qkms-{os.urandom(8).hex()}")
+    try:
+        aside.write_text(text)
+        aside.replace(target)
+    except OSError as error:
+        aside.unlink(missing_ok=True)
+        raise OSError(error.errno, error.strerror, str(target)) from None
+
+
+def _reserve(descriptor: int) -> None:
+    """Reserves space for a small result, so that a full disk is reported before anything is sent."""
+    allocate = getattr(os, "posix_fallocate", None)
+    if allocate is None:
+        return
+    try:
+        allocate(descriptor, 0, _ROOM_BYTES)
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
+            raise
+
+
+def _sync(folder: Path) -> None:
+    with suppress(OSError):  # some file systems cannot; the content itself is already on disk
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _why(error: OSError | ValueError) -> str:
+    return error.strerror or "" if isinstance(error, OSError) else "not a valid file name"

@@ -1,0 +1,108 @@
+"""Converts messages of PolicyService and AuditService to the records of `access_types`, and back."""
+
+from collections.abc import Iterable
+
+from qkms.v1 import audit_pb2, policy_pb2
+from qkms_client.codec.decode import header as head_of
+from qkms_client.codec.mapping import record
+from qkms_client.types import Header
+from qkms_client.types import access as t
+
+
+def policy(message: policy_pb2.Policy, head: Header, replayed: bool = False) -> t.Policy:
+    """A policy."""
+    return record(t.Policy, message, rules=tuple(map(_rule, message.rules)), replayed=replayed, header=head)
+
+
+def role(message: policy_pb2.AccessRole, head: Header, replayed: bool = False) -> t.AccessRole:
+    """A role."""
+    return record(t.AccessRole, message, replayed=replayed, header=head)
+
+
+def tenant(message: policy_pb2.Tenant, head: Header, replayed: bool = False) -> t.Tenant:
+    """A tenant."""
+    return record(t.Tenant, message, replayed=replayed, header=head)
+
+
+def grant(message: policy_pb2.Grant, head: Header, replayed: bool = False) -> t.Grant:
+    """A grant."""
+    return record(t.Grant, message, replayed=replayed, header=head)
+
+
+def token(message: policy_pb2.AccessToken, head: Header, replayed: bool = False) -> t.AccessToken:
+    """An access token."""
+    return record(t.AccessToken, message, replayed=replayed, header=head)
+
+
+def explanation(message: policy_pb2.ExplainPolicyResponse) -> t.Explanation:
+    """The explanation of an access decision."""
+    return t.Explanation(
+        allowed=message.allowed,
+        rule=message.rule,
+        reason=message.reason,
+        rate_limited_by=tuple(message.rate_limited_by),
+        considered=tuple(
+            record(t.ConsideredRule, each, allow=each.effect == policy_pb2.ALLOW) for each in message.considered
+        ),
+        header=head_of(message.header),
+    )
+
+
+def rules_out(rules: Iterable[t.Rule]) -> list[policy_pb2.Rule]:
+    """Converts rules to messages."""
+    return [
+        policy_pb2.Rule(
+            effect=policy_pb2.ALLOW if rule.allow else policy_pb2.DENY,
+            actions=rule.actions,
+            keys=rule.keys,
+            context_keys=rule.context_keys,
+            grades=[int(grade) for grade in rule.grades],  # type: ignore[misc]
+            rate_limit=policy_pb2.RateLimit(per_minute=rule.rate_limit.per_minute, burst=rule.rate_limit.burst)
+            if rule.rate_limit
+            else None,
+        )
+        for rule in rules
+    ]
+
+
+def audit_record(message: audit_pb2.AuditRecord) -> t.AuditRecord:
+    """An audit record."""
+    return record(t.AuditRecord, message)
+
+
+def verdict(message: audit_pb2.ChainVerdict) -> t.AuditVerdict:
+    """A node's verdict on one of its own chains."""
+    known = audit_pb2.AuditChain.DESCRIPTOR.values_by_number.get(message.chain)
+    return t.AuditVerdict(
+        chain=known.name.lower() if known is not None else f"unknown {message.chain}",
+        intact=message.intact,
+        records=message.records,
+        anchors=message.anchors,
+        broken_record=message.broken_record,
+        problem=message.problem,
+    )
+
+
+def anchor(message: audit_pb2.Anchor) -> t.AuditAnchor:
+    """A signed head."""
+    return record(t.AuditAnchor, message)
+
+
+def audit_key(message: audit_pb2.AuditKey) -> t.AuditKey:
+    """A public audit key."""
+    return record(t.AuditKey, message)
+
+
+def audit_heads(message: audit_pb2.GetAuditHeadResponse) -> t.AuditHeads:
+    """The heads of a node's chains."""
+    return t.AuditHeads(
+        node_id=message.calls.node_id,
+        mutations_length=message.mutations.length,
+        mutations_head=message.mutations.head,
+        calls=anchor(message.calls),
+        failure=message.failure,
+    )
+
+
+def _rule(message: policy_pb2.Rule) -> t.Rule:
+    return record(t.Rule, message, allow=message.effect == policy_pb2.ALLOW)

@@ -1,0 +1,1 @@
+"""Reads and writes files without a cluster: keys, backups, audit exports."""

@@ -1,0 +1,155 @@
+"""Reads, opens and verifies backup files offline.
+
+The header says what opens the backup: recovery shares or a passphrase. The
+content of the header is authenticated only after `verify` has read the whole
+file with the key.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import BinaryIO
+
+from google.protobuf.message import DecodeError
+
+from qkms.crypto.backup import (
+    CHUNK_BYTES,
+    MAGIC,
+    MAX_HEADER_BYTES,
+    ChunkOpener,
+    FrameReader,
+    open_file_key,
+    passphrase_backup_key,
+    read_preamble,
+)
+from qkms.crypto.kem import HybridPrivateKey
+from qkms.crypto.passphrase import Argon2Parameters
+from qkms.errors import BackupRejected, CryptoError, SealedRejected
+from qkms.fs.passphrases import (
+    cut_first_line,
+    list_candidates,
+    list_windows_candidates,
+    parse_passphrase,
+)
+from qkms.redacted import Redacted
+from qkms.v1 import cluster_pb2 as pb
+from qkms_client.codec import mapping
+from qkms_client.errors import AnswerNotUnderstood, BackupInvalid, RecoveryFailed
+from qkms_client.formats.recovery_shares import joined
+from qkms_client.types.roots import BackupCheck, BackupInfo
+
+START_BYTES = len(MAGIC) + 4 + MAX_HEADER_BYTES
+
+
+@dataclass(frozen=True, repr=False, eq=False)
+class OpenedBackup(Redacted):
+    """A backup with its parsed header and its file key.
+
+    `passphrase_truncated`: only the first line of a binary or PEM passphrase file protects it.
+    """
+
+    info: BackupInfo
+    before: bytes
+    file_key: bytes
+    passphrase_truncated: bool = False
+
+
+def read_info(file: BinaryIO) -> BackupInfo:
+    """Reads the header of a backup without verifying it. Raises BackupInvalid."""
+    return _info(_header(file)[0])
+
+
+def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str]) -> OpenedBackup:
+    """Reads the header and decrypts the file key with a passphrase or recovery shares.
+
+    `passphrase` may be the content of its file.
+    Raises BackupInvalid; RecoveryFailed if the shares do not open this backup.
+    """
+    header, before = _header(file)
+    candidates: Iterable[bytes | None] = [passphrase]
+    truncated: list[bytes] = []
+    if passphrase and header.HasField("passphrase"):
+        candidates = dict.fromkeys(
+            [*list_candidates(passphrase), passphrase, *list_windows_candidates(passphrase)]
+        )
+        if b"\n" in parse_passphrase(passphrase):
+            truncated = [cut_first_line(passphrase)]
+    for candidate in candidates:
+        private = _backup_key(header, candidate, shares)
+        with suppress(SealedRejected):
+            file_key = open_file_key(private, header.sealed_file_key, header.cluster_id, header.recovery_set_id)
+            return OpenedBackup(_info(header), before, file_key, candidate in truncated)
+    raise BackupInvalid("the key does not open this backup: wrong passphrase, or altered header")
+
+
+def verify(file: BinaryIO, opened: OpenedBackup) -> BackupCheck:
+    """Decrypts a backup completely and checks every byte. Raises BackupInvalid."""
+    file.seek(len(opened.before))
+    opener, frames = ChunkOpener(opened.file_key, opened.before), FrameReader()
+    records = 0
+    try:
+        for data in pieces(file, CHUNK_BYTES):
+            records += len(frames.feed(opener.feed(data)))
+        records += len(frames.feed(opener.finish()))
+        frames.finish()
+    except BackupRejected as error:
+        raise BackupInvalid(str(error)) from error
+    # The first record holds the roots, the second the ledger's scalars.
+    return BackupCheck(opened.info, max(0, records - 2), file.tell())
+
+
+def pieces(file: BinaryIO, size: int) -> Iterator[bytes]:
+    """Yields the rest of a file in pieces of `size` bytes."""
+    while data := file.read(size):
+        yield data
+
+
+def _header(file: BinaryIO) -> tuple[pb.BackupHeader, bytes]:
+    file.seek(0)
+    try:
+        data, before = read_preamble(file.read(START_BYTES))
+        return pb.BackupHeader.FromString(data), before
+    except BackupRejected as error:
+        raise BackupInvalid(str(error)) from error
+    except DecodeError as error:
+        raise BackupInvalid("the header of this backup is damaged") from error
+
+
+def _backup_key(header: pb.BackupHeader, passphrase: bytes | None, shares: Sequence[str]) -> HybridPrivateKey:
+    if header.HasField("passphrase"):
+        if passphrase is None:
+            raise BackupInvalid("this backup needs a passphrase, and none was given")
+        derivation = header.passphrase
+        try:
+            parameters = Argon2Parameters(
+                derivation.salt, derivation.memory_kib, derivation.passes, derivation.lanes
+            )
+            return passphrase_backup_key(passphrase, parameters)
+        except CryptoError as error:
+            raise BackupInvalid(f"the passphrase or its parameters cannot be used: {error}") from error
+    if not shares:
+        raise RecoveryFailed(
+            f"this backup opens with shares of recovery set {header.recovery_set_id}; none were given"
+        )
+    key = joined(shares)
+    if key.set_id != header.recovery_set_id:
+        raise RecoveryFailed(
+            f"the shares belong to set {key.set_id}, but this backup needs set {header.recovery_set_id}"
+        )
+    return key.private
+
+
+def _info(header: pb.BackupHeader) -> BackupInfo:
+    try:
+        create_time = mapping.time(header.create_time)
+    except AnswerNotUnderstood as error:
+        raise BackupInvalid("the header of this backup is damaged: it has an impossible time") from error
+    return BackupInfo(
+        cluster_id=header.cluster_id,
+        node_id=header.node_id,
+        revision=header.revision,
+        create_time=create_time,
+        active_epoch=header.active_epoch,
+        key_count=header.key_count,
+        recovery_set_id=header.recovery_set_id,
+    )

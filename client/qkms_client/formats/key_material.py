@@ -1,0 +1,128 @@
+"""Decodes the content of a key file to the material that `import_version` takes. Pure.
+
+Any bytes are a valid HMAC key, so a node cannot notice a wrong decoding. Without a format, containers are decoded,
+text with line breaks or a byte order mark is refused, and other text is used as it is, with a warning.
+"""
+
+import base64
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from qkms.errors import InvalidInput
+from qkms.fs.pem import is_pem
+from qkms.fs.text import decode_if_text
+from qkms_client.formats.private_jwk import decode_jwk
+from qkms_client.formats.private_keys import is_der, is_pkcs12, needs_passphrase, to_pkcs8
+from qkms_client.types import Algorithm
+
+_SYMMETRIC = (Algorithm.AES_256_GCM, Algorithm.HMAC_SHA256, Algorithm.HMAC_SHA512)
+_ADVICE = "give --format hex or --format base64 to decode it, or --format raw to use every byte"
+
+
+class Format(StrEnum):
+    """The formats of key files."""
+
+    RAW = "raw"
+    HEX = "hex"
+    BASE64 = "base64"
+    JWK = "jwk"
+    PEM = "pem"
+    PKCS12 = "pkcs12"
+
+
+class Kind(StrEnum):
+    """What the file says about its content."""
+
+    BYTES = "bytes"
+    SYMMETRIC = "a symmetric key"
+    ASYMMETRIC = "an asymmetric key"
+
+
+@dataclass(frozen=True)
+class Material:
+    """Decoded material. `warning`: why it may not be what the user meant."""
+
+    data: bytes = field(repr=False)
+    kind: Kind = Kind.BYTES
+    warning: str = ""
+
+
+def decode_material(content: bytes, format: Format | None, ask_passphrase: Callable[[], bytes]) -> Material:
+    """Decodes a key file; asks for the passphrase if it is encrypted. Raises InvalidInput, PrivateKeyInvalid."""
+    if format is Format.RAW:
+        return Material(content)
+    encoded = format in (Format.HEX, Format.BASE64)
+    if encoded:
+        content = _decode_hex(content) if format is Format.HEX else _decode_base64(content)
+    container = _detect_container(content)
+    if not encoded and format not in (None, container):
+        raise InvalidInput(f"the input is not in the format {format}; correct or omit --format")
+    if container is Format.JWK:
+        data, symmetric = decode_jwk(content)
+        return Material(data, Kind.SYMMETRIC if symmetric else Kind.ASYMMETRIC)
+    if container or is_der(content):
+        passphrase = ask_passphrase() if needs_passphrase(content) else None
+        return Material(to_pkcs8(content, passphrase), Kind.ASYMMETRIC)
+    if not encoded and (text := _decode_text(content)):
+        return _accept_text(content, text)
+    if re.fullmatch(rb"[^\x00-\x1f]+\r?\n", content):
+        return Material(content, warning="the secret ends with a line break, which becomes part of the key")
+    return Material(content)
+
+
+def check_algorithm(kind: Kind, algorithm: str) -> None:
+    """Raises InvalidInput if a key of this algorithm would take the material for something else."""
+    if kind is (Kind.ASYMMETRIC if algorithm in _SYMMETRIC else Kind.SYMMETRIC):
+        raise InvalidInput(
+            f"the input holds {kind}, but the key's algorithm is {algorithm}; import it into a key of its own "
+            "algorithm"
+        )
+
+
+def _detect_container(content: bytes) -> Format | None:
+    if is_pkcs12(content):
+        return Format.PKCS12
+    if re.match(r'[\s\[]*\{\s*"[^"]*"\s*:', decode_if_text(content) or ""):
+        return Format.JWK
+    return Format.PEM if is_pem(content) else None
+
+
+def _decode_text(content: bytes) -> str:
+    """The text in `content`; empty for a random key, even one that begins like UTF-16."""
+    text = decode_if_text(content) or ""
+    # Random bytes decode as UTF-16 too, but hardly ever to the alphabets below U+0800.
+    alphabetic = sum(character < "\u0800" for character in text) > len(text) / 2
+    return text if alphabetic or content.endswith(text.encode()) else ""
+
+
+def _accept_text(content: bytes, text: str) -> Material:
+    if text.encode() != content:
+        raise InvalidInput(
+            "the secret is text with a byte order mark or in UTF-16, which would change the key; save it as "
+            f"plain UTF-8, or {_ADVICE}"
+        )
+    if "\n" in text or "\r" in text:
+        raise InvalidInput(
+            "the secret is text with a line break, which would become part of the key; omit the line break "
+            f"(printf %s), or {_ADVICE}"
+        )
+    form = f"hexadecimal text of only {4 * len(text)} bits" if re.fullmatch(r"[0-9a-fA-F]+", text) else "text"
+    return Material(
+        content, Kind.BYTES, f"the secret is {form}, and its {len(content)} bytes become the key; {_ADVICE}"
+    )
+
+
+def _decode_hex(content: bytes) -> bytes:
+    groups = re.sub(r"\b0[xX]|[:,-]", " ", decode_if_text(content) or "").split()
+    if not groups or not all(re.fullmatch(r"([0-9a-fA-F]{2})+", group) for group in groups):
+        raise InvalidInput("the input is not pairs of hexadecimal digits; check it, and --format")
+    return bytes.fromhex("".join(groups))
+
+
+def _decode_base64(content: bytes) -> bytes:
+    digits = "".join((decode_if_text(content) or "").split()).rstrip("=")
+    if not re.fullmatch(r"[A-Za-z0-9+/]+|[A-Za-z0-9_-]+", digits) or len(digits) % 4 == 1:
+        raise InvalidInput("the input is not base64; check it, and --format or --base64")
+    return base64.urlsafe_b64decode(digits + "=" * (-len(digits) % 4))

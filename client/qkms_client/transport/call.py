@@ -1,0 +1,206 @@
+"""One logical call: tries nodes in turn until a result, a refusal or the deadline.
+
+The request is built once, with its request_id, and sent unchanged in each
+attempt. The first attempt starts at once. Between rounds the flow waits for the
+nodes' back-off, but never longer than half of the remaining time.
+
+One attempt ends early if the node takes much longer than usual, so a node that hangs
+costs little. After as many timeouts as there are nodes, the time limit of an
+attempt doubles: a request that is slow everywhere still completes. While some nodes
+have not been asked, an attempt gets at most half of the remaining time.
+
+A mutation that was refused without effect is not sent again if too little time is
+left for an answer: a timeout would turn a definite refusal into an unknown outcome.
+"""
+
+import random
+from dataclasses import dataclass, field
+
+from google.protobuf.message import Message
+
+from qkms.batchable import REFUSED_AT_REVISION
+from qkms.v1 import common_pb2
+from qkms_client.consistency import Consistency
+from qkms_client.errors import AnswerNotUnderstood, DeadlineExceeded, QkmsError, RevisionNotReached, Unavailable
+from qkms_client.transport.flow import Event, Flow, Pause, Send
+from qkms_client.transport.latency import Pace
+from qkms_client.transport.methods import Method, Request, Response, method_of
+from qkms_client.transport.retry import Verdict, ended_unknown, settles, verdict
+from qkms_client.transport.revisions import RevisionToken
+from qkms_client.transport.routing import MAX_SLOWNESS, Router
+from qkms_client.transport.sizes import check_size
+from qkms_client.transport.status import CertificateExpired, NotSent, Rejected
+
+LEAST_ATTEMPT_S = 0.02
+LEAST_REPETITION_S = 0.5
+"""Time left that justifies repeating a mutation without effect so far; at most a quarter of the call's time."""
+
+CONNECT_SHARE = 1 / 3
+"""Share of an attempt's time after which a node that accepts no connection is given up,"""
+CONNECT_S = 0.5
+"""but not before this time."""
+
+_SILENCE = (Unavailable, DeadlineExceeded)
+
+
+@dataclass
+class Rules:
+    """State that all calls of a client share. `timeout` and `attempt_timeout` are in seconds.
+
+    `pace`: None for calls that share a message, whose time says little about each.
+    """
+
+    router: Router
+    token: RevisionToken
+    spread: random.Random
+    timeout: float
+    attempt_timeout: float
+    pace: Pace | None = field(default_factory=Pace)
+
+    def failed(
+        self, endpoint: str, now: float, error: QkmsError, *, begun: float | None = None, early: bool = False
+    ) -> None:
+        """Records that a node did not serve a call that began at `begun`, by default `now`.
+
+        `early`: the node had less time than an attempt usually gets.
+        """
+        begun = now if begun is None else begun
+        error.endpoint = endpoint
+        if isinstance(error, RevisionNotReached):
+            self.router.unfit(endpoint, begun, now)
+        elif verdict(error) is not Verdict.REFUSED and not early:
+            spread = self.spread.random()
+            self.router.failed(endpoint, begun, now, spread=spread, retry_after=error.retry_after)
+            self.router.lost(endpoint)
+        if isinstance(error, DeadlineExceeded):
+            self.router.unanswered(endpoint, begun, now)
+        leader = error.metadata.get("leader", "")
+        if leader:
+            self.router.heard(leader, 0)
+
+    def served(
+        self,
+        endpoint: str,
+        header: common_pb2.ResponseHeader,
+        begun: float = 0.0,
+        now: float = 0.0,
+        slowness: float = 1.0,
+    ) -> None:
+        """Records the answer to a call that began at `begun`, and how many times the usual time it took.
+
+        A node that knows no leader counts as slow: it may have lost contact to the others, and soon refuse calls.
+        """
+        cut_off = bool(header.node_id) and not header.leader_known
+        self.router.answered(endpoint, begun, now, MAX_SLOWNESS if cut_off else slowness)
+        self.token.saw(header.revision)
+        if header.leader_id:
+            self.router.heard(header.leader_id, header.term)
+
+
+def call(
+    rules: Rules,
+    request: Request,
+    response: type[Response],
+    *,
+    timeout: float | None = None,
+    consistency: Consistency | None = None,
+    only: str | None = None,
+) -> Flow[Response]:
+    """Makes one logical call, answered by a `response`; `only` pins it to a node. Raises QkmsError.
+
+    A mutation without a definite answer raises OutcomeUnknown if any of its attempts
+    may have taken effect, whatever the last attempt returned.
+    """
+    method = method_of(request, response)
+    _set_consistency(request, rules.token.consistency(consistency, method.fresh))
+    now = (yield Pause(0)).time
+    check_size(request)
+    allowed = rules.timeout if timeout is None else timeout
+    deadline = now + allowed
+    last: QkmsError = DeadlineExceeded("the time limit is too short for any attempt")
+    told: QkmsError | None = None
+    nodes = len(rules.router.endpoints) if only is None else 1
+    # Only what the client saw before the call: answers to concurrent calls may come in any order.
+    seen = RevisionToken(rules.token.revision)
+    attempts, slow, slowest, unknown, hasty = 0, 0, 0.0, False, nodes > 1
+    while True:
+        choice = rules.router.choose(now, mutation=method.mutation, only=only)
+        if attempts and choice.wait > 0:
+            now = (yield Pause(max(0.0, min(choice.wait, (deadline - now) / 2)))).time
+        needed = LEAST_ATTEMPT_S
+        if attempts and method.mutation and not unknown:
+            needed = max(needed, min(LEAST_REPETITION_S, allowed / 4), 2 * slowest)
+        if deadline - now < needed:
+            break
+        attempts += 1
+        left = (deadline - now) / 2 if attempts < nodes else deadline - now
+        limit = min(left, rules.attempt_timeout * 2 ** (slow // nodes))
+        patience = rules.pace.patience(method) if rules.pace and hasty else limit
+        connect = max(CONNECT_S, limit * CONNECT_SHARE) if nodes > 1 else limit
+        event = yield Send(choice.endpoint, method, request, min(limit, patience), connect)
+        begun, now = now, event.time
+        took, early = now - begun, patience < limit and isinstance(event.error, DeadlineExceeded)
+        slowest = max(slowest, took)
+        if event.error is None:
+            answer = _response(event, method)
+            header = _header(answer)
+            if not seen.too_old(header.revision, consistency, method.fresh):
+                slowness = rules.pace.took(method, took) if rules.pace else 1.0
+                rules.served(choice.endpoint, header, begun, now, slowness)
+                return answer
+            last = RevisionNotReached(
+                f"{choice.endpoint} answered from revision {header.revision}, "
+                f"older than {seen.revision}, which this client has seen"
+            )
+        else:
+            last = _unless_outdated(event.error, seen.revision) if consistency is None else event.error
+        rules.failed(choice.endpoint, now, last, begun=begun, early=early)
+        last.request_id = getattr(request, "request_id", None) or None
+        timed_out = isinstance(last, DeadlineExceeded) or (isinstance(last, NotSent) and took >= connect)
+        slow += timed_out and not early
+        hasty = hasty and not early
+        if not isinstance(last, _SILENCE) or isinstance(last, Rejected):
+            told = last
+        if isinstance(last, CertificateExpired):
+            break
+        match verdict(last):
+            case Verdict.REFUSED:
+                if unknown and not settles(last):
+                    break
+                raise last
+            case Verdict.UNKNOWN:
+                unknown = unknown or method.mutation
+            case Verdict.NOT_APPLIED:
+                pass
+    # A node's answer explains more than another node's silence.
+    final = last if told is None else told
+    if unknown:
+        raise ended_unknown(final.request_id or "", method.name, final) from final
+    raise final
+
+
+def _unless_outdated(error: QkmsError, seen: int) -> QkmsError:
+    """Returns the error, or a retryable one if the node decided on an older revision than the client has seen."""
+    revision = error.metadata.get(REFUSED_AT_REVISION, "")
+    if not revision.isdecimal() or int(revision) >= seen:
+        return error
+    return RevisionNotReached(
+        f"the node refused with {error.reason} at revision {revision}, older than {seen}, which this client has "
+        "seen"
+    )
+
+
+def _set_consistency(request: Message, consistency: Consistency | None) -> None:
+    if consistency is not None:
+        request.MergeFrom(type(request)(consistency=consistency.message()))
+
+
+def _response(event: Event, method: Method[Request, Response]) -> Response:
+    if not isinstance(event.response, method.response):
+        raise AnswerNotUnderstood(f"{method.name} was answered with {type(event.response).__name__}")
+    return event.response
+
+
+def _header(response: Message) -> common_pb2.ResponseHeader:
+    header = getattr(response, "header", None)
+    return header if isinstance(header, common_pb2.ResponseHeader) else common_pb2.ResponseHeader()

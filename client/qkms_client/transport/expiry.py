@@ -1,0 +1,74 @@
+"""Follows the lifetime of a profile's certificate while a client runs: renews it in time, or warns.
+
+A client looks when it makes calls. The renewal runs in a thread of its own, so no call waits for it.
+"""
+
+import logging
+import threading
+from datetime import UTC, datetime, timedelta
+
+from qkms.pki.renewal import is_due, is_ending, moves, validity
+from qkms_client.errors import ProfileInvalid, QkmsError
+from qkms_client.profile import Profile
+from qkms_client.transport.renewal import expired, renew
+
+log = logging.getLogger(__name__)
+
+RETRY_MAX = timedelta(hours=1)
+
+
+class Expiry:
+    """The certificate that a client uses. `renews`: the client may replace its files."""
+
+    def __init__(self, profile: Profile, *, renews: bool) -> None:
+        self._profile = profile
+        self._renews = renews
+        self._begin = self._end = datetime.max.replace(tzinfo=UTC)
+        self._moves = False
+        self._next_try = datetime.min.replace(tzinfo=UTC)
+        self._working: threading.Thread | None = None
+        self._told = ""
+
+    def loaded(self, ca: bytes, certificate: bytes) -> None:
+        """Takes note of the valid files (PEM) that the client has loaded."""
+        self._begin, self._end = validity(certificate)
+        self._moves = moves(certificate, ca)
+
+    @property
+    def problem(self) -> str:
+        """Says that the certificate has expired; empty: it has not."""
+        return expired(self._profile, self._end)
+
+    def look(self) -> None:
+        """Starts a renewal if one is due; otherwise warns if the certificate expires soon."""
+        now = datetime.now(UTC)
+        if now < self._next_try or now >= self._end or not (self._moves or is_due(self._begin, self._end, now)):
+            return
+        if self._working is not None and self._working.is_alive():
+            return
+        self._next_try = now + min(RETRY_MAX, (self._end - self._begin) / 50)
+        if not self._renews:
+            self._warn("renew it")
+            return
+        # No daemon: a command that ends at once would otherwise never complete its renewal.
+        self._working = threading.Thread(target=self._renew, name="qkms-renewal")
+        self._working.start()
+
+    def _renew(self) -> None:
+        try:
+            renew(self._profile, only_if_needed=True)
+        except ProfileInvalid as error:
+            self._warn(f"it cannot be renewed: {error.message}", at_once=True)
+        except QkmsError as error:
+            self._warn(f"it cannot be renewed: {error.message}")
+
+    def _warn(self, problem: str, *, at_once: bool = False) -> None:
+        """Logs each problem once, when a sixth of the lifetime is left or `at_once`."""
+        if problem != self._told and (at_once or is_ending(self._begin, self._end, datetime.now(UTC))):
+            self._told = problem
+            log.warning(
+                "your certificate %s expires on %s UTC; %s",
+                self._profile.certificate,
+                f"{self._end:%Y-%m-%d %H:%M}",
+                problem,
+            )

@@ -1,0 +1,73 @@
+"""Calls as generators without IO: one definition for both clients.
+
+A flow yields steps and receives an event for each: the time, and the result.
+The sync and the async client differ only in how they perform a step.
+"""
+
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from typing import Any, TypeAlias, TypeVar
+
+from google.protobuf.message import Message
+
+from qkms_client.errors import QkmsError
+from qkms_client.transport.methods import Method
+
+LEAST_CONNECT_S = 0.01
+"""Time for a new connection if the wait for another call's connection has used up its own."""
+
+
+@dataclass(frozen=True)
+class Send:
+    """Call a method at a node. `timeout`: seconds for the whole step; `connect`: for a new connection, if less."""
+
+    endpoint: str
+    method: Method[Any, Any]
+    request: Message
+    timeout: float
+    connect: float = float("inf")
+
+
+@dataclass(frozen=True)
+class Pause:
+    """Wait; 0 seconds asks for the time only."""
+
+    seconds: float
+
+
+@dataclass(frozen=True)
+class OpenStream:
+    """Open a stream at a node; an already open one is closed first."""
+
+    endpoint: str
+    method: Method[Any, Any]
+    request: Message
+
+
+@dataclass(frozen=True)
+class Receive:
+    """Receive the next message of the open stream, for at most `timeout` seconds; None: unlimited."""
+
+    timeout: float | None = None
+
+
+@dataclass(frozen=True)
+class Tell:
+    """Call a function of the caller. It may take long, and use the client itself."""
+
+    function: Callable[[], object]
+
+
+@dataclass(frozen=True)
+class Event:
+    """The result of a step. `time` is monotonic, in seconds."""
+
+    time: float
+    response: Message | None = None
+    error: QkmsError | None = None
+
+
+Step: TypeAlias = Send | Pause | OpenStream | Receive | Tell
+
+T = TypeVar("T")
+Flow = Generator[Step, Event, T]

@@ -1,0 +1,162 @@
+"""Renews the certificate of a profile at a node of its cluster.
+
+    from qkms_client import load_profile
+    from qkms_client.transport.renewal import renew
+
+    renew(load_profile())
+
+The node gives a certificate for the same identity and a new key, against the present certificate. If several
+processes share the files, one renews them, and the others load the result.
+"""
+
+import errno
+import fcntl
+import os
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import grpc
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.pem import PemSource
+from qkms.pki.renewal import is_due, moves, request_like, validity
+from qkms.tls.node_identity import NotANode, node_certificate
+from qkms.tls.pair_files import NotReplaced, replace_pair, settle
+from qkms.v1 import enrol_pb2 as pb
+from qkms.v1 import enrol_pb2_grpc
+from qkms_client.errors import PermissionDenied, ProfileInvalid, QkmsError, Unavailable
+from qkms_client.profile import Profile
+from qkms_client.sync.forking import CALLS
+from qkms_client.transport.channel_options import options
+from qkms_client.transport.status import error_of
+
+
+def is_needed(profile: Profile) -> bool:
+    """Whether a third of the lifetime is left, or another CA replaces the certificate's. Raises ProfileInvalid."""
+    ca, certificate, _ = profile.read_tls()
+    try:
+        return moves(certificate, ca) or is_due(*validity(certificate), datetime.now(UTC))
+    except UNREADABLE:
+        raise ProfileInvalid(f"certificate: {profile.certificate} or {profile.ca} is not valid PEM") from None
+
+
+def expired(profile: Profile, end: datetime) -> str:
+    """Says that the certificate has expired and what to do; empty: it has not."""
+    if datetime.now(UTC) < end:
+        return ""
+    return (
+        f"your certificate {profile.certificate} cannot be used: it expired on {end:%Y-%m-%d %H:%M} UTC; have an "
+        "operator renew it: qkms cert renew FILE --ca FOLDER"
+    )
+
+
+def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
+    """Replaces the certificate and the key. Returns whether it did: another process may be doing the same.
+
+    Raises ProfileInvalid if the files cannot be replaced, PermissionDenied if an operator has denied the renewal,
+    and Unavailable if no node can renew the certificate. The old files then stay.
+    """
+    files = _find_files(profile)
+    if files is None:
+        raise ProfileInvalid("PEM text cannot be renewed; give certificate and private_key as files")
+    try:
+        with _locked(files, wait=False) as alone:
+            if not alone:
+                return False
+            settle(files)
+            if only_if_needed and not is_needed(profile):
+                return False
+            ca, certificate, private_key = profile.read_tls()
+            if problem := expired(profile, validity(certificate)[1]):
+                raise ProfileInvalid(problem)
+            new_key, request = request_like(certificate)
+            renewed = _ask(profile, request, ca, certificate, private_key)
+            if only_if_needed and moves(renewed, ca) and not is_due(*validity(certificate), datetime.now(UTC)):
+                return False  # the nodes do not sign with the new CA yet
+            replace_pair(files, renewed, new_key)
+            return True
+    except OSError as error:
+        raise ProfileInvalid(f"certificate: {error.filename}: cannot be replaced: {error.strerror}") from None
+    except NotReplaced as error:
+        raise ProfileInvalid(str(error)) from None
+    except UNREADABLE:
+        raise ProfileInvalid(f"certificate: {profile.certificate} cannot be read") from None
+
+
+def complete(profile: Profile) -> None:
+    """Completes a renewal that a crash interrupted, or waits until another process has. Raises OSError."""
+    if files := _find_files(profile):
+        with _locked(files, wait=True):
+            settle(files)
+
+
+class _Files(NamedTuple):
+    ca: PemSource
+    certificate: Path
+    private_key: Path
+
+
+def _find_files(profile: Profile) -> _Files | None:
+    """The files that a renewal replaces; None if the profile has PEM text in their place."""
+    if isinstance(profile.certificate, Path) and isinstance(profile.private_key, Path):
+        return _Files(profile.ca, profile.certificate, profile.private_key)
+    return None
+
+
+@contextmanager
+def _locked(files: _Files, *, wait: bool) -> Iterator[bool]:
+    """Locks the certificate's folder; yields False if another process has. Raises OSError if it is read-only."""
+    folders = [path.resolve().parent for path in (files.certificate, files.private_key)]
+    for folder in folders:
+        if not os.access(folder, os.W_OK):
+            raise PermissionError(errno.EACCES, "the folder is read-only", str(folder))
+    # A lock on the folder itself leaves no file behind.
+    descriptor = os.open(folders[0], os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+        except BlockingIOError:
+            yield False
+        else:
+            try:
+                yield True
+            finally:
+                # Closing is not enough: a process that was forked meanwhile has the same descriptor.
+                fcntl.flock(descriptor, fcntl.LOCK_UN)
+    finally:
+        os.close(descriptor)
+
+
+def _ask(profile: Profile, request: bytes, ca: bytes, certificate: bytes, private_key: bytes) -> bytes:
+    """Returns the new certificate (PEM) from the first node that can sign."""
+    answers = []
+    for node, address in profile.endpoints.items():
+        timeout = profile.attempt_timeout_s
+        try:
+            seen = node_certificate(
+                address, ca, profile.certificate, profile.private_key, timeout, profile.proxy
+            ).encode()
+            credentials = grpc.ssl_channel_credentials(seen, private_key, certificate)
+            with CALLS, grpc.secure_channel(address, credentials, options(profile.proxy)) as channel:
+                stub = enrol_pb2_grpc.EnrolServiceStub(channel)
+                response = stub.RenewCertificate(pb.RenewCertificateRequest(csr=request), timeout=timeout)
+                return ssl.DER_cert_to_PEM_cert(response.certificate).encode()
+        except NotANode as error:
+            answers.append(str(error))
+        except grpc.RpcError as error:
+            answers.append(f"{node}: {_refusal(error)}")
+    raise Unavailable(f"no node renewed the certificate: {'; '.join(answers)}")
+
+
+def _refusal(failed: Any) -> str:
+    """Why a node did not renew the certificate. Raises PermissionDenied, on which all nodes agree."""
+    error: QkmsError = error_of(failed.code(), failed.details(), failed.trailing_metadata() or ())
+    if isinstance(error, PermissionDenied):
+        raise error
+    if error.reason == "NOT_A_MEMBER":
+        return "its release renews only certificates of nodes"
+    return error.message

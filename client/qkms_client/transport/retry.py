@@ -1,0 +1,73 @@
+"""Decides after a failed attempt whether to retry, and whether it may have taken effect.
+
+Pure. The governing rule: a mutation is never reported as failed while it may have
+been applied, and never repeated with another request_id.
+"""
+
+from enum import Enum
+
+from qkms_client import errors as e
+from qkms_client.transport.status import NotSent
+
+
+class Verdict(Enum):
+    """The meaning of one failed attempt."""
+
+    REFUSED = "refused"
+    """A definite refusal, which is the result of the call."""
+    NOT_APPLIED = "not applied"
+    """No effect; another attempt may succeed, perhaps at another node."""
+    UNKNOWN = "unknown"
+    """A mutation may have taken effect; only repeating it with its request_id can tell."""
+
+
+# Retryable and definitely without effect: raised before anything was proposed.
+_NOT_APPLIED: tuple[type[e.QkmsError], ...] = (
+    NotSent,
+    e.NoQuorum,
+    e.NotCommitted,
+    e.NotFounded,
+    e.RootNotReady,
+    e.Sealed,
+    e.TooStale,
+    e.RevisionNotReached,
+    e.Overloaded,
+    e.BatchFull,
+    e.RateLimited,
+    e.AuditUnavailable,
+)
+
+# Refusals from outside the leader's ledger. Only the ledger checks first whether it has already applied the
+# request_id, so these say nothing about an earlier attempt of the same call.
+_BLIND: tuple[type[e.QkmsError], ...] = (e.PermissionDenied, e.InternalError, e.AuditKeyUnknown, e.LedgerFull)
+
+
+def verdict(error: e.QkmsError) -> Verdict:
+    """Classifies the error of one attempt."""
+    if isinstance(error, _NOT_APPLIED):
+        return Verdict.NOT_APPLIED
+    if isinstance(error, e.Retryable):
+        return Verdict.UNKNOWN
+    return Verdict.REFUSED
+
+
+def settles(error: e.QkmsError) -> bool:
+    """Whether a refusal also settles an earlier attempt whose outcome was unknown.
+
+    The ledger replays the answer to a repeated request before it checks any
+    precondition. So a refusal proves that the earlier attempt had no effect.
+    """
+    return not isinstance(error, _BLIND) and type(error) is not e.QkmsError
+
+
+def ended_unknown(request_id: str, method: str, last: e.QkmsError) -> e.OutcomeUnknown:
+    """Creates the error for a mutation with an unknown outcome."""
+    error = e.OutcomeUnknown(
+        f"{method} may or may not have taken effect; the last attempt ended with {last}. "
+        f"Repeat it with request_id {request_id}",
+        metadata={**last.metadata, "request_id": request_id},
+        retry_after=last.retry_after,
+    )
+    error.request_id = request_id
+    error.endpoint = last.endpoint
+    return error

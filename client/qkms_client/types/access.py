@@ -1,0 +1,264 @@
+"""Records of PolicyService and AuditService: frozen, without secrets."""
+
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from enum import Enum
+
+from qkms_client.codec.arguments import checked_calls
+from qkms_client.types import Header
+from qkms_client.types.enums import Grade
+
+
+@checked_calls
+@dataclass(frozen=True)
+class RateLimit:
+    """A token bucket per principal, rule and node: up to `burst` calls at once, `per_minute` on average."""
+
+    per_minute: int
+    burst: int
+
+
+@checked_calls
+@dataclass(frozen=True)
+class Rule:
+    """A rule of a policy. Patterns support `*`. The last three fields are conditions, and only valid if `allow` is
+    true. `keys` holds key ids, without `keys/`, and must not be empty.
+    """
+
+    actions: tuple[str, ...]
+    keys: tuple[str, ...] = ("*",)
+    allow: bool = True
+    context_keys: tuple[str, ...] = ()
+    grades: tuple[Grade, ...] = ()
+    rate_limit: RateLimit | None = None
+
+
+@dataclass(frozen=True)
+class Policy:
+    """A named list of rules. Roles assign it to principals."""
+
+    name: str
+    description: str
+    rules: tuple[Rule, ...]
+    create_time: datetime | None
+    update_time: datetime | None
+    etag: str
+    revision: int
+    replayed: bool = field(default=False, compare=False)
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def policy_id(self) -> str:
+        """The name without its collection."""
+        return self.name.removeprefix("policies/")
+
+
+@dataclass(frozen=True)
+class AccessRole:
+    """Assigns policies to all principals that match the patterns in `principals`."""
+
+    name: str
+    description: str
+    principals: tuple[str, ...]
+    policies: tuple[str, ...]
+    create_time: datetime | None
+    update_time: datetime | None
+    etag: str
+    revision: int
+    replayed: bool = field(default=False, compare=False)
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def role_id(self) -> str:
+        """The name without its collection."""
+        return self.name.removeprefix("roles/")
+
+
+@dataclass(frozen=True)
+class Tenant:
+    """Quotas on the keys whose ids start with `{tenant_id}.`; 0: unlimited.
+
+    `keys`, `versions` and `sessions` are the current numbers. They are missing in the answer to a change.
+    """
+
+    name: str
+    description: str
+    principals: tuple[str, ...]
+    max_keys: int
+    max_versions: int
+    max_sessions: int
+    keys: int
+    versions: int
+    sessions: int
+    create_time: datetime | None
+    update_time: datetime | None
+    etag: str
+    revision: int
+    replayed: bool = field(default=False, compare=False)
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def tenant_id(self) -> str:
+        """The name without its collection."""
+        return self.name.removeprefix("tenants/")
+
+
+@dataclass(frozen=True)
+class Grant:
+    """A right that `grantor` lends to `grantee` until `expire_time`."""
+
+    name: str
+    grantor: str
+    grantee: str
+    actions: tuple[str, ...]
+    keys: tuple[str, ...]
+    context_keys: tuple[str, ...]
+    create_time: datetime | None
+    expire_time: datetime | None
+    revision: int
+    replayed: bool = field(default=False, compare=False)
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+
+@dataclass(frozen=True)
+class AccessToken:
+    """An access token, without its secret. `issuer`: who created it.
+
+    `ttl`: the most that a renewal grants; zero if a node of 0.1.0 responded. `max_expire_time`: no renewal goes
+    beyond it; None for a periodic token. `ca`: SHA-256 of the CA certificate with which a login token ends.
+    """
+
+    name: str
+    principal: str
+    issuer: str
+    create_time: datetime | None
+    expire_time: datetime | None
+    revision: int
+    replayed: bool = field(default=False, compare=False)
+    header: Header | None = field(default=None, compare=False, repr=False)
+    ttl: timedelta = timedelta(0)
+    max_expire_time: datetime | None = None
+    ca: str = ""
+
+
+@dataclass(frozen=True)
+class ConsideredRule:
+    """A rule or grant that names the principal. `mismatch`: why it does not apply."""
+
+    rule: str
+    allow: bool
+    matches: bool
+    mismatch: str
+
+
+@dataclass(frozen=True)
+class Explanation:
+    """The rule that decides a call, and the reason. An empty `rule` means that none matches the call."""
+
+    allowed: bool
+    rule: str
+    reason: str
+    rate_limited_by: tuple[str, ...]
+    considered: tuple[ConsideredRule, ...]
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+
+class AuditChain(Enum):
+    """MUTATIONS: the changes of the ledger, equal at every node. CALLS: the calls to the answering node."""
+
+    MUTATIONS = 1
+    CALLS = 2
+
+
+@dataclass(frozen=True)
+class AuditDecision:
+    """The decision on one action of a call."""
+
+    action: str
+    key: str
+    allowed: bool
+    rule: str
+
+
+@dataclass(frozen=True)
+class AuditRecord:
+    """An audit record. `line`: the exact text in the chain. `damage`: what is wrong with it, and where; empty:
+    nothing.
+
+    `count`: the number of similar refused calls that the record summarizes; 0: it records a single call.
+    `encrypted`, `decrypted`: uses of a leased key since the caller's last report, by its own account.
+    `listener`, `credential` (`tokens/ID` or `accessKeys/ID`; empty for a certificate) and `tls_group` say how a
+    call arrived. `subject`: the principal of the token that it created. Records of 0.1.0 lack these four.
+    """
+
+    number: int
+    time: datetime | None
+    principal: str
+    method: str
+    resource: str
+    code: str
+    request_id: str
+    revision: int
+    decisions: tuple[AuditDecision, ...]
+    context_keys: tuple[str, ...]
+    line: bytes = field(repr=False)
+    damage: str = ""
+    count: int = 0
+    encrypted: int = 0
+    decrypted: int = 0
+    listener: str = ""
+    credential: str = ""
+    tls_group: str = ""
+    subject: str = ""
+
+
+@dataclass(frozen=True)
+class AuditVerdict:
+    """The result of verifying one chain. `broken_record`: the first invalid record; `problem`: what is wrong with
+    it.
+    """
+
+    chain: str
+    intact: bool
+    records: int
+    anchors: int
+    broken_record: int
+    problem: str
+    first_record: int = 0
+    """Number of the first record of an export; 0: unknown."""
+
+
+@dataclass(frozen=True)
+class AuditKey:
+    """The public halves of a node's audit key, in the protocol's encoding."""
+
+    key_id: str
+    node_id: str
+    ed25519_public_key: bytes
+    mldsa65_public_key: bytes
+    register_time: datetime | None
+
+
+@dataclass(frozen=True)
+class AuditAnchor:
+    """The signed head of a node's call log. `time` is set if it is anchored in the ledger."""
+
+    node_id: str
+    key_id: str
+    length: int
+    head: bytes
+    ed25519_signature: bytes
+    mldsa65_signature: bytes
+    time: datetime | None
+    revision: int
+
+
+@dataclass(frozen=True)
+class AuditHeads:
+    """The heads of both chains at one node. `failure`: why it cannot write its audit log."""
+
+    node_id: str
+    mutations_length: int
+    mutations_head: bytes
+    calls: AuditAnchor
+    failure: str

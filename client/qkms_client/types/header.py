@@ -1,0 +1,19 @@
+"""The header of an answer: the state that it was read from."""
+
+from dataclasses import dataclass
+from datetime import timedelta
+
+from qkms_client.types.enums import Level
+
+
+@dataclass(frozen=True)
+class Header:
+    """The state that an answer was read from. `staleness`: upper bound of its age; None: unknown."""
+
+    revision: int
+    term: int
+    leader_known: bool
+    staleness: timedelta | None
+    consistency: Level
+    node_id: str
+    leader_id: str

@@ -1,0 +1,90 @@
+"""Assembles a node, starts its parts in order, and shuts them down.
+
+Start: audit files, replica (binds its listener, loads journal and snapshot), listeners, background loops.
+Shutdown is the reverse: health reports NOT_SERVING, calls in progress finish, the loops end, the replica stops,
+and secrets are wiped.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+import structlog
+
+from qkms_node.assembly.background import Background
+from qkms_node.assembly.foundation import Foundation
+from qkms_node.assembly.health import Health
+from qkms_node.assembly.listeners import Listeners
+from qkms_node.config.node import Config
+from qkms_node.consensus.model.replica import Replica, StateMachine
+from qkms_node.service.qkd.links import Links
+
+log = structlog.get_logger(__name__)
+
+ROOT_PERIOD_S = 0.5
+
+# Cancel again after this time: a library may lose a cancellation, as asyncio.wait_for does in Python 3.11.
+CANCEL_AGAIN_S = 0.2
+
+
+class Node:
+    """A complete node, built around a replica and links that the caller creates."""
+
+    def __init__(self, config: Config, make_replica: Callable[[StateMachine], Replica], links: Links) -> None:
+        self._config = config
+        self.base = Foundation(config, make_replica, links)
+        self._background = Background(self.base)
+        self._health = Health(self.base, self._background)
+        self._listeners = Listeners(self.base, self._background, self._health.service)
+        self.listeners = self._listeners.own
+        """The listeners that `frontends.listener` serves, by name."""
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def start(self) -> None:
+        """Returns when every listener is bound and the node accepts calls."""
+        self.base.spool.start()
+        self.base.calls.start()
+        await self.base.replica.start()
+        await self._listeners.start()
+        loops = self._background.loops() | {"health": self._health.run(), "rejoining": self.base.rejoining.run()}
+        self._tasks = [asyncio.create_task(loop, name=name) for name, loop in loops.items()]
+        log.info("node.ready", node=self._config.node.id, rpc=self._config.rpc.listen)
+
+    async def wait_root(self) -> None:
+        """Returns when this node holds an active root."""
+        while not await self.base.store.wait_for(self.base.holds_root, ROOT_PERIOD_S):
+            pass
+
+    async def wait_failed(self) -> str:
+        """Returns the reason when a part of the node has failed, so that the node must stop."""
+        fatal = asyncio.create_task(self.base.replica.wait_fatal(), name="replica")
+        done, _ = await asyncio.wait([fatal, *self._tasks], return_when=asyncio.FIRST_COMPLETED)
+        fatal.cancel()
+        failed = done.pop()
+        if failed is fatal:
+            return f"replica: {fatal.result()}"
+        # Report only the type: the text of an unexpected exception might hold a secret.
+        error = failed.exception()
+        return f"{failed.get_name()}: {type(error).__name__}" if error else f"{failed.get_name()} ended"
+
+    async def stop(self) -> None:
+        """Drains and stops everything, within rpc.drain_ms and a few seconds."""
+        log.info("node.stopping", node=self._config.node.id)
+        self._health.service.stop()
+        await self._listeners.stop(self._config.rpc.drain_ms / 1000)
+        await self._end_loops()
+        await self.base.links.close()
+        await self.base.replica.stop()
+        await self._listeners.stop_monitoring()
+        self.base.close()
+        log.info("node.stopped", node=self._config.node.id)
+
+    async def _end_loops(self) -> None:
+        """Cancels the background loops until all have ended."""
+        running = set(self._tasks)
+        while running:
+            for task in running:
+                task.cancel()
+            ended, running = await asyncio.wait(running, timeout=CANCEL_AGAIN_S)
+            for task in ended:
+                if not task.cancelled() and task.exception() is not None:
+                    log.warning("node.loop_failed", loop=task.get_name(), kind=type(task.exception()).__name__)

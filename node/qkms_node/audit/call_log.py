@@ -1,0 +1,228 @@
+"""Audit log of calls: one record for each call to this node, durable before the call is answered.
+
+Records wait in a queue. One thread writes all waiting records and syncs the file once, so that many calls share
+one fsync; a quick disk is written at once (`_at_once`). While the file cannot be written, `failure` says
+why, and the thread retries every second. With `refuse`, calls are then refused with AUDIT_UNAVAILABLE. Otherwise
+they are served, their records are lost, and the next record written says how many.
+
+Repeated refusals of one caller are counted instead of recorded one by one (`refusals`).
+"""
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+import structlog
+
+from qkms.audit import AuditBroken, append
+from qkms_node.audit.chain_files import ChainFiles
+from qkms_node.audit.refusals import Refusals
+from qkms_node.errors import QkmsError
+
+log = structlog.get_logger(__name__)
+
+PROBE_S = 1.0
+MAX_WAITING = 20_000
+QUICK_S = 0.0005
+"""Up to this time for its last sync, a disk is quick; for many records, up to MAX_QUICK times as long."""
+MAX_QUICK, RECORDS_PER_QUICK = 4, 8
+
+Record = Mapping[str, Any]
+
+
+class CallLog:
+    """Queues call records and writes them on a thread."""
+
+    def __init__(
+        self, files: ChainFiles, refuse: bool, now_ms: Callable[[], int], loop: asyncio.AbstractEventLoop
+    ) -> None:
+        self._files = files
+        self._refuse = refuse
+        self._now_ms = now_ms
+        self._loop = loop
+        self._waiting: list[Record] = []
+        self._waiters: list[asyncio.Future[None]] = []
+        self._refusals = Refusals()
+        self._wake = threading.Condition()
+        self._closing = False
+        self._disk = threading.Lock()  # held while writing
+        self._sync_s = 0.0
+        self._told_lost = 0
+        self.lost = 0
+        """Number of records lost since the start, because they could not be written."""
+        self.failure = ""
+        """Why records cannot be written; empty if they can."""
+        self.head = files.head
+        """Head of the chain on disk."""
+        self._thread = threading.Thread(target=self._run, name="qkms-audit", daemon=True)
+
+    def start(self) -> None:
+        """Opens the file and starts the thread."""
+        self._try_open()
+        self._thread.start()
+
+    def close(self) -> None:
+        """Writes the waiting records, ends the thread and closes the file."""
+        with self._wake:
+            self._closing = True
+            self._wake.notify()
+        if self._thread.is_alive():
+            self._thread.join()
+        self._files.close()
+
+    def require(self) -> None:
+        """Raises QkmsError AUDIT_UNAVAILABLE while calls must be refused."""
+        if self._refuse and self.failure:
+            raise unavailable(self.failure)
+
+    def write(self, records: Sequence[Record], *, wait: bool = True) -> "asyncio.Future[None] | None":
+        """Queues records. Returns a future that is done once they are durable, or None if nobody has to wait.
+
+        The future fails with QkmsError AUDIT_UNAVAILABLE. Without `wait`, any thread may call this.
+        """
+        wait = wait and self._refuse
+        with self._wake:
+            self._tell_refusals()
+            records = [record for record in records if not self._refusals.counts(record)]
+        if not records or (wait and self._at_once(records)):
+            return None
+        written = self._loop.create_future() if wait else None
+        with self._wake:
+            if written is not None and self._closing:
+                written.set_exception(unavailable("the node is stopping"))
+            elif written is None and len(self._waiting) >= MAX_WAITING:
+                self.lost += len(records)
+            else:
+                self._waiting += records
+                self._waiters += [written] if written is not None else []
+                self._wake.notify()
+        return written
+
+    def _at_once(self, records: Sequence[Record]) -> bool:
+        """Writes records on the event loop if nothing else is to be written and the disk is quick.
+
+        The other thread would contend with the loop for the GIL, which takes longer than the sync of such a disk.
+        """
+        quick_s = QUICK_S * min(MAX_QUICK, 1 + len(records) / RECORDS_PER_QUICK)
+        if self._sync_s > quick_s or self._waiting or self._closing or self.failure:
+            return False
+        if not self._disk.acquire(blocking=False):
+            return False
+        try:
+            self._append(records)
+        except OSError as error:
+            self._fail(f"{error.strerror or error}")  # the thread tries again, and tells whether it worked
+            return False
+        except (TypeError, ValueError):
+            return False  # the thread reports it
+        finally:
+            self._disk.release()
+        return True
+
+    def _tell_refusals(self, at_once: bool = False) -> None:
+        """Queues the counts of refused calls, once their period has ended."""
+        self._waiting += self._refusals.due(self._now_ms(), at_once)
+
+    def _run(self) -> None:
+        while True:
+            with self._wake:
+                while not self._waiting and not self._closing:
+                    if not self._wake.wait(PROBE_S) and self.failure:
+                        break
+                    self._tell_refusals()
+                self._tell_refusals(at_once=self._closing)
+                # While nothing waits any more, `_at_once` must not write a later record before these.
+                self._disk.acquire()
+                batch, self._waiting = self._waiting, []
+                waiters, self._waiters = self._waiters, []
+                closing = self._closing
+            try:
+                if batch or (self.failure and not closing):
+                    self._write(batch, waiters)
+            finally:
+                self._disk.release()
+            if closing and not batch:
+                return
+
+    def _write(self, batch: list[Record], waiters: "list[asyncio.Future[None]]") -> None:
+        recovering = bool(self.failure)
+        if not recovering or self._try_open():
+            records = list(batch)
+            if recovering:
+                lost = self.lost - self._told_lost
+                records.insert(0, {"time_ms": self._now_ms(), "method": "audit/resumed", "lost": lost})
+            try:
+                self._append(records)
+            except OSError as error:
+                self._fail(f"{error.strerror or error}")
+            except (TypeError, ValueError) as error:
+                # A bug in the program. The thread must survive it, or calls would wait forever.
+                self._fail(f"a record cannot be encoded: {type(error).__name__}")
+            else:
+                if recovering:
+                    log.warning("audit.resumed", lost=self.lost - self._told_lost)
+                    self._told_lost = self.lost
+                self.failure = ""
+        self.lost += len(batch) if self.failure else 0
+        if waiters and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(_resolve, waiters, self.failure)
+
+    def _append(self, records: Sequence[Record]) -> None:
+        lines, head = [], self._files.head
+        for fields in records:
+            line, head = append(head, _encode(fields))
+            lines.append(line)
+        begun = time.perf_counter()
+        self._files.write(lines, head)
+        self._sync_s = time.perf_counter() - begun
+        self.head = head
+
+    def _try_open(self) -> bool:
+        if self._files.is_open:
+            return True
+        try:
+            self._files.open()
+        except OSError as error:
+            self._fail(f"{error.strerror or error}")
+        except AuditBroken as broken:
+            self._fail(f"{broken}; move the audit folder aside to start a new chain, and keep it")
+        else:
+            self.head = self._files.head
+            return True
+        return False
+
+    def _fail(self, why: str) -> None:
+        if why != self.failure:
+            log.error("audit.failed", reason=why)
+        self.failure = why
+
+
+def _encode(record: Record) -> Record | bytes:
+    """Encodes a record ten times faster than `append` does, unless it has text that must be escaped to ASCII."""
+    try:
+        encoded = msgspec.json.encode(record)
+    except UnicodeEncodeError:
+        return record
+    return encoded[1:] if encoded.isascii() else record
+
+
+def unavailable(why: str) -> QkmsError:
+    """The refusal of a call whose record cannot be written."""
+    return QkmsError(
+        "AUDIT_UNAVAILABLE",
+        f"this node cannot write its audit log ({why}) and refuses calls until it can; use another node",
+        retry_after_s=PROBE_S,
+    )
+
+
+def _resolve(waiting: "list[asyncio.Future[None]]", failure: str) -> None:
+    for written in waiting:
+        if written.done():  # its call was cancelled
+            continue
+        if failure:
+            written.set_exception(unavailable(failure))
+        else:
+            written.set_result(None)

@@ -1,0 +1,1 @@
+"""The `qkms-node` command line: one module for each command."""

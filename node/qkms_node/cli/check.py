@@ -1,0 +1,200 @@
+"""Implements `qkms-node check`: compares a valid configuration with the files, names and ports it refers to.
+
+Errors would stop the node or cut it off from the others. Warnings may be intended, or hold for this machine only.
+"""
+
+import errno
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from cryptography import x509
+
+from qkms.addresses import split_address
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.lock import FolderInUse, held_folder
+from qkms.fs.pem import read_pem
+from qkms.fs.secret_files import exposure
+from qkms.pki.leaf import host_names
+from qkms.pki.pem_pair import PairInvalid, check_pair
+from qkms.tls import TlsError, TlsFilesError
+from qkms_node.access.rule_warnings import check_configured
+from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
+from qkms_node.config.listeners import ListenerSettings, list_listeners, list_own_listeners
+from qkms_node.config.node import Config
+from qkms_node.consensus.net.identity import PeerRefused, node_id
+from qkms_node.errors import QkmsError
+from qkms_node.frontends.xks.credentials import Credentials
+from qkms_node.pki import tls_files
+from qkms_node.pki.ca import CaUnusable, SigningCa
+from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
+from qkms_node.service.root_store.seals.seal import SealError
+from qkms_node.telemetry.files import earliest_expiry
+
+SOON = timedelta(days=7)
+
+
+def errors(config: Config) -> Iterator[str]:
+    """Yields each problem that would stop this node or cut it off; begins with the field."""
+    yield from _certificate_errors(config)
+    if config.ca is not None:
+        try:
+            SigningCa(config.tls.ca, config.ca.key_file, config.ca.passphrase_file, timedelta())
+        except CaUnusable as error:
+            yield str(error)
+    seal = config.seal
+    if seal.mode == "keyfile" and seal.key_file is not None and seal.key_file.exists():
+        try:
+            KeyFileSeal(seal.key_file, config.cluster.id, config.node.id).wipe()
+        except (SealError, OSError) as error:
+            yield f"seal.key_file: {error}"
+    if seal.secret_file is not None and not seal.secret_file.is_file():
+        yield "seal.secret_file: the file does not exist"
+    for kme in config.qkd.sources if config.qkd is not None else ():
+        if kme.folder is not None and not kme.folder.is_dir():
+            yield f"qkd.folder: {kme.folder} is not a folder"
+        yield from _pair_errors("qkd", kme.certificate, kme.private_key)
+    yield from find_kme_errors(config)
+    for listener in list_own_listeners(config).values():
+        yield from _listener_errors(config, listener)
+    if config.integrations.xks is not None:
+        try:
+            Credentials(config.integrations.xks.credentials_file)
+        except QkmsError as error:
+            yield f"integrations.xks.credentials_file: {error.message}"
+
+
+def warnings(config: Config) -> Iterator[str]:
+    """Yields each possible problem; begins with the field. Call it only if there are no errors."""
+    leaf = x509.load_pem_x509_certificate(read_pem(config.tls.certificate))
+    left = leaf.not_valid_after_utc - datetime.now(UTC)
+    if left < SOON and config.ca is None:
+        yield (
+            f"tls.certificate: expires on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC; a running node renews it "
+            "at a node with [ca]"
+        )
+    host, _ = split_address(config.me.rpc_address)
+    try:
+        names = set(leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+    except UNREADABLE:
+        names = set()
+    if not names & {*host_names([host])}:
+        yield (
+            f"tls.certificate: does not name {host}, the host of this member's rpc_address, so clients refuse it; "
+            "issue one with this name"
+        )
+    if not config.access.admin:
+        yield (
+            "access.admin: is empty, so nobody can manage access unless a policy in the ledger allows it; name an "
+            "operator's principal"
+        )
+    if exposed := exposure(config.tls.private_key):
+        yield f"tls.private_key: {config.tls.private_key}: {exposed}"
+    archive = config.audit.archive_dir
+    if archive is not None and not (archive.is_dir() and os.access(archive, os.W_OK | os.X_OK)):
+        yield f"audit.archive_dir: {archive} is no folder that this user can write; create it, or mount its disk"
+    yield from check_configured(config.access.rules, config.access.admin)
+    yield from find_kme_warnings(config)
+    with suppress(QkmsError):  # `errors` reports it
+        if config.integrations.xks is not None and not Credentials(config.integrations.xks.credentials_file):
+            yield "integrations.xks.credentials_file: has no credentials, so every request of AWS is refused"
+    for listener in list_own_listeners(config).values():
+        yield from _listener_warnings(config, listener)
+    yield from _port_warnings(config)
+
+
+def _certificate_errors(config: Config) -> Iterator[str]:
+    tls = config.tls
+    try:
+        pem = tls_files.read(tls)
+        tls_files.shake_hands(tls.ca, tls.certificate, tls.private_key)
+    except tls_files.TlsFilesInvalid as error:
+        yield f"tls: {error}"
+        return
+    except (TlsError, TlsFilesError) as error:
+        yield f"tls.certificate: other nodes would refuse {tls.certificate} under {tls.ca}: {error}"
+        return
+    try:
+        names = x509.load_pem_x509_certificate(pem.certificate).extensions
+        uris = names.get_extension_for_class(x509.SubjectAlternativeName).value
+        found = node_id(uris.get_values_for_type(x509.UniformResourceIdentifier), tls.trust_domain)
+    except UNREADABLE:
+        yield f"tls.certificate: {tls.certificate} has no subject alternative names"
+    except PeerRefused as error:
+        yield f"tls.certificate: {tls.certificate}: {error}"
+    else:
+        if found != config.node.id:
+            yield f"tls.certificate: {tls.certificate} belongs to {found}, but node.id is {config.node.id}"
+
+
+def _listener_errors(config: Config, listener: ListenerSettings) -> Iterator[str]:
+    tls = listener.tls
+    if tls is None or tls.paths == (config.tls.ca, config.tls.certificate, config.tls.private_key):
+        return
+    if problems := list(_pair_errors(listener.section, tls.certificate, tls.private_key)):
+        yield from problems
+    elif tls.external is not None and not tls.ca.exists():
+        yield f"{listener.section}.client_ca: {tls.ca} does not exist, so no client certificate is accepted"
+    else:
+        try:
+            tls.build_context()
+        except TlsFilesError as error:
+            yield f"{listener.section}: {error}"
+
+
+def _listener_warnings(config: Config, listener: ListenerSettings) -> Iterator[str]:
+    tls = listener.tls
+    if tls is None:
+        return
+    if tls.trusts_nobody:
+        yield f"{listener.section}.client_ca: {tls.ca} has no PEM certificate, so none is accepted"
+    if tls.certificate != config.tls.certificate:
+        end = earliest_expiry(tls.certificate)
+        if end is not None and end - datetime.now(UTC) < SOON:
+            yield f"{listener.section}.certificate: expires on {end:%Y-%m-%d %H:%M} UTC; replace the file"
+        if exposed := exposure(tls.private_key):
+            yield f"{listener.section}.private_key: {tls.private_key}: {exposed}"
+
+
+def _pair_errors(where: str, certificate: Path | None, private_key: Path | None) -> Iterator[str]:
+    if certificate is None or private_key is None:
+        return
+    try:
+        check_pair(certificate.read_bytes(), private_key.read_bytes())
+    except PairInvalid as error:
+        file = certificate if error.field == "certificate" else private_key
+        yield f"{where}.{error.field}: {file} {error.problem}"
+    except OSError as error:
+        yield f"{where}: {error.filename}: cannot be read: {error.strerror}"
+
+
+def _port_warnings(config: Config) -> Iterator[str]:
+    if _is_running(config.node.data_dir):
+        return
+    for field, listen in list_listeners(config):
+        host, _, port = listen.rpartition(":")
+        try:
+            _bind(host.strip("[]"), int(port))
+        except OSError as error:
+            advice = "; stop the other process" if error.errno == errno.EADDRINUSE else ""
+            yield f"{field}: cannot listen at {listen} here: {error.strerror}{advice}"
+
+
+def _is_running(data_dir: Path) -> bool:
+    if not data_dir.is_dir():
+        return False
+    try:
+        with held_folder(data_dir):
+            return False
+    except (FolderInUse, OSError):
+        return True
+
+
+def _bind(host: str, port: int) -> None:
+    family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+    with socket.socket(family, kind, protocol) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        probe.bind(address)

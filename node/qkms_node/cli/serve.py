@@ -1,0 +1,84 @@
+"""Implements `qkms-node serve`: runs a node until it is asked to stop."""
+
+import asyncio
+import gc
+import logging
+import signal
+import sys
+from collections.abc import Coroutine
+from pathlib import Path
+from typing import Any
+
+import structlog
+
+from qkms.cli.systemd import notify
+from qkms.fs.lock import held_folder
+from qkms_node.assembly.node import Node
+from qkms_node.assembly.wiring import make_links, replica_maker
+from qkms_node.cli.reload import reload
+from qkms_node.config.node import Config
+from qkms_node.frontends.descriptors import raise_limit
+from qkms_node.memory_protection import protect_memory
+from qkms_node.pki.tls_files import settle
+
+
+def serve(config: Config, path: Path) -> None:
+    """Returns when the node has stopped on request; exits with 1 if it failed. `path`: the file of `config`."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there is something to reload
+    protect_memory()
+    raise_limit()
+    _log_as_json(config)
+    # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
+    with held_folder(config.node.data_dir):
+        _run(_serve(config, path))
+
+
+async def _serve(config: Config, path: Path) -> None:
+    settle(config.tls)
+    links = make_links(config)
+    node = Node(config, replica_maker(config, links), links)
+    stop = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop.set)
+    loop.add_signal_handler(signal.SIGHUP, loop.run_in_executor, None, reload, config, path)
+    await node.start()
+    notify("READY=1")
+    gc.freeze()  # exempts loaded objects from full collections, which would block every thread
+    # Calls in progress are thousands of short-lived objects; by default, each would be traversed many times.
+    gc.set_threshold(25_000, 2, 50)
+    failed = asyncio.create_task(node.wait_failed())
+    asked = asyncio.create_task(stop.wait())
+    await asyncio.wait([failed, asked], return_when=asyncio.FIRST_COMPLETED)
+    reason = failed.result() if failed.done() else None
+    failed.cancel()
+    notify("STOPPING=1")
+    await node.stop()
+    if reason is not None:
+        structlog.get_logger(__name__).critical("node.failed", reason=reason)
+        sys.exit(1)
+
+
+def _run(main: Coroutine[Any, Any, None]) -> None:
+    try:
+        import uvloop
+    except ImportError:  # uvloop is not available on every platform
+        asyncio.run(main)
+    else:
+        uvloop.run(main)
+
+
+def _log_as_json(config: Config) -> None:
+    level = getattr(logging, config.log.level.upper())
+    structlog.configure(
+        processors=[
+            structlog.contextvars.merge_contextvars,
+            structlog.processors.add_log_level,
+            structlog.processors.TimeStamper(fmt="iso", utc=True),
+            structlog.processors.JSONRenderer(),
+        ],
+        wrapper_class=structlog.make_filtering_bound_logger(level),
+        logger_factory=structlog.WriteLoggerFactory(file=sys.stderr),
+        cache_logger_on_first_use=True,
+    )
+    logging.basicConfig(level=logging.ERROR, stream=sys.stderr)

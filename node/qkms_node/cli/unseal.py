@@ -1,0 +1,84 @@
+"""Implements `qkms-node unseal`: sends the secret to the node running on this machine, over its gRPC listener.
+
+It calls with the node's own certificate, which may unseal that node and do nothing else. The secret is typed
+without an echo, or read from a descriptor or file; it is never an argument or in the environment.
+"""
+
+import getpass
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+from qkms.cli.arguments import STREAM
+from qkms.errors import InvalidInput
+from qkms.fs.passphrases import MAX_SEAL_INPUT_BYTES, describe_pitfall, list_unseal_attempts
+from qkms.fs.pem import read_pem
+from qkms.fs.redaction import describe_secret_file
+from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
+from qkms.v1 import cluster_pb2 as pb
+from qkms.v1 import cluster_pb2_grpc
+from qkms_node.config.node import Config
+from qkms_node.service.root_store.roots import FILE_NAME
+
+TIMEOUT_S = 60.0
+
+
+class UnsealFailed(Exception):
+    """The node stays sealed; the message says why."""
+
+
+def unseal(config: Config, secret_file: str | Path | None, secret_fd: int | None) -> str:
+    """Unseals the running node; returns the result as a message. Raises UnsealFailed."""
+    tls = config.tls
+    address = config.me.rpc_address
+    try:
+        node = node_certificate(address, read_pem(tls.ca), tls.certificate, tls.private_key, TIMEOUT_S)
+    except NotANode as error:
+        raise UnsealFailed(f"{config.node.id}: {error}") from None
+    credentials = grpc.ssl_channel_credentials(node.encode(), read_pem(tls.private_key), read_pem(tls.certificate))
+    attempts = _list_attempts(config, _read_secret(config, secret_file, secret_fd))
+    with grpc.secure_channel(address, credentials, DIRECT) as channel:
+        stub = cluster_pb2_grpc.ClusterServiceStub(channel)
+        for secret in attempts:
+            try:
+                response = stub.Unseal(pb.UnsealRequest(secret=secret), timeout=TIMEOUT_S)
+            except grpc.RpcError as error:
+                refusal: Any = error  # also a grpc.Call, which its type does not show
+                if refusal.code() is not grpc.StatusCode.INVALID_ARGUMENT:
+                    break
+            else:
+                return f"{config.node.id}: " + ("unsealed" if response.changed else "was not sealed")
+    raise UnsealFailed(f"{config.node.id} at {address}: {refusal.details() or refusal.code().name}")
+
+
+def _list_attempts(config: Config, content: bytes) -> list[bytes]:
+    if not content.strip(b"\r\n"):
+        return [b""]  # the node uses its configured secret
+    passphrase = config.seal.mode == "passphrase"
+    stored = os.access(config.node.data_dir / FILE_NAME, os.F_OK)
+    if passphrase and not stored and (pitfall := describe_pitfall(content)):
+        print(f"qkms-node: warning: {pitfall}", file=sys.stderr)
+    try:
+        return list_unseal_attempts(content, stored_passphrase=passphrase and stored)
+    except InvalidInput as error:
+        raise UnsealFailed(str(error)) from None
+
+
+def _read_secret(config: Config, secret_file: str | Path | None, secret_fd: int | None) -> bytes:
+    if secret_file is not None and secret_file != STREAM:
+        try:
+            return Path(secret_file).read_bytes()
+        except OSError as error:
+            raise UnsealFailed(f"--secret-file {describe_secret_file(secret_file)}: {error.strerror}") from None
+    if secret_fd is not None:
+        with os.fdopen(secret_fd, "rb") as file:
+            return file.read(MAX_SEAL_INPUT_BYTES)
+    if config.seal.mode in ("keyfile", "peers"):
+        return b""
+    what = "Passphrase" if config.seal.mode == "passphrase" else "PIN"
+    if sys.stdin.isatty():
+        return getpass.getpass(f"{what}: ").encode()
+    return sys.stdin.buffer.read(MAX_SEAL_INPUT_BYTES)

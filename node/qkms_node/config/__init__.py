@@ -1,0 +1,1 @@
+"""A node's configuration: its sections, and the checks that run before anything starts."""

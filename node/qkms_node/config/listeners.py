@@ -1,0 +1,129 @@
+"""Lists the listeners of a configuration, with the TLS settings of each."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from qkms.fs.pem import read_pem
+from qkms.tls import ClientCertificates, Context, server_context
+from qkms_node.access.identity import ExternalNames
+from qkms_node.config.node import Config
+from qkms_node.config.tls import ListenerTls
+
+IDLE_S = {"crypto": 3_600.0, "vault": 120.0, "xks": 120.0, "kmip": 600.0, "etsi014": 3_600.0, "skip": 3_600.0}
+METRICS_IDLE_S = 120.0
+_CERTIFICATE = re.compile(rb"^-----BEGIN [A-Z0-9 ]*CERTIFICATE", re.MULTILINE)
+_CLIENT_CERTIFICATES: dict[str, ClientCertificates] = {
+    "vault": "optional",  # a token is the other way to authenticate
+    "xks": "none",  # AWS presents a certificate of its own CA if it is asked for one, and signs every request
+}
+
+
+@dataclass(frozen=True)
+class TlsSettings:
+    """The files and options of a listener. `external`: set if `ca` is its own `client_ca`."""
+
+    ca: Path
+    certificate: Path
+    private_key: Path
+    client_certificates: ClientCertificates = "required"
+    alpn: tuple[str, ...] = ()
+    legacy_ciphers: bool = False
+    require_hybrid: bool = False
+    external: ExternalNames | None = None
+    first_common_name: bool = False
+    """Whether a certificate with several common names is accepted as the first."""
+
+    @property
+    def paths(self) -> tuple[Path, ...]:
+        """The files that `build_context` reads."""
+        return self.ca, self.certificate, self.private_key
+
+    @property
+    def trusts_nobody(self) -> bool:
+        """Whether the operator has withdrawn the last CA of a `client_ca`, whatever else is left in the file."""
+        try:
+            return self.external is not None and not _CERTIFICATE.search(read_pem(self.ca))
+        except OSError as error:
+            return isinstance(error, FileNotFoundError)
+
+    def build_context(self) -> Context:
+        """Reads the files. Raises TlsFilesError."""
+        return server_context(
+            [] if self.trusts_nobody else [self.ca],
+            self.certificate,
+            self.private_key,
+            client_certificates=self.client_certificates,
+            alpn=self.alpn,
+            legacy_ciphers=self.legacy_ciphers,
+            require_hybrid=self.require_hybrid,
+            partial_chain=self.external is not None,  # a company's issuing CA is trusted without its root
+        )
+
+
+@dataclass(frozen=True)
+class ListenerSettings:
+    """One listener. `name`: as in `Caller.listener`. `field`: where the configuration has `address`."""
+
+    name: str
+    field: str
+    address: str
+    idle_s: float
+    tls: TlsSettings | None = None
+
+    @property
+    def section(self) -> str:
+        """The section of the configuration, such as `integrations.kmip`."""
+        return self.field.rpartition(".")[0]
+
+
+def list_own_listeners(config: Config) -> dict[str, ListenerSettings]:
+    """Returns by name the listeners that `frontends.listener` serves: all but those of Raft and grpcio."""
+    found = []
+    if (address := config.rpc.crypto_listen) is not None:
+        files = (config.tls.ca, config.tls.certificate, config.tls.private_key)
+        tls = TlsSettings(
+            *files, alpn=("h2",), require_hybrid=config.rpc.crypto_require_hybrid, first_common_name=True
+        )
+        found.append(ListenerSettings("crypto", "rpc.crypto_listen", address, IDLE_S["crypto"], tls))
+    if (metrics := config.metrics) is not None:
+        found.append(ListenerSettings("metrics_local", "metrics.listen", metrics.listen, METRICS_IDLE_S))
+        if metrics.tls_listen is not None:
+            tls = _build_tls(config, "metrics", metrics)
+            found.append(
+                ListenerSettings("metrics", "metrics.tls_listen", metrics.tls_listen, METRICS_IDLE_S, tls)
+            )
+    for where, section in config.listener_sections:
+        name = where.rpartition(".")[2]
+        tls = _build_tls(config, name, section)
+        found.append(ListenerSettings(name, f"{where}.listen", section.listen, IDLE_S[name], tls))
+    return {settings.name: settings for settings in found}
+
+
+def list_listeners(config: Config) -> Iterator[tuple[str, str]]:
+    """Yields the field and the address of each listener."""
+    yield "raft.listen", config.raft.listen
+    yield "rpc.listen", config.rpc.listen
+    if config.enrol is not None:
+        yield "enrol.listen", config.enrol.listen
+    for settings in list_own_listeners(config).values():
+        yield settings.field, settings.address
+
+
+def _build_tls(config: Config, name: str, section: ListenerTls) -> TlsSettings:
+    external, client_certificates = None, _CLIENT_CERTIFICATES.get(name, "required")
+    if section.client_ca is not None:
+        northbound = config.northbound if name in ("etsi014", "skip") else None
+        field = section.client_identity or (northbound.sae_identity if northbound else "cn")
+        external = ExternalNames(section.client_namespace or name, field, section.client_names or ("*",))
+        client_certificates = "required" if client_certificates == "none" else client_certificates
+    return TlsSettings(
+        section.client_ca or config.tls.ca,
+        section.certificate or config.tls.certificate,
+        section.private_key or config.tls.private_key,
+        client_certificates,
+        legacy_ciphers=section.legacy_ciphers,
+        require_hybrid=section.require_hybrid,
+        external=external,
+    )

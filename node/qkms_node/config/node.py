@@ -1,0 +1,190 @@
+"""Loads and validates a node's configuration, a single TOML file, before anything starts.
+
+Every error names its field. Relative paths are relative to the folder of the file, and ~ is a home directory.
+Unknown fields are errors, so that a misspelt limit does not silently keep its default.
+"""
+
+import ipaddress
+import re
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import msgspec
+
+from qkms.fs.paths import configured_path
+from qkms.fs.redaction import redact
+from qkms.fs.text import plain
+from qkms_node.config.fields import ConfigError, Section
+from qkms_node.config.integrations import IntegrationsSection
+from qkms_node.config.qkd import NorthboundSection, QkdSection, RootSection, check_northbound, check_qkd
+from qkms_node.config.sections import (
+    AccessSection,
+    AuditSection,
+    CaSection,
+    ClusterSection,
+    EnrolSection,
+    LimitsSection,
+    LogSection,
+    Member,
+    MetricsSection,
+    NodeSection,
+    RaftSection,
+    RpcSection,
+    SealSection,
+    TlsSection,
+    TracingSection,
+    check_seal,
+)
+from qkms_node.config.tls import ListenerSection, ListenerTls, check_listener_tls
+
+
+class Config(Section, frozen=True):
+    """The complete configuration."""
+
+    node: NodeSection
+    cluster: ClusterSection
+    raft: RaftSection
+    rpc: RpcSection
+    tls: TlsSection
+    seal: SealSection
+    qkd: QkdSection | None = None
+    ca: CaSection | None = None
+    enrol: EnrolSection | None = None
+    root: RootSection = RootSection()
+    access: AccessSection = AccessSection()
+    audit: AuditSection = AuditSection()
+    limits: LimitsSection = LimitsSection()
+    northbound: NorthboundSection | None = None
+    integrations: IntegrationsSection = IntegrationsSection()
+    metrics: MetricsSection | None = None
+    tracing: TracingSection | None = None
+    log: LogSection = LogSection()
+
+    @property
+    def me(self) -> Member:
+        """This node's entry in cluster.members."""
+        return next(m for m in self.cluster.members if m.id == self.node.id)
+
+    @property
+    def listener_sections(self) -> list[tuple[str, ListenerSection]]:
+        """The configured listeners of [northbound] and [integrations], by the names of their sections."""
+        northbound, integrations = self.northbound, self.integrations
+        named = {
+            "northbound.etsi014": northbound.etsi014 if northbound else None,
+            "northbound.skip": northbound.skip if northbound else None,
+            "integrations.vault": integrations.vault,
+            "integrations.xks": integrations.xks,
+            "integrations.kmip": integrations.kmip,
+        }
+        return [(name, section) for name, section in named.items() if section is not None]
+
+
+def load(path: Path) -> Config:
+    """Reads and validates `path`. Raises ConfigError."""
+    try:
+        text = plain(path.read_bytes())
+    except OSError as error:
+        raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        raise ConfigError(f"{path}: is damaged UTF-16 text: {error.reason} at byte {error.start}") from error
+    base = path.resolve().parent
+    try:
+        config = msgspec.toml.decode(text, type=Config, dec_hook=lambda _, value: configured_path(base, value))
+    except msgspec.MsgspecError as error:
+        raise ConfigError(f"{path}: {_field_first(str(error))}") from None
+    except UnicodeDecodeError as error:
+        raise ConfigError(f"{path}: is not UTF-8: {error.reason} at byte {error.start}") from error
+    except RecursionError:
+        raise ConfigError(f"{path}: is nested too deeply") from None
+    except ValueError:  # Python does not parse numbers with more than 4,300 digits
+        raise ConfigError(f"{path}: contains a number with too many digits") from None
+    _check(path, config)
+    return config
+
+
+def _check(path: Path, config: Config) -> None:
+    ids = [m.id for m in config.cluster.members]
+    if len(set(ids)) != len(ids):
+        raise ConfigError(f"{path}: cluster.members: two members have the same id")
+    if config.node.id not in ids:
+        raise ConfigError(f"{path}: node.id: {config.node.id} is not among cluster.members ({', '.join(ids)})")
+    if config.raft.election_timeout_min_ms >= config.raft.election_timeout_max_ms:
+        raise ConfigError(f"{path}: raft.election_timeout_max_ms: must be greater than election_timeout_min_ms")
+    if config.raft.heartbeat_ms * 3 >= config.raft.election_timeout_min_ms:
+        raise ConfigError(f"{path}: raft.heartbeat_ms: must be less than a third of election_timeout_min_ms")
+    if config.raft.leader_fallback_ms <= config.raft.heartbeat_ms:
+        raise ConfigError(f"{path}: raft.leader_fallback_ms: must be greater than heartbeat_ms")
+    check_seal(path, config.seal)
+    _check_listeners(path, config)
+    if config.raft.link_keys == "require_qkd" and len(ids) > 1:
+        if config.qkd is None:
+            raise ConfigError(f"{path}: raft.link_keys: require_qkd needs a [qkd] section with this site's KME")
+        if config.root.policy == "pqc_only":
+            raise ConfigError(f"{path}: raft.link_keys: require_qkd cannot be combined with root.policy pqc_only")
+    if config.qkd is not None:
+        check_qkd(path, config.qkd)
+        for member in config.cluster.members:
+            if not member.sae_id:
+                raise ConfigError(
+                    f"{path}: cluster.members: {member.id} needs a sae_id, which identifies it to KMEs"
+                )
+        if config.qkd.prefetch is not None and config.seal.mode == "peers":
+            raise ConfigError(
+                f"{path}: qkd.prefetch: cannot be combined with seal.mode peers, which keeps no secret on disk"
+            )
+    if 0 < config.audit.archive_keep_days <= config.audit.archive_after_days:
+        raise ConfigError(f"{path}: audit.archive_keep_days: must be greater than archive_after_days, or 0")
+    if config.northbound is not None:
+        check_northbound(path, config.northbound)
+    if config.root.policy == "require_qkd" and config.qkd is None and len(ids) > 1:
+        raise ConfigError(f"{path}: root.policy: require_qkd needs a [qkd] section with this site's KME")
+    if config.metrics is not None and not _is_loopback(config.metrics.listen.rpartition(":")[0]):
+        raise ConfigError(
+            f"{path}: metrics.listen: {config.metrics.listen} is not a loopback address, but metrics are served "
+            "without authentication there; other machines can read them over TLS at metrics.tls_listen"
+        )
+    if config.tracing is not None:
+        try:
+            url = urlsplit(config.tracing.endpoint)
+        except ValueError:
+            raise ConfigError(
+                f"{path}: tracing.endpoint: {redact(config.tracing.endpoint)!r} is not a URL"
+            ) from None
+        if url.scheme == "http" and not _is_loopback(url.hostname or ""):
+            raise ConfigError(
+                f"{path}: tracing.endpoint: {redact(config.tracing.endpoint)} must use https, or be on loopback"
+            )
+    for name, file in (("ca", config.tls.ca), ("certificate", config.tls.certificate)):
+        try:
+            there = file.is_file()
+        except OSError as error:
+            raise ConfigError(f"{path}: tls.{name}: {str(file)[:200]}: {error.strerror}") from None
+        if not there:
+            raise ConfigError(f"{path}: tls.{name}: file {file} does not exist")
+
+
+def _check_listeners(path: Path, config: Config) -> None:
+    for name, section in config.listener_sections:
+        check_listener_tls(path, name, section)
+    if config.rpc.crypto_require_hybrid and config.rpc.crypto_listen is None:
+        raise ConfigError(f"{path}: rpc.crypto_require_hybrid: needs crypto_listen")
+    if config.metrics is not None:
+        check_listener_tls(path, "metrics", config.metrics)
+        given = [name for name in ListenerTls.__struct_fields__ if getattr(config.metrics, name)]
+        if given and config.metrics.tls_listen is None:
+            raise ConfigError(f"{path}: metrics.{given[0]}: needs tls_listen")
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host.strip("[]")).is_loopback
+    except ValueError:
+        return False
+
+
+def _field_first(message: str) -> str:
+    """Converts msgspec's "problem - at `$.a.b`" to "a.b: problem"."""
+    problem, _, where = message.partition(" - at `$")
+    problem = re.sub(r"(?<=^Invalid enum value ').*(?='$)", lambda value: redact(value[0]), problem)
+    field = where.rstrip("`").lstrip(".")
+    return f"{field}: {problem}" if field else problem

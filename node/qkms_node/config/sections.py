@@ -1,0 +1,242 @@
+"""Sections of a node's configuration about the node and its cluster."""
+
+from pathlib import Path
+from typing import Annotated, Literal
+
+import msgspec
+
+from qkms_node.config.fields import Address, ConfigError, Milliseconds, Name, Section
+from qkms_node.config.tls import ListenerTls
+
+
+class NodeSection(Section, frozen=True):
+    """[node] this node."""
+
+    id: Name
+    """One of the ids in cluster.members."""
+    data_dir: Path
+    """Folder for journal, snapshots and sealed root store."""
+
+
+class Member(Section, frozen=True):
+    """[[cluster.members]] one member."""
+
+    id: Name
+    raft_address: Address
+    """Address for Raft connections from other members."""
+    rpc_address: Address
+    """Address given to clients."""
+    sae_id: str
+    """Id that identifies the node to its KME."""
+
+
+class ClusterSection(Section, frozen=True):
+    """[cluster] the cluster and its founding members."""
+
+    id: Name
+    """Bound into the root's commitment and the seals, so that clusters cannot be mixed up."""
+    members: Annotated[tuple[Member, ...], msgspec.Meta(min_length=1, max_length=32)]
+    """Members that found the cluster. Afterwards, the records in the ledger decide."""
+    joining: bool = False
+    """Whether the node joins an existing cluster: it waits at its address until one of `members` admits it."""
+
+
+class RaftSection(Section, frozen=True):
+    """[raft] Raft listener and timing. The defaults suit a local network."""
+
+    listen: Address
+    election_timeout_min_ms: Milliseconds = 150
+    """Lower bound of the random election timeout."""
+    election_timeout_max_ms: Milliseconds = 450
+    """Upper bound of the random election timeout."""
+    heartbeat_ms: Milliseconds = 40
+    """Interval between heartbeats."""
+    leader_fallback_ms: Milliseconds = 300
+    """A leader that hears from no quorum for this long steps down."""
+    propose_timeout_ms: Milliseconds = 5_000
+    """Time after which a write fails with NO_QUORUM or OUTCOME_UNKNOWN."""
+    barrier_timeout_ms: Milliseconds = 1_500
+    """Time after which a linearizable read fails with NO_QUORUM."""
+    snapshot_after_entries: Annotated[int, msgspec.Meta(ge=1)] = 10_000
+    """Number of log entries after which a snapshot is taken."""
+    keep_entries: Annotated[int, msgspec.Meta(ge=0)] = 2_000
+    """Number of log entries kept before a snapshot, for members that lag slightly."""
+    dial: dict[Name, Address] = {}
+    """Addresses at which this node reaches members, by id, where they differ from the recorded ones."""
+    link_keys: Literal["prefer_qkd", "require_qkd", "off"] = "prefer_qkd"
+    """Encryption of Raft traffic between members under QKD keys, inside TLS. `prefer_qkd`: if there are keys.
+    `require_qkd`: always; without keys, nothing is sent."""
+    link_rekey_ms: Annotated[int, msgspec.Meta(ge=1_000, le=86_400_000)] = 3_600_000
+    """Time after which such a key is replaced."""
+    link_rekey_mib: Annotated[int, msgspec.Meta(ge=1, le=65_536)] = 1_024
+    """Amount of traffic, in MiB, after which such a key is replaced."""
+    require_hybrid: bool = False
+    """Refuses members whose TLS lacks the post-quantum key exchange X25519MLKEM768."""
+
+
+class RpcSection(Section, frozen=True):
+    """[rpc] the gRPC listener."""
+
+    listen: Address
+    crypto_listen: Address | None = None
+    """A listener for CryptoService alone, which takes a fraction of the CPU per call."""
+    drain_ms: Milliseconds = 5_000
+    """Time that calls in progress have to finish at shutdown."""
+    crypto_require_hybrid: bool = False
+    """Whether clients of `crypto_listen` must negotiate X25519MLKEM768. grpcio cannot enforce this at `listen`."""
+
+
+class TlsSection(Section, frozen=True):
+    """[tls] PEM files for Raft, gRPC, and as SAE towards the KME."""
+
+    ca: Path
+    certificate: Path
+    private_key: Path
+    trust_domain: str = "qkms.dev"
+    """Trust domain of the SPIFFE ids."""
+
+
+class CaSection(Section, frozen=True):
+    """[ca] signing of certificates, at nodes that hold the key of `tls.ca`."""
+
+    key_file: Path
+    """Private key: PKCS#8 PEM, EC P-256, encrypted."""
+    passphrase_file: Path
+    """Passphrase of the key; mode 0600."""
+    leaf_lifetime_s: Annotated[int, msgspec.Meta(ge=5, le=825 * 86_400)] = 90 * 86_400
+    """Lifetime of the certificates it signs."""
+
+
+class EnrolSection(Section, frozen=True):
+    """[enrol] listener where new nodes exchange a one-time token for a certificate. The only one that requests no
+    client certificate."""
+
+    listen: Address
+    address: str = ""
+    """Address given to new nodes; default: `listen`."""
+
+
+class SealSection(Section, frozen=True):
+    """[seal] how the root store is sealed on this node's disk.
+
+    Modes `passphrase` and `pkcs11` need a secret. It comes from `secret_file` or `secret_fd`, or else an operator
+    supplies it (`qkms-node unseal`, `qkms unseal`)."""
+
+    mode: Literal["keyfile", "passphrase", "pkcs11", "peers"]
+    """`keyfile`: under the key in `key_file`. `passphrase`: under a passphrase (Argon2id). `pkcs11`: under an AES
+    key of a token. `peers`: the root is never on disk, and a restarted node receives it from another."""
+    key_file: Path | None = None
+    """File with the 32-byte seal key; created with mode 0600 if there is no root store yet."""
+    secret_file: Path | None = None
+    """File with the passphrase or PIN."""
+    secret_fd: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    """File descriptor from which the passphrase or PIN is read, once."""
+    argon2_memory_kib: Annotated[int, msgspec.Meta(ge=8 * 1024, le=4 * 1024 * 1024)] = 64 * 1024
+    """Argon2 parameters apply when a passphrase is set; an existing store keeps its own."""
+    argon2_passes: Annotated[int, msgspec.Meta(ge=1, le=64)] = 3
+    argon2_lanes: Annotated[int, msgspec.Meta(ge=1, le=64)] = 4
+    module: Path | None = None
+    """PKCS #11 library."""
+    token_label: str = ""
+    key_label: str = "qkms-root"
+    """Label of the AES key on the token."""
+
+
+class Rule(Section, frozen=True):
+    """[[access.rules]] one access rule. Patterns support `*`."""
+
+    principals: tuple[str, ...]
+    actions: tuple[str, ...]
+    keys: tuple[str, ...] = ("*",)
+    effect: Literal["allow", "deny"] = "allow"
+    """A deny overrides every allow."""
+
+
+class AccessSection(Section, frozen=True):
+    """[access] access rules. Calls that no rule allows are refused."""
+
+    rules: tuple[Rule, ...] = ()
+    admin: tuple[str, ...] = ()
+    """Principals (patterns) that may always manage policies, roles, tenants and grants, whatever the ledger says,
+    so that nobody is locked out."""
+
+
+class AuditSection(Section, frozen=True):
+    """[audit] the audit log."""
+
+    on_failure: Literal["refuse", "warn"] = "refuse"
+    """What happens to calls while the audit log cannot be written: `refuse` them, or serve them and `warn`."""
+    rotate_bytes: Annotated[int, msgspec.Meta(ge=4_096)] = 16 * 1024 * 1024
+    """File size at which a new audit file is started."""
+    anchor_every_ms: Milliseconds = 60_000
+    """How often the head of the call chain is anchored in the ledger."""
+    archive_dir: Path | None = None
+    """Folder into which the node moves old audit files, compressed; without it, they stay where they are."""
+    archive_after_days: Annotated[float, msgspec.Meta(gt=0, le=36_500)] = 30
+    """Age of the last record after which a file is archived."""
+    archive_keep_days: Annotated[float, msgspec.Meta(ge=0, le=36_500)] = 0
+    """Age of the last record after which an archived file is deleted; 0: never."""
+
+
+class LimitsSection(Section, frozen=True):
+    """[limits] defaults and limits of keys, calls and the ledger.
+
+    Each node applies its own limits, so configure the same on all."""
+
+    default_max_staleness_ms: Milliseconds = 30_000
+    """Staleness bound of keys that set none."""
+    default_destroy_grace_ms: Annotated[int, msgspec.Meta(ge=0)] = 24 * 3600 * 1000
+    """Time between DestroyVersion and erasure."""
+    min_rotation_period_ms: Annotated[int, msgspec.Meta(ge=1)] = 1_000
+    """Shorter automatic rotation periods are refused."""
+    max_concurrent_calls: Annotated[int, msgspec.Meta(ge=1)] = 2_000
+    """Further concurrent calls are refused; one principal gets three quarters."""
+    max_buffered_mib: Annotated[int, msgspec.Meta(ge=64)] = 256
+    """Memory for requests and responses, in MiB; one principal gets a quarter."""
+    max_requests: Annotated[int, msgspec.Meta(ge=1)] = 20_000_000
+    """Maximum number of requests in the ledger, where each is remembered for a day."""
+    max_keys: Annotated[int, msgspec.Meta(ge=1)] = 10_000_000
+    """Maximum number of keys in the ledger, deleted ones included."""
+    max_sessions: Annotated[int, msgspec.Meta(ge=1)] = 1_000_000
+    """Maximum number of sessions in the ledger, including those closed within the last hour."""
+    max_scheduled: Annotated[int, msgspec.Meta(ge=1)] = 20_000_000
+    """Maximum number of scheduled changes in the ledger."""
+
+
+class MetricsSection(ListenerTls, frozen=True):
+    """[metrics] the HTTP listeners for metrics and health. The TLS fields are those of `tls_listen`."""
+
+    listen: Address
+    """Loopback only, because this listener has no authentication. Port 0 selects a free port."""
+    tls_listen: Address | None = None
+    """The same over mutual TLS, at any address, for callers that may `metrics.read`."""
+
+
+class TracingSection(Section, frozen=True):
+    """[tracing] export of traces to an OTLP collector."""
+
+    endpoint: Annotated[str, msgspec.Meta(pattern=r"^https?://")]
+    """URL of the collector (gRPC): https, or http on loopback."""
+    sample_ratio: Annotated[float, msgspec.Meta(ge=0, le=1)] = 1.0
+    """Fraction of the traces started here that is exported."""
+
+
+class LogSection(Section, frozen=True):
+    """[log] the log on standard error, in JSON lines."""
+
+    level: Literal["debug", "info", "warning", "error"] = "info"
+
+
+def check_seal(path: Path, seal: SealSection) -> None:
+    """Validates [seal]. Raises ConfigError."""
+    needs_secret = seal.mode in ("passphrase", "pkcs11")
+    if seal.mode == "keyfile" and seal.key_file is None:
+        raise ConfigError(f"{path}: seal.key_file: is required in mode keyfile")
+    if seal.mode == "pkcs11" and (seal.module is None or not seal.token_label):
+        raise ConfigError(f"{path}: seal.module, seal.token_label: both are required in mode pkcs11")
+    if not needs_secret and (seal.secret_file is not None or seal.secret_fd is not None):
+        raise ConfigError(
+            f"{path}: seal.secret_file, seal.secret_fd: are not used in mode {seal.mode}; remove them"
+        )
+    if seal.secret_file is not None and seal.secret_fd is not None:
+        raise ConfigError(f"{path}: seal.secret_fd: cannot be combined with secret_file; remove one")

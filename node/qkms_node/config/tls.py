@@ -1,0 +1,46 @@
+"""The TLS fields that the section of every listener for third-party clients has."""
+
+from pathlib import Path
+from typing import Annotated, Literal
+
+import msgspec
+
+from qkms_node.config.fields import Address, ConfigError, Name, Section
+
+
+class ListenerTls(Section, frozen=True, kw_only=True):
+    """Certificates and cipher suites of one listener."""
+
+    certificate: Path | None = None
+    """Certificate of this listener, from a CA that its clients trust; default: as in [tls]."""
+    private_key: Path | None = None
+    """Private key of `certificate`."""
+    client_ca: Path | None = None
+    """CAs of this listener's clients, instead of `tls.ca`. Their principals are `external:NAMESPACE/NAME`."""
+    client_namespace: Name | None = None
+    """NAMESPACE of those principals; default: the listener's name, such as `kmip`."""
+    client_identity: Literal["cn", "san_uri", "san_dns", "serial"] | None = None
+    """Field of the certificate that holds NAME; default: `cn`, and for encryptors `northbound.sae_identity`."""
+    client_names: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=1_000)] | None = None
+    """Patterns of the names that `client_ca` may issue; required for encryptors, otherwise all by default."""
+    legacy_ciphers: bool = False
+    """Whether TLS 1.2 also has RSA key exchange, CBC with SHA-1, and RSA keys of 1,024 bits."""
+    require_hybrid: bool = False
+    """Whether clients must negotiate X25519MLKEM768."""
+
+
+class ListenerSection(ListenerTls, frozen=True):
+    """The listener of one protocol; without the section there is none."""
+
+    listen: Address
+
+
+def check_listener_tls(path: Path, where: str, section: ListenerTls) -> None:
+    """Validates the fields of the section `where`. Raises ConfigError."""
+    if (section.certificate is None) is not (section.private_key is None):
+        raise ConfigError(f"{path}: {where}.certificate, private_key: give both or neither")
+    if section.legacy_ciphers and section.require_hybrid:
+        raise ConfigError(f"{path}: {where}.legacy_ciphers: cannot be combined with require_hybrid; remove one")
+    for name in ("client_namespace", "client_identity", "client_names"):
+        if section.client_ca is None and getattr(section, name) is not None:
+            raise ConfigError(f"{path}: {where}.{name}: needs client_ca")

@@ -1,0 +1,1 @@
+"""Access control and audit: policies, roles, tenants, grants, tokens, and the chain of mutations."""

@@ -1,0 +1,145 @@
+"""Commands for access control and audit: policies, roles, tenants, grants, tokens, anchors. See `commands`."""
+
+from msgspec import UNSET, UnsetType
+
+from qkms_node.ledger.access.records import AnchorRecord, RuleRecord
+from qkms_node.ledger.command import Command, Mutation
+
+
+class CreatePolicy(Mutation, frozen=True, tag="create_policy"):
+    """Adds a policy."""
+
+    policy_id: str
+    description: str
+    rules: tuple[RuleRecord, ...]
+
+
+class UpdatePolicy(Mutation, frozen=True, tag="update_policy"):
+    """Replaces a policy's content; `expected_revision` 0 matches any revision."""
+
+    policy_id: str
+    expected_revision: int
+    description: str
+    rules: tuple[RuleRecord, ...]
+
+
+class DeletePolicy(Mutation, frozen=True, tag="delete_policy"):
+    """Removes a policy that no role refers to."""
+
+    policy_id: str
+    expected_revision: int
+
+
+class CreateRole(Mutation, frozen=True, tag="create_role"):
+    """Adds a role."""
+
+    role_id: str
+    description: str
+    principals: tuple[str, ...]
+    policies: tuple[str, ...]
+
+
+class UpdateRole(Mutation, frozen=True, tag="update_role"):
+    """Replaces a role's content; `expected_revision` 0 matches any revision."""
+
+    role_id: str
+    expected_revision: int
+    description: str
+    principals: tuple[str, ...]
+    policies: tuple[str, ...]
+
+
+class DeleteRole(Mutation, frozen=True, tag="delete_role"):
+    """Removes a role."""
+
+    role_id: str
+    expected_revision: int
+
+
+class CreateTenant(Mutation, frozen=True, tag="create_tenant"):
+    """Adds a tenant with its quotas; 0 means no limit."""
+
+    tenant_id: str
+    description: str
+    principals: tuple[str, ...]
+    max_keys: int
+    max_versions: int
+    max_sessions: int
+
+
+class UpdateTenant(Mutation, frozen=True, tag="update_tenant"):
+    """Replaces a tenant's content; `expected_revision` 0 matches any revision."""
+
+    tenant_id: str
+    expected_revision: int
+    description: str
+    principals: tuple[str, ...]
+    max_keys: int
+    max_versions: int
+    max_sessions: int
+
+
+class DeleteTenant(Mutation, frozen=True, tag="delete_tenant"):
+    """Removes a tenant's quotas."""
+
+    tenant_id: str
+    expected_revision: int
+
+
+class CreateGrant(Mutation, frozen=True, tag="create_grant"):
+    """Delegates some of the caller's rights to `grantee` for `ttl_ms`."""
+
+    grant_id: str
+    grantee: str
+    actions: tuple[str, ...]
+    keys: tuple[str, ...]
+    context_keys: tuple[str, ...]
+    ttl_ms: int
+
+
+class RevokeGrant(Mutation, frozen=True, tag="revoke_grant"):
+    """Ends a grant before it expires; the service has already authorised the caller."""
+
+    grant_id: str
+
+
+class CreateToken(Mutation, frozen=True, tag="create_token"):
+    """Adds an access token for `principal`, known by the first half of its SHA-256.
+
+    No renewal lets it live longer than `max_ttl_ms`, or beyond the time `not_after_ms`. `ca`: as in TokenRecord.
+    """
+
+    token_id: str
+    principal: str
+    ttl_ms: int
+    max_ttl_ms: int | UnsetType = UNSET
+    not_after_ms: int | UnsetType = UNSET
+    ca: str | UnsetType = UNSET
+
+
+class RenewToken(Mutation, frozen=True, tag="renew_token"):
+    """Lets an access token expire `ttl_ms` from now, or at its `max_expire_ms`; 0: its own TTL."""
+
+    token_id: str
+    ttl_ms: int
+
+
+class RevokeToken(Mutation, frozen=True, tag="revoke_token"):
+    """Ends an access token; the service has already authorised the caller."""
+
+    token_id: str
+
+
+class AnchorAudit(Mutation, frozen=True, tag="anchor_audit"):
+    """Records the signed head of a node's call log."""
+
+    anchor: AnchorRecord
+
+
+class RegisterAuditKey(Command, frozen=True, tag="register_audit_key"):
+    """Registers the public halves of a node's audit key."""
+
+    node_id: str
+    audit_key_id: str
+    ed25519_public: bytes
+    mldsa65_public: bytes

@@ -1,0 +1,58 @@
+"""Tenant quotas, checked before every command that adds a key, version or session.
+
+They are exact, because every addition passes here. A key belongs to the tenant
+whose id precedes the first dot of its key_id, a session to every tenant whose
+patterns match its initiator. A repeated command that adds nothing passes; its
+own rule reports the repetition.
+"""
+
+from qkms_node.ledger.access.patterns import any_matches
+from qkms_node.ledger.access.records import TenantRecord
+from qkms_node.ledger.commands import AnyCommand, CreateKey, OpenSession
+from qkms_node.ledger.state import Refusal, State
+from qkms_node.ledger.store.counted import tenant_of
+
+
+def check_quota(state: State, command: AnyCommand) -> None:
+    """Refuses with QUOTA_EXCEEDED if the command would put a tenant over its quota."""
+    if not state.tenants:
+        return
+    if isinstance(command, OpenSession):
+        if command.session_id not in state.sessions:
+            for tenant in state.tenants.values():
+                if tenant.max_sessions and belongs(tenant, command.request.principal):
+                    _check(tenant, "sessions", sessions_of(state, tenant), tenant.max_sessions)
+        return
+    # Any command with a `new` field adds a version; CreateKey may add a key without one.
+    key_id, new = getattr(command, "key_id", ""), getattr(command, "new", None)
+    adds = isinstance(command, CreateKey) or new is not None
+    owner = state.tenants.get(tenant_of(key_id)) if adds else None
+    if owner is None or (isinstance(command, CreateKey) and state.is_taken(key_id)):
+        return
+    if key_id not in state.keys:
+        _check(owner, "keys", state.keys.counts["tenant"][owner.tenant_id], owner.max_keys)
+    if new is not None:
+        _check(owner, "versions", state.versions.counts["tenant"][owner.tenant_id], owner.max_versions)
+
+
+def belongs(tenant: TenantRecord, principal: str) -> bool:
+    """Returns True if a principal's sessions count towards the tenant's quota."""
+    return any_matches(tenant.principals, principal)
+
+
+def sessions_of(state: State, tenant: TenantRecord) -> int:
+    """The number of open sessions whose initiator belongs to the tenant."""
+    sessions = state.sessions.counts["initiator"]
+    return sum(count for initiator, count in sessions.items() if belongs(tenant, initiator))
+
+
+def _check(tenant: TenantRecord, what: str, used: int, limit: int) -> None:
+    if limit and used >= limit:
+        raise Refusal(
+            "QUOTA_EXCEEDED",
+            f"tenants/{tenant.tenant_id} has {used} {what} of at most {limit}; "
+            "end or destroy some, or ask for a higher quota",
+            tenant=tenant.tenant_id,
+            quota=what,
+            limit=limit,
+        )

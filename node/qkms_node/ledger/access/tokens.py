@@ -1,0 +1,127 @@
+"""Rules for access tokens: secrets that stand for a principal where a protocol has no client certificates.
+
+Only the SHA-256 of a token is stored: a token has 256 random bits, so neither a salt nor slow hashing would add
+anything. Its first half is the token's id.
+
+From cluster version 6 on, logins and the tokens issued to a principal by others have separate limits, and a login
+at the limit evicts another login instead of being refused.
+"""
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from qkms_node.ledger.access.audit import record_eviction
+from qkms_node.ledger.access.records import TokenRecord
+from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
+from qkms_node.ledger.members.cluster_version import cluster_version
+from qkms_node.ledger.registry import applies
+from qkms_node.ledger.state import Due, Refusal, State
+
+EXPIRE = "expire_access_token"
+MAX_TOKENS = 100_000
+MAX_TOKENS_OF_ONE = 1_000
+
+
+@applies(CreateToken)
+def create_token(state: State, command: CreateToken) -> Outcome:
+    """Adds a token that expires after `ttl_ms`."""
+    name = f"tokens/{command.token_id}"
+    if command.token_id in state.tokens:
+        raise Refusal("TOKEN_EXISTS", f"{name} exists already; create another token", name=name)
+    ends = (command.not_after_ms, command.max_ttl_ms and state.time_ms + command.max_ttl_ms)
+    token = TokenRecord(
+        token_id=command.token_id,
+        principal=command.principal,
+        create_ms=state.time_ms,
+        expire_ms=0,
+        ttl_ms=command.ttl_ms,
+        issuer=command.request.principal,
+        max_expire_ms=min((end for end in ends if end), default=UNSET),
+        ca=command.ca,
+    )
+    own = state.tokens.counts["principal"][token.principal]
+    if cluster_version(state) < 6:
+        _require_room(token, own, len(state.tokens))
+    elif token.is_login:
+        _make_room(state, token.principal)
+    else:
+        _require_room(
+            token, own - len(state.tokens.logins.get(token.principal, ())), state.tokens.counts["login"][False]
+        )
+    return _store(state, token, command.ttl_ms)
+
+
+@applies(RenewToken)
+def renew_token(state: State, command: RenewToken) -> Outcome:
+    """Lets a token expire `ttl_ms` from now; the service has capped that at the token's own TTL."""
+    token = found(state, command.token_id)
+    return _store(state, token, command.ttl_ms or token.ttl_ms)
+
+
+@applies(RevokeToken)
+def revoke_token(state: State, command: RevokeToken) -> Outcome:
+    """Ends a token."""
+    record = found(state, command.token_id)
+    del state.tokens[command.token_id]
+    return Outcome(state.revision + 1, changed=True, token=record)
+
+
+def expiry_after(token: TokenRecord, now_ms: int, ttl_ms: int) -> int:
+    """When a token expires that gets `ttl_ms` at `now_ms`."""
+    return min(now_ms + ttl_ms, token.max_expire_ms) if token.max_expire_ms else now_ms + ttl_ms
+
+
+def first_expired(state: State) -> Due | None:
+    """The expiry of the token that expired first, or None.
+
+    Before cluster version 6, every expiry is also a scheduled action; ask only when none of those is due.
+    """
+    for expire_ms, token_id in state.tokens.by_expiry[:1]:
+        if expire_ms <= state.time_ms:
+            return expire_ms, EXPIRE, token_id, 0
+    return None
+
+
+def expire_due(state: State, token_id: str, due_ms: int) -> bool:
+    """Drops a token unless it was renewed; returns True if it dropped one."""
+    token = state.tokens.get(token_id)
+    if token is None or token.expire_ms > due_ms:
+        return False
+    del state.tokens[token_id]
+    return True
+
+
+def found(state: State, token_id: str) -> TokenRecord:
+    """Returns the token, or refuses with TOKEN_NOT_FOUND."""
+    record = state.tokens.get(token_id)
+    # Many tokens that expire together are dropped over several commands.
+    if record is None or (record.expire_ms <= state.time_ms and cluster_version(state) >= 6):
+        name = f"tokens/{token_id}"
+        raise Refusal("TOKEN_NOT_FOUND", f"there is no {name}; it has expired or was revoked", name=name)
+    return record
+
+
+def _require_room(token: TokenRecord, own: int, total: int) -> None:
+    if own >= MAX_TOKENS_OF_ONE or total >= MAX_TOKENS:
+        holder, count = (token.principal, own) if own >= MAX_TOKENS_OF_ONE else ("the cluster", total)
+        raise Refusal("QUOTA_EXCEEDED", f"{holder} has {count} tokens; revoke some, or let them expire sooner")
+
+
+def _make_room(state: State, principal: str) -> None:
+    """At a limit, evicts the login that expires first: the principal's own, or one of whoever has the most."""
+    logins = state.tokens.logins
+    if len(logins.get(principal, ())) < MAX_TOKENS_OF_ONE:
+        if state.tokens.counts["login"][True] < MAX_TOKENS:
+            return
+        _, principal = state.tokens.by_logins[-1]
+    _, token_id = logins[principal][0]
+    del state.tokens[token_id]
+    record_eviction(state, token_id)
+
+
+def _store(state: State, record: TokenRecord, ttl_ms: int) -> Outcome:
+    record = replace(record, expire_ms=expiry_after(record, state.time_ms, ttl_ms), revision=state.revision + 1)
+    state.tokens[record.token_id] = record
+    if cluster_version(state) < 6:
+        state.schedule(record.expire_ms, EXPIRE, record.token_id)
+    return Outcome(state.revision + 1, changed=True, token=record)

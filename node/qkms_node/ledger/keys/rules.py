@@ -1,0 +1,257 @@
+"""Rules for commands on whole keys: create, rotate, update, disable, delete.
+
+Every rule checks all its conditions before it changes anything, so that a
+refusal leaves the state untouched. Single versions are handled in
+`version_rules`, staged versions in `staging_rules`.
+"""
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger.commands import (
+    CreateKey,
+    DeleteKey,
+    DisableKey,
+    EnableKey,
+    KeyChanges,
+    Outcome,
+    RotateKey,
+    UpdateKey,
+)
+from qkms_node.ledger.keys.conditions import (
+    PROPOSAL_STALE,
+    new_version,
+    public,
+    require_context_fits,
+    require_enabled,
+    require_grade,
+    require_leases_fit,
+    require_none_staged,
+    require_primary,
+    require_revision,
+    require_unprotected,
+)
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.keys.transitions import Step, next_state
+from qkms_node.ledger.records import EventType
+from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots.provenance import Demands, demands_of, require_root, require_version
+from qkms_node.ledger.state import Refusal, State
+
+ROTATE = "rotate"
+_SETTINGS = [name for name in KeyRecord.__struct_fields__ if name in CreateKey.__struct_fields__]
+"""Fields that a new key copies from the command that creates it."""
+_OMITTED_IF_EMPTY = ("required_context", "allow_leases")
+
+
+@applies(CreateKey)
+def create_key(state: State, command: CreateKey) -> Outcome:
+    """Adds a key with version 1 as its active primary version, or without any version."""
+    name = f"keys/{command.key_id}"
+    if state.is_taken(command.key_id):
+        was = (
+            "was deleted, and its name is not used again"
+            if command.key_id in state.tombstones
+            else "exists already"
+        )
+        raise Refusal("KEY_EXISTS", f"{name} {was}; choose another key_id", name=name)
+    require_context_fits(command.key_id, command.algorithm, command.required_context)
+    require_leases_fit(command.key_id, command.algorithm, command.allow_leases)
+    version = None
+    if command.new is not None:
+        version = new_version(state, name, command.new, 1, command.required_grade, demands_of(command))
+    given = {name: getattr(command, name) for name in _SETTINGS}
+    given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY}
+    number = 0 if version is None else 1
+    key = KeyRecord(
+        **given, create_ms=state.time_ms, primary=number, version_count=number, revision=state.revision + 1
+    )
+    if version is not None:
+        state.versions[key.key_id, 1] = version
+    key = state.keys[key.key_id] = with_next_rotation(state, key)
+    _note_lack_of_qkd(state, key)
+    state.emit(EventType.KEY_CREATED, name, number, VersionState.ACTIVE if number else 0)
+    return Outcome(state.revision + 1, changed=True, key=key, version=version and public(version))
+
+
+@applies(RotateKey)
+def rotate_key(state: State, command: RotateKey) -> Outcome:
+    """Adds the next version and makes it primary; the old primary can still decrypt."""
+    key = state.key(command.key_id)
+    if command.due_ms and state.rotation_due.get(key.key_id) != command.due_ms:
+        raise Refusal(PROPOSAL_STALE, f"no rotation of keys/{key.key_id} is due since {command.due_ms}")
+    if command.for_qkd and state.awaiting_qkd.get(key.key_id) != command.expected_primary:
+        raise Refusal(PROPOSAL_STALE, f"version {command.expected_primary} of keys/{key.key_id} awaits no QKD")
+    require_primary(key, command.expected_primary)
+    require_enabled(key)
+    require_none_staged(key)
+    name = f"keys/{key.key_id}"
+    number = key.version_count + 1
+    version = new_version(state, name, command.new, number, key.required_grade, demands_of(key))
+    if command.for_qkd:
+        require_grade(name, version.grade, Grade.QKD)
+    return make_primary(state, replace(key, version_count=version.version), version)
+
+
+def make_primary(state: State, key: KeyRecord, version: VersionRecord) -> Outcome:
+    """Replaces the primary version by an ACTIVE one; the caller has checked all conditions."""
+    old = state.versions.get((key.key_id, key.primary))
+    if old is not None:
+        superseded = next_state(old.state, Step.SUPERSEDE)
+        assert superseded is not None, f"a primary version is never {old.state.name}"
+        state.versions[key.key_id, old.version] = replace(old, state=superseded)
+        state.unconfirmed.pop((key.key_id, old.version), None)
+    state.versions[key.key_id, version.version] = version
+    key = with_next_rotation(state, replace(key, primary=version.version, staged=0, deactivate_ms=UNSET))
+    _note_lack_of_qkd(state, key)
+    key = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
+    state.emit(EventType.KEY_ROTATED, f"keys/{key.key_id}", version.version, VersionState.ACTIVE)
+    return Outcome(state.revision + 1, changed=True, key=key, version=public(version))
+
+
+@applies(UpdateKey)
+def update_key(state: State, command: UpdateKey) -> Outcome:
+    """Sets the fields that the command names; if all have the requested value already, nothing changes."""
+    key = state.key(command.key_id)
+    require_revision(key, command.expected_revision)
+    changes = command.changes
+    _check_changes(state, key, changes)
+    given = {f: v for f in changes.__struct_fields__ if (v := getattr(changes, f)) is not None}
+    given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY if name in given}
+    changed: KeyRecord = replace(key, **given)
+    if changed == key:
+        return Outcome(state.revision, note="already so", key=key)
+    if changed.max_staleness_ms < key.max_staleness_ms:
+        # A node that was cut off before it learned of the new bound still applies the old one.
+        until = max(key.stale_until_ms, state.time_ms + key.max_staleness_ms)
+        changed = replace(changed, stale_until_ms=until)
+    _note_lack_of_qkd(state, changed)
+    return touch(state, with_next_rotation(state, changed))
+
+
+@applies(DisableKey)
+def disable_key(state: State, command: DisableKey) -> Outcome:
+    """Blocks every use of a key; its versions keep their states."""
+    key = state.key(command.key_id)
+    if key.disabled:
+        return Outcome(state.revision, note="already disabled", key=key)
+    return touch(state, replace(key, disabled=True))
+
+
+@applies(EnableKey)
+def enable_key(state: State, command: EnableKey) -> Outcome:
+    """Lets a key be used again."""
+    key = state.key(command.key_id)
+    if not key.disabled:
+        return Outcome(state.revision, note="already enabled", key=key)
+    return touch(state, replace(key, disabled=False))
+
+
+@applies(DeleteKey)
+def delete_key(state: State, command: DeleteKey) -> Outcome:
+    """Replaces a key whose versions are all destroyed by a tombstone that reserves its name."""
+    key = state.key(command.key_id)
+    require_revision(key, command.expected_revision)
+    require_unprotected(key)
+    numbers = range(1, key.version_count + 1)
+    left = [n for n in numbers if state.versions[key.key_id, n].state is not VersionState.DESTROYED]
+    if left:
+        raise Refusal(
+            "KEY_HAS_VERSIONS",
+            f"keys/{key.key_id} has {len(left)} versions that are not destroyed, the first is {left[0]}; "
+            "destroy them and wait for their grace to end",
+            versions=len(left),
+            first=left[0],
+        )
+    tombstone = replace(key, delete_ms=state.time_ms, next_rotation_ms=0, revision=state.revision + 1)
+    state.tombstones[key.key_id] = tombstone
+    del state.keys[key.key_id]
+    for number in numbers:
+        del state.versions[key.key_id, number]
+    state.rotation_due.pop(key.key_id, None)
+    state.awaiting_qkd.pop(key.key_id, None)
+    state.wrappings.pop(key.key_id, None)
+    state.emit(EventType.KEY_DELETED, f"keys/{key.key_id}")
+    return Outcome(state.revision + 1, changed=True, key=tombstone)
+
+
+def rotation_falls_due(state: State, key_id: str, due_ms: int) -> bool:
+    """Marks the key for rotation by the leader; returns False if its rotation time has changed since."""
+    key = state.keys.get(key_id)
+    if key is None or key.next_rotation_ms != due_ms or state.rotation_due.get(key_id) == due_ms:
+        return False
+    state.rotation_due[key_id] = due_ms
+    return True
+
+
+def with_next_rotation(state: State, key: KeyRecord) -> KeyRecord:
+    """Returns the key with its next rotation one period after the activation of its primary version."""
+    primary = _rotatable_primary(state, key)
+    due_ms = primary.activate_ms + key.rotation_period_ms if primary is not None and key.rotation_period_ms else 0
+    if due_ms == key.next_rotation_ms:
+        return key
+    state.rotation_due.pop(key.key_id, None)
+    if due_ms:
+        state.schedule(due_ms, ROTATE, key.key_id)
+    return replace(key, next_rotation_ms=due_ms)
+
+
+def deactivated(state: State, key: KeyRecord) -> KeyRecord:
+    """Returns the key with its primary version marked as deactivated, and cancels its automatic rotations."""
+    key = replace(key, deactivate_ms=state.time_ms)
+    _note_lack_of_qkd(state, key)
+    return with_next_rotation(state, key)
+
+
+def touch(state: State, key: KeyRecord) -> Outcome:
+    """Stores a key whose settings changed, at the next revision."""
+    key = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
+    state.emit(EventType.KEY_UPDATED, f"keys/{key.key_id}")
+    return Outcome(state.revision + 1, changed=True, key=key)
+
+
+def _rotatable_primary(state: State, key: KeyRecord) -> VersionRecord | None:
+    """The primary version, unless it was deactivated: an automatic rotation would put the key back into use."""
+    return None if key.deactivate_ms else state.versions.get((key.key_id, key.primary))
+
+
+def _note_lack_of_qkd(state: State, key: KeyRecord) -> None:
+    """Marks or unmarks the key for rotation once the root has QKD. Imported material is never marked."""
+    primary = _rotatable_primary(state, key)
+    lacks = key.prefer_qkd and primary is not None and primary.grade is Grade.PQC
+    if lacks:
+        state.awaiting_qkd[key.key_id] = key.primary
+    else:
+        state.awaiting_qkd.pop(key.key_id, None)
+
+
+def _check_changes(state: State, key: KeyRecord, changes: KeyChanges) -> None:
+    require_context_fits(key.key_id, key.algorithm, changes.required_context)
+    require_leases_fit(key.key_id, key.algorithm, changes.allow_leases)
+    for bound, number in (("min_decrypt", changes.min_decrypt), ("min_encrypt", changes.min_encrypt)):
+        if number is not None and number > key.primary:
+            raise Refusal(
+                "MIN_VERSION_TOO_HIGH",
+                f"{bound}_version {number} is above {key.primary}, the primary version of keys/{key.key_id}; "
+                "rotate the key first",
+                actual=key.primary,
+            )
+    primary = state.versions.get((key.key_id, key.primary))
+    if changes.required_grade and primary is not None:
+        require_grade(f"keys/{key.key_id}", primary.grade, changes.required_grade)
+    demanded = _demanded_anew(key, changes)
+    # Check the active epoch even if the key has no version under it: a rewrap batch proposed before this command
+    # may follow it in the log. The key's version would not be moved then, but its wrapped form has been written.
+    active = state.roots.get(state.active_epoch)
+    if active is not None:
+        require_root(f"keys/{key.key_id}", active, demanded)
+    if primary is not None:
+        require_version(state, f"keys/{key.key_id}", primary, demanded)
+
+
+def _demanded_anew(key: KeyRecord, changes: KeyChanges) -> Demands:
+    """The demands in `changes` that are stricter than what the key demands now."""
+    max_qber = changes.max_qber or 0.0
+    lowered = max_qber < key.max_qber or not key.max_qber
+    return Demands(bool(changes.refuse_relays) and not key.refuse_relays, max_qber if lowered else 0.0)

@@ -1,0 +1,152 @@
+"""Rules for commands on single versions: deactivate, disable, mark as compromised, destroy, restore.
+
+`transitions` defines which steps a state allows. A step that leads to the version's
+current state is a repetition: it changes nothing, and the outcome notes that.
+"""
+
+from msgspec.structs import replace
+
+from qkms_node.ledger.commands import (
+    CompromiseVersion,
+    DeactivateVersion,
+    DestroyVersion,
+    DisableVersion,
+    EnableVersion,
+    Outcome,
+    RestoreVersion,
+)
+from qkms_node.ledger.keys.conditions import public, require_unprotected
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.keys.rules import deactivated
+from qkms_node.ledger.keys.transitions import Step, next_state
+from qkms_node.ledger.records import EventType
+from qkms_node.ledger.registry import applies
+from qkms_node.ledger.state import Refusal, State
+
+DESTROY = "destroy"
+
+
+@applies(DeactivateVersion)
+def deactivate_version(state: State, command: DeactivateVersion) -> Outcome:
+    """Deactivates the primary version, permanently, and stops automatic rotation until the key has a new one.
+
+    A version that is suspended or scheduled for destruction keeps its state, and is DEACTIVATED once enabled.
+    """
+    key = state.key(command.key_id)
+    version = state.version(command.key_id, command.version)
+    target = allowed(key, version, Step.DEACTIVATE)
+    if key.deactivate_ms or key.primary != version.version:
+        return Outcome(state.revision, note="already deactivated", key=key, version=public(version))
+    return store(state, deactivated(state, key), replace(version, state=target))
+
+
+@applies(DisableVersion)
+def disable_version(state: State, command: DisableVersion) -> Outcome:
+    """Suspends a version; repeating it changes nothing."""
+    return _step(state, command.key_id, command.version, Step.DISABLE)
+
+
+@applies(EnableVersion)
+def enable_version(state: State, command: EnableVersion) -> Outcome:
+    """Reverses a suspension: a version becomes ACTIVE if it is primary and was never deactivated."""
+    key = state.key(command.key_id)
+    protects = key.primary == command.version and not key.deactivate_ms
+    return _step(state, command.key_id, command.version, Step.ENABLE_PRIMARY if protects else Step.ENABLE)
+
+
+@applies(CompromiseVersion)
+def compromise_version(state: State, command: CompromiseVersion) -> Outcome:
+    """Marks a version as compromised, permanently. A scheduled destruction stays scheduled."""
+    key = state.key(command.key_id)
+    version = state.version(command.key_id, command.version)
+    target = allowed(key, version, Step.COMPROMISE)
+    if version.compromise_ms:
+        return Outcome(state.revision, note="already compromised", key=key, version=public(version))
+    if version.state is VersionState.PRE_ACTIVATION:
+        key = end_staging(state, key, version)
+    marked = replace(version, state=target, compromise_ms=state.time_ms, reason=command.reason)
+    return store(state, key, marked)
+
+
+@applies(DestroyVersion)
+def destroy_version(state: State, command: DestroyVersion) -> Outcome:
+    """Schedules the erasure of a version after its grace period. Repeating it keeps the first schedule."""
+    key = state.key(command.key_id)
+    version = state.version(command.key_id, command.version)
+    if key.primary == version.version and version.state is VersionState.ACTIVE:
+        raise Refusal(
+            "VERSION_IS_PRIMARY",
+            f"version {version.version} is the primary version of keys/{key.key_id}; rotate the key first, "
+            "or disable this version if nothing is to be encrypted any more",
+        )
+    require_unprotected(key)
+    destroy_ms = state.time_ms + command.grace_ms
+    outcome = _step(state, command.key_id, command.version, Step.SCHEDULE_DESTROY, destroy_ms=destroy_ms)
+    if outcome.changed:
+        state.schedule(destroy_ms, DESTROY, command.key_id, command.version)
+    return outcome
+
+
+@applies(RestoreVersion)
+def restore_version(state: State, command: RestoreVersion) -> Outcome:
+    """Cancels a scheduled destruction: the version is then suspended, or compromised if it was before."""
+    compromised = state.version(command.key_id, command.version).compromise_ms
+    step = Step.RESTORE_COMPROMISED if compromised else Step.RESTORE
+    return _step(state, command.key_id, command.version, step, destroy_ms=0)
+
+
+def erase_due(state: State, key_id: str, number: int, due_ms: int) -> bool:
+    """Erases the material of a version whose grace period has ended; returns True if it did.
+
+    Skips a version that has been restored or rescheduled since.
+    """
+    version = state.versions.get((key_id, number))
+    if version is None or version.state is not VersionState.DESTROY_SCHEDULED or version.destroy_ms != due_ms:
+        return False
+    erase(state, state.keys[key_id], version, Step.ERASE)
+    return True
+
+
+def erase(state: State, key: KeyRecord, version: VersionRecord, step: Step) -> Outcome:
+    """Erases a version's material; its number is never reused."""
+    target = next_state(version.state, step)
+    assert target is VersionState.DESTROYED
+    state.unconfirmed.pop((key.key_id, version.version), None)
+    return store(state, key, replace(version, state=target, wrapped=b"", check_value=b"", public_key=b""))
+
+
+def end_staging(state: State, key: KeyRecord, version: VersionRecord) -> KeyRecord:
+    """Returns the key without its staged version, and stops waiting for confirmations of it."""
+    state.unconfirmed.pop((key.key_id, version.version), None)
+    return replace(key, staged=0)
+
+
+def store(state: State, key: KeyRecord, version: VersionRecord) -> Outcome:
+    """Stores a version in its new state and its key at the next revision, and emits an event."""
+    state.versions[key.key_id, version.version] = version
+    touched = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
+    state.emit(EventType.VERSION_STATE_CHANGED, f"keys/{key.key_id}", version.version, version.state)
+    return Outcome(state.revision + 1, changed=True, key=touched, version=public(version))
+
+
+def allowed(key: KeyRecord, version: VersionRecord, step: Step) -> VersionState:
+    """Returns the state after `step`, or refuses with ILLEGAL_TRANSITION."""
+    target = next_state(version.state, step)
+    if target is None:
+        raise Refusal(
+            "ILLEGAL_TRANSITION",
+            f"keys/{key.key_id}/versions/{version.version} is {version.state.name}: "
+            f"cannot {step.value.replace('_', ' ')}",
+            state=version.state.name,
+        )
+    return target
+
+
+def _step(state: State, key_id: str, number: int, step: Step, destroy_ms: int | None = None) -> Outcome:
+    key = state.key(key_id)
+    version = state.version(key_id, number)
+    target = allowed(key, version, step)
+    if target is version.state:
+        return Outcome(state.revision, note=f"already {target.name}", key=key, version=public(version))
+    due_ms = version.destroy_ms if destroy_ms is None else destroy_ms
+    return store(state, key, replace(version, state=target, destroy_ms=due_ms))

@@ -1,0 +1,1 @@
+"""The members of the cluster, their join tokens, and the cluster version."""

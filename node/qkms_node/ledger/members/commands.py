@@ -1,0 +1,61 @@
+"""Commands on the members of the cluster and their join tokens."""
+
+from qkms_node.ledger.command import Command, Mutation
+from qkms_node.ledger.members.records import MemberRecord
+
+
+class AddMember(Mutation, frozen=True, tag="add_member"):
+    """Adds a node as a learner. `token_hash`: SHA-256 (32 bytes) of its one-time token, or empty."""
+
+    node_id: str
+    raft_address: str
+    rpc_address: str
+    sae_id: str
+    token_hash: bytes = b""
+    token_ttl_ms: int = 0
+
+
+class PromoteMember(Mutation, frozen=True, tag="promote_member"):
+    """Makes a learner a voter."""
+
+    node_id: str
+
+
+class RemoveMember(Mutation, frozen=True, tag="remove_member"):
+    """Removes a member from the cluster."""
+
+    node_id: str
+
+
+class TransferLeadership(Mutation, frozen=True, tag="transfer_leadership"):
+    """Asks the leader `source` to hand over to `target`; an empty target means any other voter."""
+
+    target: str
+    source: str
+
+
+class RedeemToken(Mutation, frozen=True, tag="redeem_token"):
+    """Exchanges a one-time token for a certificate (DER) that was signed for this request."""
+
+    node_id: str
+    token_hash: bytes
+    csr_hash: bytes
+    certificate: bytes
+
+
+class FoundMembers(Command, frozen=True, tag="found_members"):
+    """Records the members from the configuration file; sent by the first leader."""
+
+    members: tuple[MemberRecord, ...]
+
+
+class RaiseVersion(Command, frozen=True, tag="raise_version"):
+    """Raises the cluster version, which every member supports (`cluster_version`)."""
+
+    version: int
+
+
+class SettleHandover(Command, frozen=True, tag="settle_handover"):
+    """Ends the leadership transfer requested at `revision`, whether it succeeded or was given up."""
+
+    revision: int

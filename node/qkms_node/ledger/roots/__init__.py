@@ -1,0 +1,1 @@
+"""Root epochs and what protects them: QKD links, the recovery key, and restores from backups."""

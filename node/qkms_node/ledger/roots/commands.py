@@ -1,0 +1,164 @@
+"""Commands on root epochs, rewrapping, the recovery key, restores, and the alarms of QKD links."""
+
+import msgspec
+
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger.command import Command, Mutation
+from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, EnvelopeRecord
+
+
+class RequestRoot(Mutation, frozen=True, tag="request_root"):
+    """Asks the leader to seed a new root epoch."""
+
+    expected_epoch: int
+
+
+class RegisterNode(Command, frozen=True, tag="register_node"):
+    """Registers a node's current public keys, to which root envelopes are sealed."""
+
+    node_id: str
+    mlkem_public: bytes
+    x25519_public: bytes
+
+
+class StageRoot(Command, frozen=True, tag="stage_root"):
+    """Stages a new root epoch, with an envelope for each voter. `qkd_key_ids` are sorted.
+
+    `fallback`: why the epoch has no QKD although the leader's policy prefers it; empty if it did not fall back.
+    """
+
+    epoch: int
+    base_epoch: int
+    grade: Grade
+    leader_id: str
+    commitment: bytes
+    qkd_key_ids: tuple[str, ...]
+    voters: tuple[str, ...]
+    shares: dict[str, EnvelopeRecord]
+    fallback: str = ""
+
+
+class ConfirmRoot(Command, frozen=True, tag="confirm_root"):
+    """Reports that a node opened its envelope, checked the commitment and stored the root durably."""
+
+    epoch: int
+    node_id: str
+    commitment: bytes
+
+
+class RejectEnvelope(Command, frozen=True, tag="reject_share"):
+    """Reports that a node could not open its envelope; `reason` says why, and names the KME if it is at fault."""
+
+    epoch: int
+    node_id: str
+    sealed: bytes
+    reason: str
+
+
+class ReplaceEnvelope(Command, frozen=True, tag="replace_share"):
+    """Replaces the envelope of an epoch in use, for a node that has none or cannot open it."""
+
+    epoch: int
+    share: EnvelopeRecord
+
+
+class ActivateRoot(Command, frozen=True, tag="activate_root"):
+    """Activates a staged epoch; refused without a quorum of confirmations."""
+
+    epoch: int
+
+
+class RefuseRoot(Command, frozen=True, tag="refuse_root"):
+    """Reports that no new epoch can replace `epoch` (the active one, or 0) for lack of QKD keys; see `reason`."""
+
+    epoch: int
+    reason: str
+
+
+class ForgetEpochs(Command, frozen=True, tag="forget_epochs"):
+    """Deletes the aborted epochs before `epoch`."""
+
+    epoch: int
+
+
+class AbortRoot(Command, frozen=True, tag="abort_root"):
+    """Aborts a staged epoch; its number is never reused."""
+
+    epoch: int
+    reason: str
+
+
+class Rewrapped(msgspec.Struct, frozen=True):
+    """The rewrapped material of one version. Applies only while the version is still under `from_epoch`."""
+
+    key_id: str
+    version: int
+    from_epoch: int
+    wrapped: bytes
+
+
+class RewrapVersions(Command, frozen=True, tag="rewrap_versions"):
+    """Moves versions to `epoch`, each by compare-and-swap on its current epoch."""
+
+    epoch: int
+    versions: tuple[Rewrapped, ...]
+
+
+class DestroyRoot(Command, frozen=True, tag="destroy_root"):
+    """Destroys a retired epoch that is no longer used; every node then erases its root."""
+
+    epoch: int
+
+
+class SetRecovery(Mutation, frozen=True, tag="set_recovery"):
+    """Sets the public recovery key, replacing the set `expected_set` (empty: none exists)."""
+
+    set_id: str
+    expected_set: str
+    threshold: int
+    share_count: int
+    mlkem_public: bytes
+    x25519_public: bytes
+
+
+class SealToRecovery(Command, frozen=True, tag="seal_to_recovery"):
+    """Stores the root of an epoch, sealed to the recovery key of `set_id`."""
+
+    epoch: int
+    set_id: str
+    sealed: bytes
+
+
+class RestorePart(Command, frozen=True, tag="restore_part"):
+    """Adds the next rows of the backup's ledger, as `snapshot` encoded them.
+
+    `commitments`, in part 0 only: commitments of this cluster to the restored roots, by epoch.
+    """
+
+    restore_id: str
+    part: int
+    rows: tuple[bytes, ...]
+    commitments: dict[int, bytes] = {}
+
+
+class FinishRestore(Mutation, frozen=True, tag="finish_restore"):
+    """Replaces this cluster's ledger by that of the backup.
+
+    `node_id`: the node that holds the restored roots. `voters`: those of this cluster. `same_cluster`: True if
+    the backup comes from a cluster with the same id.
+    """
+
+    restore_id: str
+    parts: int
+    node_id: str
+    voters: tuple[str, ...]
+    same_cluster: bool
+
+
+class ReportLinkAlarm(Command, frozen=True, tag="report_link_alarm"):
+    """Reports the severity of an alarm on the link from `node_id` to `peer_node_id`; CLEARED ends the alarm."""
+
+    node_id: str
+    peer_node_id: str
+    alarm: AlarmKind
+    severity: AlarmSeverity

@@ -1,0 +1,142 @@
+"""Records of root epochs, their holders, recovery, restores and link alarms; never a root in clear."""
+
+from enum import IntEnum
+
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger.records import Record
+
+QBER_UNTOLD = 1.0
+"""Stands for a QBER that the KME does not report; counts as the worst possible."""
+
+
+class EpochState(IntEnum):
+    """Life cycle of a root epoch: STAGED to ACTIVE or ABORTED, ACTIVE to RETIRED, RETIRED to DESTROYED."""
+
+    STAGED = 1
+    ACTIVE = 2
+    RETIRED = 3
+    ABORTED = 4
+    DESTROYED = 5
+
+
+class EnvelopeRecord(Record, frozen=True):
+    """A root envelope: the root of an epoch, sealed by `leader_id` for one node (see keys.root_envelope).
+
+    `relays`: the KMEs that relayed its QKD key and saw it in clear, sorted. `qber`: of the link that delivered its
+    QKD key, as a fraction; QBER_UNTOLD if the KME does not report it, 0 without a QKD key.
+    """
+
+    node_id: str
+    leader_id: str
+    qkd_key_id: str
+    mlkem_ciphertext: bytes
+    x25519_public: bytes
+    sealed: bytes
+    relays: tuple[str, ...] = ()
+    qber: float = 0.0
+
+
+class RootRecord(Record, frozen=True):
+    """One root epoch: ids, ciphertext and commitment, never the root itself.
+
+    `shares`: the root envelopes, by node.
+    `recovery_sealed`: the root sealed to the recovery key of set `recovery_set`; both are empty without one.
+    `fallback`: why the epoch has no QKD although it is preferred; empty if it did not fall back.
+    `relays`: every KME that has seen in clear a QKD key that sealed one of its envelopes; sorted.
+    `qber`: the highest QBER of the links that delivered those QKD keys, as in EnvelopeRecord.
+    """
+
+    epoch: int
+    base_epoch: int
+    state: EpochState
+    grade: Grade
+    leader_id: str
+    commitment: bytes
+    qkd_key_ids: tuple[str, ...]
+    voters: tuple[str, ...]
+    shares: dict[str, EnvelopeRecord]
+    stage_ms: int
+    confirmed: tuple[str, ...] = ()
+    rejected: dict[str, str] = {}
+    activate_ms: int = 0
+    reason: str = ""
+    recovery_set: str = ""
+    recovery_sealed: bytes = b""
+    fallback: str = ""
+    relays: tuple[str, ...] = ()
+    qber: float = 0.0
+
+
+class RootRefusalRecord(Record, frozen=True):
+    """Why a requested epoch could not replace `epoch` (0: none was active)."""
+
+    epoch: int
+    reason: str
+    time_ms: int
+
+
+class RecoveryRecord(Record, frozen=True):
+    """The public half of the recovery key; `threshold` of its shares reconstruct the private half."""
+
+    set_id: str
+    threshold: int
+    share_count: int
+    mlkem_public: bytes
+    x25519_public: bytes
+    create_ms: int
+
+
+class RestoreRecord(Record, frozen=True):
+    """The progress of restoring a backup. `commitments`: to the restored roots, by epoch."""
+
+    restore_id: str
+    next_part: int
+    commitments: dict[int, bytes]
+    finished: bool = False
+
+
+class NodeRecord(Record, frozen=True):
+    """A node's public keys, to which root envelopes are sealed."""
+
+    node_id: str
+    mlkem_public: bytes
+    x25519_public: bytes
+
+
+class AlarmSeverity(IntEnum):
+    """Perceived severity of ITU-T X.733, numbered as in RFC 8632, which includes cleared."""
+
+    CLEARED = 1
+    INDETERMINATE = 2
+    WARNING = 3
+    MINOR = 4
+    MAJOR = 5
+    CRITICAL = 6
+
+
+class AlarmKind(IntEnum):
+    """The kind of an alarm; numbers are those of the protocol. The names LINK_DOWN and LINK_OVERLOADED
+    come from ETSI GS QKD 015."""
+
+    KME_UNREACHABLE = 1
+    LINK_DOWN = 2
+    QBER_HIGH = 3
+    QBER_RISE = 4
+    STORE_LOW = 5
+    LINK_OVERLOADED = 6
+
+
+class LinkAlarmRecord(Record, frozen=True):
+    """An active alarm that node `node_id` reported for its link to `peer_node_id`."""
+
+    node_id: str
+    peer_node_id: str
+    kind: AlarmKind
+    severity: AlarmSeverity
+    raise_ms: int
+    change_ms: int
+
+
+def alarm_name(node_id: str, peer_node_id: str, kind: AlarmKind) -> str:
+    """The resource name of an alarm: links/{node}/{peer}/alarms/{kind}."""
+    return f"links/{node_id}/{peer_node_id}/alarms/{kind.name.lower()}"

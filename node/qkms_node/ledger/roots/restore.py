@@ -1,0 +1,160 @@
+"""Rules for restoring a backup into a cluster without keys.
+
+Parts are collected in the ledger and take effect in one log entry, so that no
+node ever serves half a backup. The cluster keeps its own nodes, members, audit,
+revision (which only grows) and clock; everything else comes from the backup. The
+epochs that the cluster had seeded for itself are dropped: nothing was wrapped
+under them. Only the restoring node holds the roots of the backup's epochs. The
+ledger therefore lists no other confirmation and no root envelope, and the other
+nodes are then sent theirs. SAE keys are not restored: one that was collected
+after the backup must not be collected again.
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from qkms_node.ledger.commands import FinishRestore, Outcome, RestorePart
+from qkms_node.ledger.members.cluster_version import RESTORES, cluster_version
+from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots.records import EpochState, RestoreRecord
+from qkms_node.ledger.state import Refusal, State
+from qkms_node.ledger.store.snapshot import SCALARS, TABLES, SnapshotRejected, restore
+
+# Tables that describe the cluster rather than its keys; a restore keeps them.
+KEPT_TABLES = frozenset(
+    {
+        "nodes",
+        "members",
+        "cluster_versions",
+        "join_tokens",
+        "handovers",
+        "restores",
+        "restore_parts",
+        "audit_keys",
+        "anchors",
+        "link_alarms",
+        "tokens",
+    }
+)
+KEPT_SCALARS = frozenset(
+    {"revision", "first_event", "access_revision", "audit_length", "audit_base", "audit_head"}
+)
+
+_rows = msgspec.msgpack.Decoder(tuple[bytes, ...])
+_IN_USE = frozenset({EpochState.ACTIVE, EpochState.RETIRED})
+
+
+def require_empty(state: State) -> None:
+    """Refuses with CLUSTER_NOT_EMPTY if the cluster has keys or sessions, or has had keys."""
+    held = state.sae_keys.counts["epoch"].total()
+    if state.keys or state.sessions or state.tombstones or held:
+        raise Refusal(
+            "CLUSTER_NOT_EMPTY",
+            f"this cluster has {len(state.keys)} keys, {len(state.sessions)} sessions and {held} SAE keys, which "
+            "a backup would replace; restore into a new cluster",
+            key_count=len(state.keys),
+        )
+
+
+@applies(RestorePart)
+def restore_part(state: State, command: RestorePart) -> Outcome:
+    """Collects one part; part 0 of another restore discards the previous one."""
+    record = state.restores.get(command.restore_id)
+    if record is not None and (record.finished or command.part < record.next_part):
+        return Outcome(state.revision, note="already there")
+    require_empty(state)
+    if command.part == 0:
+        record = RestoreRecord(command.restore_id, 0, command.commitments)
+        state.restore_parts.clear()
+    if record is None or command.part != record.next_part:
+        raise Refusal(
+            "RESTORE_CONFLICT",
+            f"part {command.part} of restore {command.restore_id} is not the next one; begin the restore anew",
+        )
+    state.restores.become({record.restore_id: replace(record, next_part=command.part + 1)})
+    state.restore_parts[command.part] = msgspec.msgpack.encode(command.rows)
+    return Outcome(state.revision + 1, changed=True)
+
+
+def gathered(parts: list[bytes]) -> State:
+    """Decodes the backup's ledger from its parts, given in order. Raises SnapshotRejected."""
+    return restore(row for part in parts for row in _rows.decode(part))
+
+
+@applies(FinishRestore)
+def finish_restore(state: State, command: FinishRestore) -> Outcome:
+    """Replaces the ledger's content by that of the backup."""
+    record = state.restores.get(command.restore_id)
+    if record is not None and record.finished:
+        return Outcome(state.revision, note="already restored")
+    require_empty(state)
+    if record is None or record.next_part != command.parts:
+        raise Refusal("RESTORE_CONFLICT", f"restore {command.restore_id} is not complete; begin it anew")
+    try:
+        backup = gathered([state.restore_parts[part] for part in sorted(state.restore_parts)])
+    except SnapshotRejected as error:
+        raise Refusal("BACKUP_REJECTED", f"the ledger in the backup cannot be read: {error}") from error
+    # Older members cannot read such a backup and refuse it, so all must. One of them may have proposed it.
+    if cluster_version(backup) > max(RESTORES, cluster_version(state)):
+        raise Refusal(
+            "BACKUP_REJECTED",
+            f"the backup needs cluster version {cluster_version(backup)}, and this cluster has "
+            f"{cluster_version(state)}; upgrade every member, then start the restore again",
+        )
+    lacking = sorted(
+        e for e, root in backup.roots.items() if root.state in _IN_USE and e not in record.commitments
+    )
+    if lacking:
+        raise Refusal("BACKUP_REJECTED", f"the backup lacks the roots of epochs {lacking}, which it needs")
+    _replace(state, backup)
+    _own_roots(state, command, record)
+    state.restores.become({record.restore_id: replace(record, commitments={}, finished=True)})
+    state.restore_parts.clear()
+    return Outcome(state.revision + 1, changed=True)
+
+
+def _replace(state: State, backup: State) -> None:
+    # Keep the QKD keys and requests that this cluster has seen, even if the backup does not know them.
+    backup.qkd_key_epochs.update(state.qkd_key_epochs)
+    backup.requests.update(state.requests)
+    backup.sae_keys.become({})
+    for name in TABLES.keys() - KEPT_TABLES:
+        getattr(state, name).become(getattr(backup, name))
+    for name in set(SCALARS) - KEPT_SCALARS:
+        setattr(state, name, getattr(backup, name))
+    state.revision = max(state.revision, backup.revision)
+    state.time_ms = max(state.time_ms, backup.time_ms)
+    # Past events belong to another history, so they are dropped. The cluster's own scheduled actions stay, for
+    # the tables that it keeps; an action whose record is gone does nothing.
+    own = state.due.copy()
+    state.forget_history()
+    for due in sorted({*own, *backup.due}):
+        state.schedule(*due)
+    state.just_scheduled.clear()  # they are not the restoring caller's
+    state.access_revision = state.revision + 1
+
+
+def _own_roots(state: State, command: FinishRestore, record: RestoreRecord) -> None:
+    for epoch, root in state.roots.items():
+        if root.state is EpochState.STAGED:
+            state.roots[epoch] = replace(
+                root, state=EpochState.ABORTED, reason="staged when the backup was made", shares={}
+            )
+        elif root.state in _IN_USE:
+            # A root sealed to the recovery key is bound to the id of the cluster that sealed it.
+            kept = command.same_cluster
+            state.roots[epoch] = replace(
+                root,
+                commitment=record.commitments[epoch],
+                leader_id=command.node_id,
+                voters=command.voters,
+                shares={},
+                confirmed=(command.node_id,),
+                rejected={},
+                recovery_set=root.recovery_set if kept else "",
+                recovery_sealed=root.recovery_sealed if kept else b"",
+            )
+    state.staged_epoch = 0
+    state.root_refusals.clear()
+    # The backup has been outside the cluster, so new material needs a new root.
+    state.root_needed = True

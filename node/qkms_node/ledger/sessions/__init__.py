@@ -1,0 +1,1 @@
+"""Keys that two parties share: sessions between services, and keys for encryptors (SAEs)."""

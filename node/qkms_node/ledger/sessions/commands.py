@@ -1,0 +1,73 @@
+"""Commands on sessions between two principals, and on the keys that a master SAE draws for its slaves.
+
+Encryptors send no request id. The serving node generates one, so that it can retry a proposal whose outcome it
+does not know. Retries are recognised by the key records and their tombstones instead of the ledger's memory of
+requests, which many encryptors would otherwise fill.
+"""
+
+import msgspec
+
+from qkms_node.ledger.command import Asked, Mutation
+from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord
+
+
+class OpenSession(Mutation, frozen=True, tag="open_session"):
+    """Offers a session to another principal."""
+
+    session_id: str
+    responder: str
+    suite: int
+    offer: OfferRecord
+    required_grade: int
+    ttl_ms: int
+
+
+class AnswerSession(Mutation, frozen=True, tag="answer_session"):
+    """Answers an offer with the responder's public values."""
+
+    session_id: str
+    answer: AnswerRecord
+
+
+class ConfirmSession(Mutation, frozen=True, tag="confirm_session"):
+    """Adds a participant's confirmation tag."""
+
+    session_id: str
+    tag: bytes
+
+
+class CloseSession(Mutation, frozen=True, tag="close_session"):
+    """Ends a session."""
+
+    session_id: str
+
+
+class NewSaeKey(msgspec.Struct, frozen=True):
+    """A new key_ID (UUID) and its sealed key."""
+
+    key_id: str
+    sealed: bytes
+
+
+class DrawSaeKeys(Asked, frozen=True, tag="draw_sae_keys"):
+    """Stores new keys for `slaves`; the first is the one named in the URL path. `epoch`: seals the keys.
+
+    `max_waiting`: the limit of uncollected keys for the pair of master and first slave, including these.
+    `ttl_ms`: how long the keys can be collected.
+    """
+
+    master: str
+    slaves: tuple[str, ...]
+    size_bits: int
+    epoch: int
+    new_keys: tuple[NewSaeKey, ...]
+    max_waiting: int
+    ttl_ms: int
+
+
+class CollectSaeKeys(Asked, frozen=True, tag="collect_sae_keys"):
+    """Delivers these keys of `master` to `slave`, all or none."""
+
+    master: str
+    slave: str
+    key_ids: tuple[str, ...]

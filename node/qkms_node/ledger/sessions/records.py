@@ -1,0 +1,71 @@
+"""Records of sessions between two services, and of the keys that encryptors (SAEs) draw and collect."""
+
+from enum import IntEnum
+
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger.records import Record
+
+
+class SessionState(IntEnum):
+    """Life cycle of a session between two services."""
+
+    OFFERED = 1
+    ANSWERED = 2
+    CONFIRMED = 3
+    CLOSED = 4
+    EXPIRED = 5
+
+
+class OfferRecord(Record, frozen=True):
+    """The initiator's public values, of 1184, 32 and 32 bytes."""
+
+    mlkem_public: bytes
+    x25519_public: bytes
+    nonce: bytes
+
+
+class AnswerRecord(Record, frozen=True):
+    """The responder's public values, of 1088, 32 and 32 bytes."""
+
+    mlkem_ciphertext: bytes
+    x25519_public: bytes
+    nonce: bytes
+
+
+class SessionRecord(Record, frozen=True):
+    """One session between two principals; the cluster holds none of its secrets."""
+
+    session_id: str
+    suite: int
+    initiator: str
+    responder: str
+    state: SessionState
+    grade: Grade
+    epoch: int
+    qkd_key_ids: tuple[str, ...]
+    offer: OfferRecord
+    create_ms: int
+    expire_ms: int
+    answer: AnswerRecord | None = None
+    initiator_tag: bytes = b""
+    responder_tag: bytes = b""
+
+
+class SaeKeyRecord(Record, frozen=True):
+    """A key that `master` drew for `slaves`; ids are SAE ids, `key_id` is a UUID.
+
+    `collected`: the slaves that have collected it, each with the id of the request. `sealed`: the key sealed under
+    the root of `epoch` (keys.sae_key). Once every slave has collected the key or it has expired, `sealed` is empty
+    and the record is a tombstone.
+    """
+
+    key_id: str
+    master: str
+    slaves: tuple[str, ...]
+    collected: dict[str, str]
+    size_bits: int
+    grade: Grade
+    epoch: int
+    sealed: bytes
+    create_ms: int
+    expire_ms: int

@@ -1,0 +1,1 @@
+"""How the state is held and saved: copy-on-write tables, and snapshots."""

@@ -1,0 +1,209 @@
+"""Tables that count their records by group, and a table that lists its names in order.
+
+Counts are updated with every change, so that checking a quota or the use of a root
+epoch is one lookup in a ledger of any size. Keys always count. A version counts for
+its tenant until it is destroyed, and for its epoch while it has material. A session
+counts until it is closed or expires, an SAE key while it is held.
+"""
+
+from bisect import bisect_left, insort
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, TypeVar
+
+import msgspec
+
+from qkms_node.ledger.access.records import GrantRecord, TokenRecord
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord, SessionState
+from qkms_node.ledger.store.tables import BLOCK, Table
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+FEW = 64
+"""Up to this many new names are inserted one by one; with more, the whole list is sorted again."""
+
+ENDED = frozenset({SessionState.CLOSED, SessionState.EXPIRED})
+
+
+class Tally(Table[K, V]):
+    """A table with `counts`: for each grouping, the number of records per group. Group None is not counted."""
+
+    __slots__ = ("_groupings", "counts")
+
+    def __init__(self, **groupings: Callable[[K, V], Any]) -> None:
+        super().__init__()
+        self._groupings = groupings
+        self.counts: dict[str, Counter[Any]] = {name: Counter() for name in groupings}
+
+    def fill(self, rows: Iterable[tuple[K, V]]) -> None:
+        """Like Table.fill, and updates the counts."""
+        super().fill(self._counted(rows))
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self._forget(key)
+        super().__setitem__(key, value)
+        self._count_in(key, value)
+
+    def __delitem__(self, key: K) -> None:
+        self._forget(key)
+        super().__delitem__(key)
+
+    def _counted(self, rows: Iterable[tuple[K, V]]) -> Iterator[tuple[K, V]]:
+        for key, value in rows:
+            self._count_in(key, value)
+            yield key, value
+
+    def _count_in(self, key: K, value: V) -> None:
+        for name, group_of in self._groupings.items():
+            group = group_of(key, value)
+            if group is not None:
+                self.counts[name][group] += 1
+
+    def _forget(self, key: K) -> None:
+        old = self.get(key)
+        if old is None:
+            return
+        for name, group_of in self._groupings.items():
+            group = group_of(key, old)
+            if group is None:
+                continue
+            counter = self.counts[name]
+            counter[group] -= 1
+            if not counter[group]:
+                del counter[group]
+
+
+class Names(Tally[str, V]):
+    """A tally whose keys are names, sorted on demand."""
+
+    __slots__ = ("_new", "_ordered")
+
+    def __init__(self, **groupings: Callable[[str, V], Any]) -> None:
+        super().__init__(**groupings)
+        self._ordered: list[str] = []
+        self._new: list[bytes] = []  # encoded
+
+    def ordered(self) -> list[str]:
+        """All names, ascending. Do not change or keep the list: it changes with the table."""
+        new = [msgspec.msgpack.decode(stored) for stored in self._new]
+        self._new.clear()
+        if len(new) <= FEW:
+            for name in new:
+                insort(self._ordered, name)
+        else:
+            self._ordered += new
+            self._ordered.sort()
+        return self._ordered
+
+    def after(self, name: str, prefix: str = "") -> Iterator[str]:
+        """The names after `name` that begin with `prefix`, ascending."""
+        names = self.ordered()
+        start = bisect_left(names, max(prefix, name + "\0" if name else ""))
+        for place in range(start, len(names)):
+            if not names[place].startswith(prefix):
+                return
+            yield names[place]
+
+    def dismantle(self) -> Iterator[None]:
+        """Like Table.dismantle."""
+        while self._ordered or self._new:
+            del self._ordered[-BLOCK:], self._new[-BLOCK:]
+            yield
+        yield from super().dismantle()
+
+    def __delitem__(self, key: str) -> None:
+        super().__delitem__(key)
+        names = self.ordered()
+        del names[bisect_left(names, key)]
+
+    def _insert(self, stored: bytes, value: V, shard: dict[bytes, V]) -> None:
+        super()._insert(stored, value, shard)
+        self._new.append(stored)
+
+
+class TokenTable(Tally[str, TokenRecord]):
+    """Counts access tokens by principal and kind, and orders them by expiry.
+
+    `by_expiry`: (expire_ms, token_id) of all tokens, ascending. `logins`: the same for each principal's logins.
+    `by_logins`: (number of logins, principal), ascending.
+    """
+
+    __slots__ = ("by_expiry", "by_logins", "logins")
+
+    def __init__(self) -> None:
+        super().__init__(principal=lambda _, token: token.principal, login=lambda _, token: token.is_login)
+        self.by_expiry: list[tuple[int, str]] = []
+        self.logins: dict[str, list[tuple[int, str]]] = {}
+        self.by_logins: list[tuple[int, str]] = []
+
+    def _count_in(self, key: str, value: TokenRecord) -> None:
+        super()._count_in(key, value)
+        entry = value.expire_ms, key
+        insort(self.by_expiry, entry)
+        if value.is_login:
+            insort(self.logins.setdefault(value.principal, []), entry)
+            self._rank(value.principal, +1)
+
+    def _forget(self, key: str) -> None:
+        super()._forget(key)
+        old = self.get(key)
+        if old is None:
+            return
+        entry = old.expire_ms, key
+        del self.by_expiry[bisect_left(self.by_expiry, entry)]
+        if old.is_login:
+            own = self.logins[old.principal]
+            del own[bisect_left(own, entry)]
+            self._rank(old.principal, -1)
+
+    def _rank(self, principal: str, change: int) -> None:
+        count = len(self.logins[principal])
+        if count - change:
+            del self.by_logins[bisect_left(self.by_logins, (count - change, principal))]
+        if count:
+            insort(self.by_logins, (count, principal))
+        else:
+            del self.logins[principal]
+
+
+def tenant_of(key_id: str) -> str:
+    """The part of a key_id before its first dot; empty if there is no dot, and so no tenant."""
+    tenant, dot, _ = key_id.partition(".")
+    return tenant if dot else ""
+
+
+def key_tally() -> Names[KeyRecord]:
+    """Counts keys by tenant and by algorithm."""
+    return Names(tenant=lambda key_id, _: tenant_of(key_id), algorithm=lambda _, key: key.algorithm)
+
+
+def version_tally() -> Tally[tuple[str, int], VersionRecord]:
+    """Counts versions by tenant, by the epoch that they are wrapped under, and by state."""
+    return Tally(
+        tenant=lambda key, v: None if v.state is VersionState.DESTROYED else tenant_of(key[0]),
+        epoch=lambda _, v: v.epoch if v.wrapped else None,
+        state=lambda _, v: v.state,
+    )
+
+
+def session_tally() -> Tally[str, SessionRecord]:
+    """Counts sessions that have not ended, by initiator and by epoch."""
+    return Tally(
+        initiator=lambda _, s: None if s.state in ENDED else s.initiator,
+        epoch=lambda _, s: None if s.state in ENDED else s.epoch,
+    )
+
+
+def grant_tally() -> Tally[str, GrantRecord]:
+    """Counts grants by grantor."""
+    return Tally(grantor=lambda _, grant: grant.grantor)
+
+
+def sae_key_tally() -> Tally[str, SaeKeyRecord]:
+    """Counts SAE keys that are held, by master and first slave, and by the epoch that they are sealed under."""
+    return Tally(
+        pair=lambda _, key: (key.master, key.slaves[0]) if key.sealed else None,
+        epoch=lambda _, key: key.epoch if key.sealed else None,
+    )

@@ -1,0 +1,1 @@
+"""A node's certificate: its files, its signing requests, and the CA at nodes that sign."""

@@ -1,0 +1,120 @@
+"""Certificate signing requests (PKCS#10, RFC 2986): created by a node, checked by the signer.
+
+A node's request names exactly one node, by its SPIFFE id and as common name. The signer knows which hosts the node
+may have. A request may name some of them, and is refused if it names others. A client's request may name only what
+its present certificate names.
+"""
+
+from collections.abc import Collection
+from datetime import timedelta
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.pki.authority import private_pem
+from qkms.pki.leaf import named
+
+MAX_BYTES = 4096
+
+
+class CsrRefused(Exception):
+    """The request cannot be signed; the message says why."""
+
+    code = "CSR_REFUSED"
+
+
+def node_uri(trust_domain: str, node_id: str) -> str:
+    """Returns the SPIFFE id of a node."""
+    return f"spiffe://{trust_domain}/node/{node_id}"
+
+
+def make_csr(trust_domain: str, node_id: str) -> tuple[bytes, bytes]:
+    """Creates a P-256 key (PKCS#8 PEM, unencrypted) and a request for it (DER)."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(node_uri(trust_domain, node_id))])
+    request = (
+        x509.CertificateSigningRequestBuilder()
+        .subject_name(named(node_id))
+        .add_extension(names, critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return private_pem(key), request.public_bytes(serialization.Encoding.DER)
+
+
+def check_csr(data: bytes, trust_domain: str, node_id: str, hosts: Collection[str]) -> ec.EllipticCurvePublicKey:
+    """Checks a request against the names this node may have; returns its public key. Raises CsrRefused."""
+    key, common_names, names = _read(data)
+    if common_names != [node_id]:
+        raise CsrRefused(f"its common name is {', '.join(common_names) or 'missing'}, not {node_id}")
+    uris = [name.value for name in names if isinstance(name, x509.UniformResourceIdentifier)]
+    if uris != [node_uri(trust_domain, node_id)]:
+        raise CsrRefused(f"its URI names are {uris}; it must have only {node_uri(trust_domain, node_id)}")
+    others = [name for name in names if not isinstance(name, x509.UniformResourceIdentifier)]
+    wrong = [str(name.value) for name in others if _host(name) not in hosts]
+    if wrong:
+        raise CsrRefused(f"it names {', '.join(wrong)}; this node may have {', '.join(sorted(hosts))}")
+    return key
+
+
+def check_renewal(data: bytes, present_pem: bytes) -> tuple[ec.EllipticCurvePublicKey, timedelta]:
+    """Checks a client's request against its present certificate. Returns the request's public key and the present
+    certificate's lifetime. Raises CsrRefused.
+    """
+    key, common_names, names = _read(data)
+    present, allowed = _certificate(present_pem)
+    if common_names != _common_names(present.subject):
+        raise CsrRefused(
+            f"its common name is {', '.join(common_names) or 'missing'}, not that of your certificate"
+        )
+    wrong = [str(name.value) for name in names if name not in allowed]
+    if wrong:
+        raise CsrRefused(f"it names {', '.join(wrong)}, and your certificate does not")
+    return key, present.not_valid_after_utc - present.not_valid_before_utc
+
+
+def hosts_of(certificate_pem: bytes) -> set[str]:
+    """Returns the hosts named in a certificate (PEM). Raises CsrRefused."""
+    _, names = _certificate(certificate_pem)
+    return {host for name in names if (host := _host(name)) is not None}
+
+
+def _read(data: bytes) -> tuple[ec.EllipticCurvePublicKey, list[str], list[x509.GeneralName]]:
+    """Returns key, common names and alternative names of a request that was signed with this key."""
+    if len(data) > MAX_BYTES:
+        raise CsrRefused(f"it has {len(data)} bytes; the maximum is {MAX_BYTES}")
+    try:
+        request = x509.load_der_x509_csr(data)
+        sound = request.is_signature_valid
+        key = request.public_key()
+        common_names = _common_names(request.subject)
+        names = list(request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+    except x509.ExtensionNotFound:
+        raise CsrRefused("it has no subject alternative name") from None
+    except UNREADABLE as error:
+        raise CsrRefused(f"it is not a readable PKCS#10 request ({type(error).__name__})") from None
+    if not sound:
+        raise CsrRefused("its signature was not made with its own key")
+    if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
+        raise CsrRefused("its key is not EC P-256")
+    return key, common_names, names
+
+
+def _certificate(pem: bytes) -> tuple[x509.Certificate, list[x509.GeneralName]]:
+    try:
+        leaf = x509.load_pem_x509_certificate(pem)
+        return leaf, list(leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+    except UNREADABLE as error:
+        raise CsrRefused(f"the certificate to renew cannot be read ({type(error).__name__})") from None
+
+
+def _common_names(owner: x509.Name) -> list[str]:
+    return [str(a.value) for a in owner.get_attributes_for_oid(NameOID.COMMON_NAME)]
+
+
+def _host(name: x509.GeneralName) -> str | None:
+    if isinstance(name, x509.DNSName | x509.IPAddress):
+        return str(name.value)
+    return None

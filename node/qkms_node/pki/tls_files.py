@@ -1,0 +1,116 @@
+"""Reads and replaces a node's PEM files, even during a renewal or after a crash.
+
+`qkms.tls.pair_files` describes how a pair is replaced. Readers check that certificate and key match, and
+otherwise keep the previous pair.
+"""
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from cryptography import x509
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs import atomic
+from qkms.fs.pem import read_pem
+from qkms.pki import pem_pair, renewal
+from qkms.tls import pair_files
+from qkms.tls.pair_files import ASIDE, TlsPaths, shake_hands
+
+__all__ = [
+    "ASIDE",
+    "Pem",
+    "Stamp",
+    "TlsFilesInvalid",
+    "TlsPaths",
+    "check_pair",
+    "moves",
+    "read",
+    "replace_pair",
+    "settle",
+    "shake_hands",
+    "stamp",
+    "validity",
+]
+
+
+class TlsFilesInvalid(Exception):
+    """The files cannot be used together; the message names them and the remedy."""
+
+    code = "TLS_FILES_INVALID"
+
+
+@dataclass(frozen=True)
+class Pem:
+    """Content of the three files. The key is unencrypted, as on disk."""
+
+    ca: bytes
+    certificate: bytes
+    private_key: bytes
+
+    def __repr__(self) -> str:
+        return "Pem(...)"
+
+
+Stamp = atomic.Stamp
+
+
+def stamp(paths: TlsPaths) -> Stamp:
+    """A value that changes with any of the files; see `files.stamp`."""
+    return atomic.stamp(paths.ca, paths.certificate, paths.private_key)
+
+
+def read(paths: TlsPaths) -> Pem:
+    """Reads the three files; certificate and key must match. Raises TlsFilesInvalid."""
+    try:
+        pem = Pem(read_pem(paths.ca), read_pem(paths.certificate), read_pem(paths.private_key))
+        pem_pair.check_pair(pem.certificate, pem.private_key)
+    except OSError as error:
+        raise TlsFilesInvalid(f"{error.filename}: cannot be read: {error.strerror}") from None
+    except pem_pair.PairInvalid as error:
+        raise TlsFilesInvalid(f"{getattr(paths, error.field)} {error.problem}") from None
+    return pem
+
+
+def check_pair(paths: TlsPaths) -> None:
+    """Raises TlsFilesInvalid unless the files are readable and match."""
+    read(paths)
+
+
+def validity(paths: TlsPaths) -> tuple[datetime, datetime]:
+    """Returns start and end of the certificate's validity (aware, UTC). Raises TlsFilesInvalid."""
+    try:
+        leaf = x509.load_pem_x509_certificate(read_pem(paths.certificate))
+    except (OSError, *UNREADABLE) as error:
+        raise TlsFilesInvalid(f"{paths.certificate}: cannot be read: {_why(error)}") from None
+    return leaf.not_valid_before_utc, leaf.not_valid_after_utc
+
+
+def moves(paths: TlsPaths) -> bool:
+    """Whether the certificate must move to another CA (`qkms.pki.renewal`). Raises TlsFilesInvalid."""
+    try:
+        return renewal.moves(read_pem(paths.certificate), read_pem(paths.ca))
+    except OSError as error:
+        raise TlsFilesInvalid(f"{error.filename}: cannot be read: {error.strerror}") from None
+
+
+def replace_pair(paths: TlsPaths, certificate: bytes, private_key: bytes) -> None:
+    """Installs a new certificate and key (PEM). `settle` can complete this after a crash at any point.
+
+    Raises OSError, and TlsFilesInvalid if other nodes would refuse the certificate; the old pair then stays.
+    """
+    try:
+        pair_files.replace_pair(paths, certificate, private_key)
+    except pair_files.NotReplaced as error:
+        raise TlsFilesInvalid(str(error)) from None
+
+
+def settle(paths: TlsPaths) -> None:
+    """Completes a renewal that a crash interrupted between the two renames; discards one interrupted earlier."""
+    pair_files.settle(paths)
+
+
+def _why(error: Exception) -> str:
+    """Describes a read error. Leaves out the text of the library, which may quote the key."""
+    if isinstance(error, OSError):
+        return f"{error.filename}: {error.strerror}"
+    return f"not valid PEM ({type(error).__name__})"

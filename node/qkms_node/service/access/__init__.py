@@ -1,0 +1,1 @@
+"""Use cases of access control: policies, roles, tenants, grants and tokens."""

@@ -1,0 +1,154 @@
+"""Use cases of PolicyService: change, read and explain access rules.
+
+Anyone who may create or update policies or roles can grant themselves any right, so policies.* and roles.* are
+administrator rights. To create a grant, a caller needs `grants.create` on its keys, and must hold by rules each
+right that the grant lends. If the grantor later loses a right, the grant loses it too.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from heapq import nsmallest
+from typing import TypeVar
+
+from qkms_node.access.guard import Guard
+from qkms_node.access.policy import Call, Explanation
+from qkms_node.errors import QkmsError
+from qkms_node.ledger.access.quotas import sessions_of
+from qkms_node.ledger.access.records import GrantRecord, PolicyRecord, RoleRecord, TenantRecord
+from qkms_node.ledger.access.rules import found
+from qkms_node.ledger.commands import AnyCommand, CreateGrant, Mutation, Outcome, RevokeGrant
+from qkms_node.ledger.state import State
+from qkms_node.service.authorization import admit
+from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
+from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.proposer import Proposer
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class TenantView:
+    """A tenant and its current usage."""
+
+    record: TenantRecord
+    keys: int
+    versions: int
+    sessions: int
+
+
+class Access:
+    """Manages policies, roles, tenants and grants, and explains why a call is allowed or denied."""
+
+    def __init__(self, guard: Guard, store: LedgerStore, proposer: Proposer, freshness: Freshness) -> None:
+        self._guard = guard
+        self._store = store
+        self._proposer = proposer
+        self._freshness = freshness
+
+    async def change(self, action: str, command: AnyCommand) -> Outcome:
+        """Creates, updates or deletes a policy, role or tenant. Raises QkmsError."""
+        assert isinstance(command, Mutation)
+        self._guard.require(command.request.principal, action)
+        return await self._proposer.effect(command)
+
+    async def create_grant(self, command: CreateGrant) -> Outcome:
+        """Lends rights that the caller holds. Raises QkmsError PERMISSION_DENIED naming the first one it lacks."""
+        grantor = command.request.principal
+        for key_id in command.keys:
+            self._guard.require(grantor, "grants.create", key_id)
+            for action in command.actions:
+                if not self._guard.holds(grantor, action, key_id, command.context_keys):
+                    raise QkmsError(
+                        "PERMISSION_DENIED",
+                        f"{grantor} cannot lend {action} on keys/{key_id}: no rule gives the grantor that right",
+                        principal=grantor,
+                        action=action,
+                    )
+        return await self._proposer.effect(command)
+
+    async def revoke_grant(self, command: RevokeGrant) -> Outcome:
+        """Ends a grant. Allowed for its grantor, its grantee, and callers with grants.revoke."""
+        principal = command.request.principal
+        await self._freshness.ensure(LINEARIZABLE)
+        with self._store.view() as state:
+            # If the grant is gone, only a repeated request may pass: no other needs a log entry.
+            repeated = command.request.request_id in state.requests
+            grant = (
+                state.grants.get(command.grant_id) if repeated else found("grants", state.grants, command.grant_id)
+            )
+        if grant is None or principal in (grant.grantor, grant.grantee):
+            self._guard.waive("grants.revoke", "own grant")
+        else:
+            self._guard.require(principal, "grants.revoke")
+        return await self._proposer.effect(command)
+
+    async def policy(self, principal: str, policy_id: str, wanted: Wanted) -> PolicyRecord:
+        """Returns one policy."""
+        await admit(self._guard, self._freshness, wanted, principal, "policies.get")
+        with self._store.view() as state:
+            return found("policies", state.policies, policy_id)
+
+    async def policies(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[PolicyRecord]:
+        """Returns up to `limit` policies by id, after `after`."""
+        await admit(self._guard, self._freshness, wanted, principal, "policies.list")
+        with self._store.view() as state:
+            return _page(state.policies, after, limit)
+
+    async def role(self, principal: str, role_id: str, wanted: Wanted) -> RoleRecord:
+        """Returns one role."""
+        await admit(self._guard, self._freshness, wanted, principal, "roles.get")
+        with self._store.view() as state:
+            return found("roles", state.roles, role_id)
+
+    async def roles(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[RoleRecord]:
+        """Returns up to `limit` roles by id, after `after`."""
+        await admit(self._guard, self._freshness, wanted, principal, "roles.list")
+        with self._store.view() as state:
+            return _page(state.roles, after, limit)
+
+    async def tenant(self, principal: str, tenant_id: str, wanted: Wanted) -> TenantView:
+        """Returns one tenant with its usage."""
+        await admit(self._guard, self._freshness, wanted, principal, "tenants.get")
+        with self._store.view() as state:
+            return _with_usage(state, found("tenants", state.tenants, tenant_id))
+
+    async def tenants(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[TenantView]:
+        """Returns up to `limit` tenants with their usage, by id, after `after`."""
+        await admit(self._guard, self._freshness, wanted, principal, "tenants.list")
+        with self._store.view() as state:
+            return [_with_usage(state, record) for record in _page(state.tenants, after, limit)]
+
+    async def grants(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[GrantRecord]:
+        """Returns up to `limit` grants by id, after `after`: the caller's own, or all if policy allows it."""
+        await self._freshness.ensure(wanted)
+        every = self._guard.allows(principal, "grants.list")
+        if every:
+            self._guard.still(principal, "grants.list")
+        else:
+            self._guard.waive("grants.list", "own grants")
+        with self._store.view() as state:
+            mine = {
+                grant_id: grant
+                for grant_id, grant in state.grants.items()
+                if every or principal in (grant.grantor, grant.grantee)
+            }
+        return _page(mine, after, limit)
+
+    async def explain(self, principal: str, call: Call, wanted: Wanted) -> Explanation:
+        """Explains which rule decides a call, and why."""
+        await admit(self._guard, self._freshness, wanted, principal, "policies.explain")
+        return self._guard.explain(call)
+
+
+def _page(table: Mapping[str, T], after: str, limit: int) -> list[T]:
+    return [table[name] for name in nsmallest(limit, (name for name in table if name > after))]
+
+
+def _with_usage(state: State, record: TenantRecord) -> TenantView:
+    tenant = record.tenant_id
+    return TenantView(
+        record,
+        state.keys.counts["tenant"][tenant],
+        state.versions.counts["tenant"][tenant],
+        sessions_of(state, record),
+    )

@@ -1,0 +1,218 @@
+"""Access tokens: secrets that stand for a principal at listeners for protocols without client certificates.
+
+A token that a principal creates for itself is a login, and ends with the certificate that it came from. A command
+whose request has `forget` set comes from a protocol without request ids, so it is never retried.
+"""
+
+import asyncio
+import hashlib
+import secrets
+from collections.abc import Callable, Container
+from heapq import nsmallest
+from math import inf
+from typing import TypeVar
+from uuid import uuid4
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from qkms.access_patterns import EXTERNAL
+from qkms_node.access.guard import Guard
+from qkms_node.audit.trail import trail
+from qkms_node.errors import QkmsError
+from qkms_node.ledger.access.records import TokenRecord
+from qkms_node.ledger.access.tokens import expiry_after, found
+from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
+from qkms_node.ledger.members.cluster_version import cluster_version
+from qkms_node.service.authorization import admit
+from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
+from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.proposer import Proposer, accepted
+from qkms_node.service.proposer import request as make_request
+
+ID_BYTES = 16
+PREFIX = "qkms."
+LEAST_GAIN_MS = 1_000
+"""A renewal that is never retried is skipped if it gains less than this, and less than a tenth of the TTL."""
+BARRIER_PAUSE_S = 0.02
+"""Unknown tokens share one read barrier at a time, with this pause between two."""
+
+C = TypeVar("C", CreateToken, RenewToken, RevokeToken)
+
+
+def token_id(token_hash: bytes) -> str:
+    """The id of the token with this SHA-256."""
+    return token_hash[:ID_BYTES].hex()
+
+
+def drawn() -> str:
+    """A new token: 256 random bits as text."""
+    return PREFIX + secrets.token_urlsafe(32)
+
+
+def hashed(token: str) -> bytes:
+    """SHA-256 of a token, the only thing that the ledger keeps of it."""
+    return hashlib.sha256(token.encode()).digest()
+
+
+class Tokens:
+    """Creates, checks, renews and revokes access tokens."""
+
+    def __init__(
+        self,
+        guard: Guard,
+        store: LedgerStore,
+        proposer: Proposer,
+        freshness: Freshness,
+        now_ms: Callable[[], int],
+        cluster_cas: Container[str],
+        client_cas: Container[str],
+    ) -> None:
+        """The last two hold the fingerprints in `tls.ca`, and in the `client_ca` of the listener for tokens."""
+        self._guard = guard
+        self._store = store
+        self._proposer = proposer
+        self._freshness = freshness
+        self._now_ms = now_ms
+        self._cluster_cas = cluster_cas
+        self._client_cas = client_cas
+        self._evicting: set[str] = set()
+        self._next_barrier: asyncio.Task[bool] | None = None
+        self._one_barrier = asyncio.Lock()
+
+    async def create(self, command: CreateToken, credential: str, expires_s: float, ca: str) -> Outcome:
+        """Creates a token. The other arguments describe the caller's own credential. Raises QkmsError."""
+        principal = command.request.principal
+        if (call := trail.get()) is not None:
+            call.resource, call.subject = f"tokens/{command.token_id}", command.principal
+        if command.principal == principal:
+            self._guard.require(principal, "auth.login")
+        else:
+            self._guard.require(principal, "tokens.create")
+        if credential:
+            raise QkmsError(
+                "PERMISSION_DENIED",
+                f"{credential} cannot create tokens; use a client certificate",
+                principal=principal,
+            )
+        if command.principal != principal:
+            return await self._proposer.effect(self._fit(command))
+        not_after_ms = int(expires_s * 1000) if expires_s < inf else UNSET
+        if not self._is_version_5():
+            return await self._proposer.effect(replace(command, not_after_ms=not_after_ms, ca=ca or UNSET))
+        if not_after_ms:
+            command = replace(command, ttl_ms=max(1, min(command.ttl_ms, not_after_ms - self._now_ms())))
+        while True:
+            outcome = await self._proposer.submit(self._fit(command))
+            if outcome.code != "QUOTA_EXCEEDED" or not await self._evict_login(principal):
+                return accepted(outcome)
+
+    async def renew(self, command: RenewToken) -> Outcome:
+        """Renews a token for at most the TTL that it was issued with. Raises QkmsError."""
+        token, is_own = await self._look_up(command)
+        if is_own:
+            self._guard.require(command.request.principal, "auth.renew")
+        else:
+            self._guard.require(command.request.principal, "tokens.create")
+        if token is None:  # the ledger refuses, or answers a retry from memory
+            return await self._proposer.effect(self._fit(replace(command, ttl_ms=0)))
+        command = replace(command, ttl_ms=min(command.ttl_ms or token.ttl_ms, token.ttl_ms))
+        now_ms = self._now_ms()
+        gain_ms = expiry_after(token, now_ms, command.ttl_ms) - token.expire_ms
+        if (
+            command.request.forget
+            and now_ms < token.expire_ms
+            and 0 <= gain_ms < min(LEAST_GAIN_MS, command.ttl_ms / 10)
+        ):
+            return Outcome(self._store.revision, token=token)
+        return await self._proposer.effect(self._fit(command))
+
+    async def revoke(self, command: RevokeToken) -> Outcome:
+        """Revokes a token; its principal always may. Raises QkmsError."""
+        _, is_own = await self._look_up(command)
+        if is_own:
+            self._guard.waive("tokens.revoke", "own token")
+        else:
+            self._guard.require(command.request.principal, "tokens.revoke")
+        return await self._proposer.effect(self._fit(command))
+
+    async def page(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[TokenRecord]:
+        """Returns up to `limit` tokens by id, after `after`. Raises QkmsError."""
+        await admit(self._guard, self._freshness, wanted, principal, "tokens.list")
+        with self._store.view() as state:
+            return [
+                state.tokens[name] for name in nsmallest(limit, (name for name in state.tokens if name > after))
+            ]
+
+    def get(self, name: str) -> TokenRecord:
+        """Returns the token with this id, for the caller that has authenticated with it. Raises QkmsError."""
+        with self._store.view() as state:
+            return found(state, name)
+
+    async def find_recent(self, token: str) -> TokenRecord | None:
+        """Like `known`, for a token that another node may have just created or renewed."""
+        if not token.startswith(PREFIX):
+            return None
+        self._next_barrier = self._next_barrier or asyncio.create_task(self._catch_up())
+        return self.known(token) if await asyncio.shield(self._next_barrier) else None
+
+    def known(self, token: str) -> TokenRecord | None:
+        """The record of a token that is valid now; None if there is none.
+
+        Raises QkmsError TOO_STALE if this node cannot tell, because it may have missed a revocation.
+        """
+        if not self._freshness.within(self._freshness.bound_s):
+            raise QkmsError(
+                "TOO_STALE", "this node has no contact to the others and accepts no tokens; use another node", 1.0
+            )
+        with self._store.view() as state:
+            record = state.tokens.get(token_id(hashed(token)))
+        if record is None or record.expire_ms <= self._now_ms():
+            return None
+        trusted = self._client_cas if record.principal.startswith(EXTERNAL) else self._cluster_cas
+        return record if not record.ca or record.ca in trusted else None
+
+    async def _catch_up(self) -> bool:
+        """Runs one read barrier for all lookups that arrive before it starts."""
+        await self._one_barrier.acquire()
+        self._next_barrier = None
+        try:
+            return await self._freshness.catch_up()
+        finally:
+            asyncio.get_running_loop().call_later(BARRIER_PAUSE_S, self._one_barrier.release)
+
+    async def _look_up(self, command: RenewToken | RevokeToken) -> tuple[TokenRecord | None, bool]:
+        """The token, and whether the caller may treat it as its own."""
+        await self._freshness.ensure(LINEARIZABLE)
+        with self._store.view() as state:
+            token = state.tokens.get(command.token_id)
+            if token is None:  # only the principal that made a request gets its remembered outcome
+                return None, command.request.request_id in state.requests
+        return token, token.principal == command.request.principal
+
+    def _is_version_5(self) -> bool:
+        """Whether the cluster has tokens, but members that know neither their limits nor `Request.forget`."""
+        with self._store.view() as state:
+            return cluster_version(state) == 5
+
+    def _fit(self, command: C) -> C:
+        """The command as every member can apply it."""
+        return (
+            replace(command, request=replace(command.request, forget=UNSET)) if self._is_version_5() else command
+        )
+
+    async def _evict_login(self, principal: str) -> bool:
+        """Revokes the login that expires first, as the ledger does from version 6 on; False if none."""
+        with self._store.view() as state:
+            others = (name for _, name in state.tokens.logins.get(principal, ()) if name not in self._evicting)
+            name = next(others, None)
+        if name is None:
+            return False
+        self._evicting.add(name)
+        try:
+            await self._proposer.submit(
+                RevokeToken(make_request(str(uuid4()), principal, "evict", name.encode()), name)
+            )
+        finally:
+            self._evicting.discard(name)
+        return True

@@ -1,0 +1,1 @@
+"""Runs slow cryptography away from the event loop, fairly between principals."""

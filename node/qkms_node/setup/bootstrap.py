@@ -1,0 +1,218 @@
+"""Implements `qkms-node init`: writes a cluster's CA, a folder for each founder, and the operator's profile.
+
+    DIR/ca/          the CA; keep it apart from the nodes
+    DIR/NODE/        node.toml, certificate and key: copy it to that machine
+    DIR/operator/    profile and certificate of the first administrator
+
+With a company's CA there is no DIR/ca; every folder holds a request, node.csr, in place of the certificate.
+"""
+
+import re
+import shutil
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+
+import tomli_w
+
+from qkms.fs.atomic import write_durably
+from qkms.fs.redaction import redact
+from qkms.pki.authority import KEY, PASSPHRASE, Authority, Subject, certificate_request
+from qkms_node.config.kme_checks import derive_kme_id, is_kme_url
+from qkms_node.config.node import load
+from qkms_node.pki.csr import node_uri
+
+RAFT_PORT, TO_RPC, TO_ENROL, TO_CRYPTO = 9101, 100, 102, 103
+SIGNERS = 2
+"""Nodes that hold the CA's key, to renew certificates and admit members: one may be down."""
+OPERATOR = "operator"
+
+_ID = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
+_HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
+_AUDITOR_ACTIONS = [
+    *("audit.query", "audit.verify", "cluster.status", "cluster.members", "links.list", "keys.list", "keys.get"),
+    *("metrics.read", "policies.list", "policies.get", "policies.explain", "roles.list", "roles.get"),
+    *("grants.list", "tenants.list"),
+]
+
+
+class FoundingFailed(Exception):
+    """Nothing was written; the message says why."""
+
+    code = "FOUNDING_FAILED"
+
+
+@dataclass(frozen=True)
+class Founder:
+    """A node and its address. Above the port of Raft are those of RPC, enrolment and CryptoService."""
+
+    id: str
+    host: str
+    raft_port: int = RAFT_PORT
+
+    @classmethod
+    def parse(cls, text: str) -> "Founder":
+        """Reads ID=HOST or ID=HOST:PORT. Raises FoundingFailed."""
+        name, equals, address = text.partition("=")
+        host, colon, port = (
+            address.rpartition(":") if address.count(":") == 1 or "]" in address else (address, "", "")
+        )
+        host = (host if colon else address).strip("[]")
+        if not (equals and _ID.fullmatch(name)):
+            raise FoundingFailed(f"--node: {text!r} is not ID=HOST[:PORT]; an id is 1 to 63 of a-z 0-9 . _ -")
+        if not (_is_ip(host) or _HOST.fullmatch(host)):
+            raise FoundingFailed(f"--node: {host!r} is neither an IP address nor a host name")
+        if colon and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65_535 - TO_CRYPTO):
+            raise FoundingFailed(f"--node: {port!r} is not a port from 1 to {65_535 - TO_CRYPTO}")
+        return cls(name, host, int(port) if colon else RAFT_PORT)
+
+    def address(self, offset: int = 0) -> str:
+        """Where others connect."""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{host}:{self.raft_port + offset}"
+
+    def listen(self, offset: int = 0) -> str:
+        """Where the node listens: at its IP address, or everywhere if it is known by name."""
+        return self.address(offset) if _is_ip(self.host) else f"0.0.0.0:{self.raft_port + offset}"
+
+
+@dataclass(frozen=True)
+class Plan:
+    """A cluster to found. `kmes`: the URL of each node's KME; none: the root does without QKD."""
+
+    cluster: str
+    founders: Sequence[Founder]
+    trust_domain: str
+    kmes: Mapping[str, str] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        ids, addresses = [f.id for f in self.founders], [f.address() for f in self.founders]
+        if not _ID.fullmatch(self.cluster):
+            raise FoundingFailed(f"--cluster: {self.cluster!r} must be 1 to 63 of a-z 0-9 . _ -")
+        if not ids or len(set(ids)) < len(ids) or len(set(addresses)) < len(ids) or not len(ids) <= 9:
+            raise FoundingFailed("--node: name 1 to 9 nodes, each with an id and an address of its own")
+        taken: dict[str, str] = {}
+        for founder in self.founders:
+            for address in map(founder.address, (0, TO_RPC, TO_ENROL, TO_CRYPTO)):
+                if (other := taken.setdefault(address, founder.id)) != founder.id:
+                    raise FoundingFailed(
+                        f"--node: {other} and {founder.id} would both use {address}; on one host, give them ports "
+                        "that are 10 apart"
+                    )
+        if self.kmes and set(self.kmes) != set(ids):
+            wrong = ", ".join(sorted(set(ids) ^ set(self.kmes)))
+            raise FoundingFailed(f"--kme: every node needs a KME, or none: see {wrong}")
+        for node_id, url in self.kmes.items():
+            if not is_kme_url(url):
+                raise FoundingFailed(f"--kme: {redact(url)!r} is not valid; write {node_id}=https://HOST[:PORT]")
+
+    @property
+    def kme_ids(self) -> dict[str, str]:
+        """The id of each KME, by URL. A KME that several nodes share is named after the first."""
+        ids: dict[str, str] = {}
+        for node_id, url in self.kmes.items():
+            ids.setdefault(url, derive_kme_id(node_id))
+        return ids
+
+
+def found(folder: Path, plan: Plan, *, company_ca: bool = False) -> None:
+    """Writes everything, or nothing. Raises FoundingFailed."""
+    if folder.exists():
+        raise FoundingFailed(f"--dir: {folder} exists; choose a new folder")
+    aside = folder.with_name(f".{folder.name}.new")
+    try:
+        shutil.rmtree(aside, ignore_errors=True)
+        aside.mkdir(mode=0o700, parents=True)
+        authority = None if company_ca else Authority.create(aside / "ca", f"{plan.cluster} CA")
+        for number, founder in enumerate(plan.founders):
+            home, signs = aside / founder.id, authority is not None and number < SIGNERS
+            subject = Subject(node_uri(plan.trust_domain, founder.id), founder.id, (founder.host,))
+            _identity(home, "node", authority, subject)
+            if signs:
+                for name in (KEY, PASSPHRASE):
+                    write_durably(home / name, (aside / "ca" / name).read_bytes())
+            write_durably(home / "node.toml", tomli_w.dumps(node_table(plan, founder, signs=signs)).encode())
+            if authority is not None:
+                load(home / "node.toml")
+        uri = operator_uri(plan.trust_domain)
+        _identity(aside / OPERATOR, OPERATOR, authority, Subject(uri, f"operator {OPERATOR}"))
+        profile = {
+            "ca": "ca.pem",
+            "certificate": f"{OPERATOR}.pem",
+            "private_key": f"{OPERATOR}.key",
+            "renew": authority is not None,
+            "endpoints": {founder.id: founder.address(TO_RPC) for founder in plan.founders},
+        }
+        write_durably(aside / OPERATOR / "profile.toml", tomli_w.dumps(profile).encode())
+        aside.rename(folder)
+    except OSError as error:
+        raise FoundingFailed(f"{error.filename or folder}: {error.strerror}") from error
+    finally:
+        shutil.rmtree(aside, ignore_errors=True)
+
+
+def operator_uri(trust_domain: str) -> str:
+    """The principal of the first administrator."""
+    return f"spiffe://{trust_domain}/operator/{OPERATOR}"
+
+
+def node_table(plan: Plan, founder: Founder, *, signs: bool) -> dict[str, Any]:
+    """The configuration of one founder."""
+    members = [
+        {"id": f.id, "raft_address": f.address(), "rpc_address": f.address(TO_RPC), "sae_id": f.id}
+        for f in plan.founders
+    ]
+    table: dict[str, Any] = {
+        "node": {"id": founder.id, "data_dir": "data"},
+        "cluster": {"id": plan.cluster, "members": members},
+        "raft": {"listen": founder.listen()},
+        "rpc": {"listen": founder.listen(TO_RPC), "crypto_listen": founder.listen(TO_CRYPTO)},
+        "enrol": {"listen": founder.listen(TO_ENROL), "address": founder.address(TO_ENROL)},
+        "tls": {
+            "ca": "ca.pem",
+            "certificate": "node.pem",
+            "private_key": "node.key",
+            "trust_domain": plan.trust_domain,
+        },
+        "seal": {"mode": "keyfile", "key_file": "seal.key"},
+        "root": {"policy": "require_qkd" if plan.kmes else "pqc_only"},
+        "access": {
+            "admin": [operator_uri(plan.trust_domain)],
+            "rules": [
+                {"principals": [f"spiffe://{plan.trust_domain}/operator/*"], "actions": ["*"], "keys": ["*"]},
+                {
+                    "principals": [f"spiffe://{plan.trust_domain}/auditor/*"],
+                    "actions": _AUDITOR_ACTIONS,
+                    "keys": ["*"],
+                },
+            ],
+        },
+    }
+    if signs:
+        table["ca"] = {"key_file": KEY, "passphrase_file": PASSPHRASE}
+    if url := plan.kmes.get(founder.id):
+        table["qkd"] = {"kme_id": plan.kme_ids[url], "kme_url": url}
+    return table
+
+
+def _identity(home: Path, name: str, authority: Authority | None, subject: Subject) -> None:
+    """Writes a certificate, or a request for one, and the key."""
+    home.mkdir(mode=0o700)
+    if authority is None:
+        request, key = certificate_request(subject)
+        write_durably(home / f"{name}.csr", request, 0o644)
+    else:
+        certificate, key = authority.issue(subject)
+        write_durably(home / f"{name}.pem", certificate, 0o644)
+        write_durably(home / "ca.pem", (home.parent / "ca" / "ca.pem").read_bytes(), 0o644)
+    write_durably(home / f"{name}.key", key)
+
+
+def _is_ip(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,116 @@
+"""Parses untrusted input of a node that joins: its token, certificates, and the shared configuration. Pure.
+
+Unreadable input raises JoinFailed with a message that names its source.
+"""
+
+import base64
+import binascii
+import re
+import tomllib
+from collections.abc import Sequence
+from typing import Any
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.pki import authority
+
+TOKEN_BYTES = 32
+
+
+class JoinFailed(Exception):
+    """The node has not joined; the message says why and what to do."""
+
+    code = "JOIN_FAILED"
+
+
+def parse_token(token: str) -> tuple[str, bytes]:
+    """Splits `{node_id}.{base64url}` into the node id and the 32 bytes. Raises JoinFailed."""
+    node_id, _, text = token.strip().rpartition(".")
+    try:
+        secret = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
+    except (binascii.Error, ValueError):
+        secret = b""
+    if not node_id or len(secret) != TOKEN_BYTES:
+        raise JoinFailed("--token: not a valid token; copy all of it, as printed by qkms cluster add")
+    return node_id, secret
+
+
+def trusted_ca(server: str, shown: Sequence[bytes], fingerprint: str) -> tuple[bytes, str]:
+    """Finds the CA with this fingerprint among the certificates (DER) that the server presents, its own first.
+    Returns the CA (PEM) and the trust domain of the server, which must be a node. Raises JoinFailed.
+    """
+    wanted = fingerprint.replace(":", "").strip().lower()
+    if len(wanted) != 64:
+        raise JoinFailed(
+            "--ca-fingerprint: must be SHA-256, 64 hexadecimal digits, as printed by qkms cluster add"
+        )
+    try:
+        certificates = [x509.load_der_x509_certificate(der) for der in shown]
+    except UNREADABLE as error:
+        raise JoinFailed(
+            f"{server} presents an unreadable certificate ({type(error).__name__}); nothing was sent to it"
+        ) from None
+    for certificate in certificates:
+        if certificate.fingerprint(hashes.SHA256()).hex() == wanted:
+            pem = certificate.public_bytes(serialization.Encoding.PEM)
+            return pem, _trust_domain(server, certificates[0], certificate)
+    raise JoinFailed(
+        f"{server} presents no CA with this fingerprint: it belongs to another cluster, or the connection is "
+        "being intercepted. Nothing was sent to it"
+    )
+
+
+def issued(server: str, certificate: bytes, ca: bytes) -> bytes:
+    """Converts the issued certificate from DER to PEM, if one of the CAs (PEM) signed it. Raises JoinFailed."""
+    try:
+        given = x509.load_der_x509_certificate(certificate)
+        sound = any(authority.issued(given, by) for by in x509.load_pem_x509_certificates(ca))
+        pem = given.public_bytes(serialization.Encoding.PEM)
+    except UNREADABLE:
+        sound = False
+    if not sound:
+        raise JoinFailed(
+            f"{server} returned no certificate signed by the cluster's CA; no file was replaced; run the same "
+            "command again, or join at another node"
+        )
+    return pem
+
+
+def with_ca(server: str, given: bytes, ca: bytes) -> bytes:
+    """Returns the CAs (PEM) that a server gave, if `ca`, which the operator named, is one. Raises JoinFailed."""
+    try:
+        known = x509.load_pem_x509_certificate(ca) in x509.load_pem_x509_certificates(given)
+    except UNREADABLE:
+        known = False
+    if not known:
+        raise JoinFailed(f"{server} does not name the CA with this fingerprint among those of the cluster")
+    return given
+
+
+def shared_sections(server: str, shared: str, node_id: str) -> tuple[dict[str, Any], str, str]:
+    """Parses the shared configuration (TOML) and this node's Raft and RPC addresses in it. Raises JoinFailed."""
+    try:
+        table = tomllib.loads(shared)
+        [me] = [member for member in table["cluster"]["members"] if member["id"] == node_id]
+        return table, str(me["raft_address"]), str(me["rpc_address"])
+    except (ValueError, KeyError, TypeError, RecursionError) as error:
+        raise JoinFailed(
+            f"{server} sent a shared configuration that is unreadable or lacks {node_id} "
+            f"({type(error).__name__}); use a release of qkms-node that is compatible with the cluster's"
+        ) from None
+
+
+def _trust_domain(server: str, leaf: x509.Certificate, ca: x509.Certificate) -> str:
+    """Returns the host part of the server's SPIFFE id. Raises JoinFailed if it is not a node under the CA."""
+    try:
+        leaf.verify_directly_issued_by(ca)
+        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        [uri] = names.get_values_for_type(x509.UniformResourceIdentifier)
+    except UNREADABLE:
+        uri = ""
+    match = re.fullmatch(r"spiffe://([^/]+)/node/[^/]+", uri)
+    if match is None:
+        raise JoinFailed(f"{server} is not a node of this cluster; nothing was sent to it")
+    return match[1]

@@ -1,0 +1,53 @@
+"""Click types of durations and paths, for all programs."""
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from qkms.cli.arguments import NO_STREAM, STREAM
+from qkms.durations import UNIT_SECONDS, describe_duration, parse_duration
+
+
+class Duration(click.ParamType[float]):
+    """A duration such as 90s or P30D. The value, its limits and a bare number are in `unit`."""
+
+    name = "duration"
+
+    def __init__(
+        self, minimum: float = 0, maximum: float | None = None, *, unit: str = "s", min_open: bool = False
+    ) -> None:
+        self.min = minimum
+        self.max = maximum
+        self.unit = unit
+        self.min_open = min_open
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        """Parses the duration. Raises click.BadParameter."""
+        try:
+            amount = parse_duration(str(value), self.unit)
+        except ValueError as error:
+            self.fail(f"{value!r} {error}", param, ctx)
+        if amount < self.min or (self.min_open and amount == self.min):
+            limit = f"{'more than' if self.min_open else 'at least'} {self._describe(self.min)}"
+        elif self.max is not None and amount > self.max:
+            limit = f"at most {self._describe(self.max)}"
+        else:
+            return amount
+        raise click.BadParameter(f"{value!r} is {self._describe(amount)}; it must be {limit}", ctx, param)
+
+    def _describe(self, amount: float) -> str:
+        return describe_duration(amount * UNIT_SECONDS[self.unit])
+
+
+class DiskPath(click.Path):
+    """A path that no stream can replace, such as a folder, a socket or a file that is both read and written."""
+
+    def __init__(self, **checks: bool) -> None:
+        super().__init__(path_type=Path, **checks)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Checks the path. Raises click.BadParameter."""
+        if value == STREAM:
+            self.fail(NO_STREAM, param, ctx)
+        return super().convert(value, param, ctx)

@@ -1,0 +1,60 @@
+"""Base of the click programs: every error ends in a line or two on stderr and an exit code."""
+
+import errno
+import sys
+from typing import Any
+
+import click
+
+from qkms.cli import exits
+from qkms.cli.escaping import escape_streams
+from qkms.cli.exits import INTERRUPTED
+
+
+class Program(click.Group):
+    """The top-level command group of a program. `styled`: its output has colours, so it is not escaped."""
+
+    def __init__(self, *args: Any, styled: bool = False, **extra: Any) -> None:
+        super().__init__(*args, **extra)
+        self._styled = styled
+
+    def main(self, *args: Any, **extra: Any) -> Any:
+        """Runs the program and exits."""
+        run = super().main if self._styled else escape_streams()(super().main)
+        if not extra.get("standalone_mode", True):
+            return run(*args, **extra)
+        sys.exit(exits.ended(self.name or "", lambda: run(*args, **extra)))
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Runs the command."""
+        try:
+            return super().invoke(ctx)
+        except (click.ClickException, click.exceptions.Exit):
+            raise
+        except (Exception, KeyboardInterrupt) as error:
+            text, status = self.ending(ctx, error)
+            if isinstance(error, OSError):
+                exits.drop_output()
+            if text:
+                click.echo(text, err=True)
+            ctx.exit(status)
+
+    def ending(self, ctx: click.Context, error: BaseException) -> tuple[str, int]:
+        """Returns the message and the exit code for an error that no command has handled."""
+        return f"{ctx.info_name}: {told(error)}" if told(error) else "", status_of(error)
+
+
+def told(error: BaseException) -> str:
+    """Describes why a command was cut short; empty if the reader of its output closed the pipe."""
+    if isinstance(error, KeyboardInterrupt | click.Abort):
+        return "interrupted"
+    if isinstance(error, OSError):
+        if error.errno == errno.EPIPE:
+            return ""
+        return exits.system_fault(error) if error.filename else f"cannot write the result: {error.strerror}"
+    return exits.fault(error)
+
+
+def status_of(error: BaseException) -> int:
+    """The exit code of a command that was cut short."""
+    return INTERRUPTED if isinstance(error, KeyboardInterrupt | click.Abort) else exits.FAILED

@@ -1,0 +1,1 @@
+"""The cryptographic constructions and formats that clients and nodes share."""

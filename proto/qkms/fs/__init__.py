@@ -1,0 +1,1 @@
+"""Files and folders: atomic writes, locks, paths, and files that hold secrets."""

@@ -1,0 +1,70 @@
+"""Reads PEM however it was saved, in the one form that OpenSSL, gRPC and `cryptography` all accept.
+
+Each of them fails on something else, or silently skips a certificate: a byte order mark, UTF-16, an accented
+comment, indentation, or files that were concatenated without a line break.
+"""
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO
+
+from qkms.fs.text import keep_ascii
+
+
+@dataclass(frozen=True, repr=False)
+class PemText:
+    """PEM that was given in place of a file. Its repr hides the content."""
+
+    content: bytes
+
+    def read_bytes(self) -> bytes:
+        """The content, like `Path.read_bytes`."""
+        return self.content
+
+    def __repr__(self) -> str:
+        return "<PEM text>"
+
+
+PemSource = Path | PemText
+
+
+def normalize_pem(content: bytes) -> bytes:
+    """Returns ASCII lines without indentation, each ended by a line feed."""
+    text = keep_ascii(content).replace(b"----------BEGIN ", b"-----\n-----BEGIN ")
+    return b"".join(line.strip() + b"\n" for line in text.splitlines())
+
+
+def is_pem(content: bytes) -> bool:
+    """Whether a PEM block begins somewhere in `content`."""
+    return b"-----BEGIN " in keep_ascii(content)
+
+
+def read_pem(source: PemSource) -> bytes:
+    """Reads and normalizes certificates or a key. Raises OSError."""
+    return normalize_pem(source.read_bytes())
+
+
+@contextmanager
+def as_file(source: PemSource) -> Iterator[Path]:
+    """Yields a file with the normalized content, because OpenSSL's loaders take paths."""
+    content = source.read_bytes()
+    normalized = normalize_pem(content)
+    if isinstance(source, Path) and normalized == content:
+        yield source
+        return
+    with _open_anonymous_file() as file:
+        file.write(normalized)
+        file.seek(0)
+        yield Path(f"/dev/fd/{file.fileno()}")
+
+
+def _open_anonymous_file() -> IO[bytes]:
+    """Opens a file without a name; on Linux it is in memory."""
+    if hasattr(os, "memfd_create"):  # missing in some portable builds of Python
+        return os.fdopen(os.memfd_create("pem"), "w+b")
+    memory = Path("/dev/shm")  # noqa: S108
+    return tempfile.TemporaryFile(dir=memory if memory.is_dir() else None)

@@ -1,0 +1,253 @@
+"""The certificate authority of a cluster: its encrypted key, and signing.
+
+`qkms-node init` creates one in a folder, which is kept apart from the nodes:
+
+    ca.pem            the certificate, which every client and node trusts
+    ca.key            its EC P-256 key, encrypted (PKCS#8)
+    ca.passphrase     opens ca.key; keep it elsewhere, and give its path when it is needed
+    bundle.pem        only while this CA replaces another one: its certificate, then the other's
+
+A CA that exists elsewhere, such as a company's, signs requests instead: `certificate_request`. There is no
+revocation: certificates are valid until they expire, so lifetimes are short.
+"""
+
+import secrets
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Self
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.atomic import write_durably
+from qkms.fs.passphrases import (
+    list_candidates,
+)
+from qkms.fs.pem import normalize_pem, read_pem
+from qkms.fs.redaction import describe_secret_file
+from qkms.fs.secret_files import exposure
+from qkms.pki.leaf import BOTH_ENDS, LeafKey, host_names, named, sign_leaf, usage, usages_of
+
+CERTIFICATE, KEY, PASSPHRASE, BUNDLE = "ca.pem", "ca.key", "ca.passphrase", "bundle.pem"
+CA_LIFETIME = timedelta(days=3650)
+LEAF_LIFETIME = timedelta(days=90)
+CLOCK_SLACK = timedelta(minutes=5)
+"""Certificates start in the past, so that peers with a slow clock accept them."""
+
+
+class AuthorityUnusable(Exception):
+    """The CA's files cannot be used; the message names the file and the remedy."""
+
+    code = "CA_UNUSABLE"
+
+
+@dataclass(frozen=True)
+class Subject:
+    """The owner of a certificate: its principal (a SPIFFE URI), common name, and hosts if it is a server."""
+
+    uri: str
+    common_name: str
+    hosts: Collection[str] = ()
+
+    def names(self) -> list[x509.GeneralName]:
+        """The subject alternative names."""
+        return [x509.UniformResourceIdentifier(self.uri), *host_names(self.hosts)]
+
+
+class Authority:
+    """Signs certificates. `trusted`: the certificates of this CA and of the one that it replaces."""
+
+    def __init__(self, key: ec.EllipticCurvePrivateKey, trusted: Sequence[x509.Certificate]) -> None:
+        """Raises AuthorityUnusable unless the key belongs to one of the certificates."""
+        try:
+            mine = [each for each in trusted if each.public_key() == key.public_key()]
+        except UNREADABLE:
+            mine = []
+        if not mine:
+            raise AuthorityUnusable("the key belongs to none of the CA's certificates")
+        self._key, self._trusted, self.certificate = key, trusted, mine[0]
+
+    @classmethod
+    def open(cls, folder: Path, passphrase: Path | None = None) -> Self:
+        """Opens the CA in `folder`. `passphrase`: its file, unless it is there too. Raises AuthorityUnusable."""
+        bundle = folder / BUNDLE
+        certificates = bundle if bundle.exists() else folder / CERTIFICATE
+        return cls.load(certificates, folder / KEY, passphrase or folder / PASSPHRASE)
+
+    @classmethod
+    def load(cls, certificates: Path, key: Path, passphrase: Path) -> Self:
+        """Opens a CA from its files. Raises AuthorityUnusable."""
+        try:
+            trusted = x509.load_pem_x509_certificates(read_pem(certificates))
+            sealed = read_pem(key)
+        except OSError as error:
+            raise AuthorityUnusable(f"{error.filename}: cannot be read: {error.strerror}") from None
+        except UNREADABLE as error:
+            raise AuthorityUnusable(f"{certificates} is not a PEM certificate ({type(error).__name__})") from None
+        opened = _decrypt_key(key, sealed, passphrase)
+        try:
+            return cls(opened, trusted)
+        except AuthorityUnusable:
+            raise AuthorityUnusable(f"{key} is not the key of {certificates}") from None
+
+    @classmethod
+    def create(cls, folder: Path, name: str, replaced: bytes = b"") -> Self:
+        """Creates a CA in a new folder. `replaced`: the CA that it replaces (PEM). Raises OSError."""
+        folder.mkdir(mode=0o700, parents=True)
+        key, passphrase = ec.generate_private_key(ec.SECP256R1()), secrets.token_urlsafe(32).encode()
+        sealed = key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.BestAvailableEncryption(passphrase),
+        )
+        certificate = self_signed(key, name)
+        write_durably(folder / KEY, sealed)
+        write_durably(folder / PASSPHRASE, passphrase + b"\n")
+        write_durably(folder / CERTIFICATE, certificate, 0o644)
+        if replaced:
+            write_durably(folder / BUNDLE, certificate + replaced, 0o644)
+        return cls.open(folder)
+
+    def issue(self, subject: Subject, lifetime: timedelta = LEAF_LIFETIME) -> tuple[bytes, bytes]:
+        """Returns a new certificate and its unencrypted private key, both PEM."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        return _pem(self.sign(key.public_key(), subject, lifetime)), private_pem(key)
+
+    def sign(self, key: LeafKey, subject: Subject, lifetime: timedelta) -> x509.Certificate:
+        """Returns a new certificate for a key that its owner keeps."""
+        return self._sign(key, named(subject.common_name), subject.names(), lifetime, BOTH_ENDS)
+
+    def renew(
+        self,
+        certificate: bytes,
+        lifetime: timedelta = LEAF_LIFETIME,
+        new_key: ec.EllipticCurvePublicKey | None = None,
+    ) -> bytes:
+        """Returns a new certificate (PEM) with the same names, usages, and key, unless a new one is given.
+
+        Raises AuthorityUnusable unless this CA, or the one that it replaces, issued the old certificate.
+        """
+        try:
+            old = x509.load_pem_x509_certificate(normalize_pem(certificate))
+            if not any(issued(old, by) for by in self._trusted):
+                raise ValueError
+            key = new_key or old.public_key()
+            names = list(old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+            usages = usages_of(old)
+        except UNREADABLE:
+            raise AuthorityUnusable("this CA did not issue the certificate, or it cannot be read") from None
+        if not isinstance(key, LeafKey):
+            raise AuthorityUnusable("the certificate's key is neither EC nor RSA")
+        return _pem(self._sign(key, old.subject, names, lifetime, usages))
+
+    def _sign(
+        self,
+        key: LeafKey,
+        owner: x509.Name,
+        names: Sequence[x509.GeneralName],
+        lifetime: timedelta,
+        usages: x509.ExtendedKeyUsage,
+    ) -> x509.Certificate:
+        now = datetime.now(UTC)
+        begin = now - min(CLOCK_SLACK, lifetime / 10)
+        end = min(now + lifetime, self.certificate.not_valid_after_utc)
+        return sign_leaf(self.certificate, self._key, key, owner, names, begin, end, usages)
+
+
+def succeed(folder: Path, present: bytes) -> Authority:
+    """Creates a CA in a new folder, to replace the present one (PEM). Raises OSError, AuthorityUnusable."""
+    try:
+        old = x509.load_pem_x509_certificate(normalize_pem(present))
+        name = str(old.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
+    except (IndexError, *UNREADABLE):
+        raise AuthorityUnusable("it is not a PEM certificate with a common name") from None
+    # TLS libraries find a CA by its name, so each needs its own: "example CA", "example CA 2", ...
+    base, _, number = name.rpartition(" ")
+    if not (base and number.isdecimal() and len(number) < 5):
+        base, number = name, "1"
+    return Authority.create(folder, f"{base[:58]} {int(number) + 1}", _pem(old))
+
+
+def issued(certificate: x509.Certificate, by: x509.Certificate) -> bool:
+    """Whether a CA has signed the certificate."""
+    try:
+        certificate.verify_directly_issued_by(by)
+    except UNREADABLE:
+        return False
+    return True
+
+
+def _read_passphrases(path: Path) -> list[bytes]:
+    try:
+        exposed = exposure(path)
+        candidates = list_candidates(path.read_bytes())
+    except OSError as error:
+        name = path if path.name == PASSPHRASE else describe_secret_file(path)
+        raise AuthorityUnusable(f"passphrase file {name}: cannot be read: {error.strerror}") from None
+    if exposed or not candidates:
+        raise AuthorityUnusable(f"{path}: {exposed or 'is empty'}")
+    return candidates
+
+
+def _decrypt_key(path: Path, encrypted: bytes, passphrase: Path) -> ec.EllipticCurvePrivateKey:
+    for candidate in _read_passphrases(passphrase):
+        try:
+            key = serialization.load_pem_private_key(encrypted, candidate)
+        except TypeError:
+            raise AuthorityUnusable(
+                f"{path} is not encrypted; encrypt it (openssl pkcs8 -topk8 -v2 aes-256-cbc) and delete the "
+                "unencrypted key"
+            ) from None
+        except UNREADABLE:
+            continue
+        if not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise AuthorityUnusable(f"{path} does not hold an EC private key")
+        return key
+    raise AuthorityUnusable(f"{path} does not open with the passphrase in {passphrase}")
+
+
+def certificate_request(subject: Subject) -> tuple[bytes, bytes]:
+    """Returns a request (PKCS#10) for another CA and its unencrypted private key, both PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    request = (
+        x509.CertificateSigningRequestBuilder()
+        .subject_name(named(subject.common_name))
+        .add_extension(x509.SubjectAlternativeName(subject.names()), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return request.public_bytes(serialization.Encoding.PEM), private_pem(key)
+
+
+def _pem(certificate: x509.Certificate) -> bytes:
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    """An unencrypted private key in PKCS#8; write it with mode 0600."""
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+
+
+def self_signed(key: ec.EllipticCurvePrivateKey, name: str) -> bytes:
+    """The certificate (PEM) of a new CA."""
+    begin = datetime.now(UTC) - CLOCK_SLACK
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(named(name))
+        .issuer_name(named(name))
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(begin)
+        .not_valid_after(begin + CA_LIFETIME)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(usage(key_cert_sign=True, crl_sign=True), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return certificate.public_bytes(serialization.Encoding.PEM)

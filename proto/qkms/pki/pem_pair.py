@@ -1,0 +1,39 @@
+"""Checks a certificate and its private key before TLS uses them.
+
+The TLS libraries report every fault alike, and some ask for the passphrase of an encrypted key at the terminal.
+"""
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.pem import normalize_pem
+
+
+class PairInvalid(Exception):
+    """One of the two cannot be used. `field`: certificate or private_key; `problem`: what is wrong, what to do."""
+
+    code = "PAIR_INVALID"
+
+    def __init__(self, field: str, problem: str) -> None:
+        super().__init__(f"{field}: {problem}")
+        self.field = field
+        self.problem = problem
+
+
+def check_pair(certificate: bytes, private_key: bytes) -> None:
+    """Both in PEM. Raises PairInvalid, which quotes nothing of them, unless the key is the certificate's."""
+    try:
+        public = x509.load_pem_x509_certificate(normalize_pem(certificate)).public_key()
+    except UNREADABLE as error:
+        raise PairInvalid("certificate", f"is not a valid certificate in PEM ({type(error).__name__})") from None
+    try:
+        key = load_pem_private_key(normalize_pem(private_key), password=None)
+    except TypeError:
+        raise PairInvalid(
+            "private_key", "is encrypted; write it without a passphrase, mode 0600: openssl pkey -in OLD -out NEW"
+        ) from None
+    except UNREADABLE as error:
+        raise PairInvalid("private_key", f"is not a valid private key in PEM ({type(error).__name__})") from None
+    if key.public_key() != public:
+        raise PairInvalid("private_key", "is not the key of the certificate; restore the pair")

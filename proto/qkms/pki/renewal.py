@@ -1,0 +1,68 @@
+"""When and how the owner of a certificate asks for the next one. Nodes and clients share these rules."""
+
+from datetime import datetime
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.pki.authority import issued, private_pem
+
+RENEW_AT = 1 / 3
+WARN_AT = 1 / 6
+"""Shares of the lifetime that are left."""
+
+
+def validity(certificate: bytes) -> tuple[datetime, datetime]:
+    """Returns start and end of a certificate (PEM), aware. Raises UNREADABLE."""
+    leaf = x509.load_pem_x509_certificate(certificate)
+    return leaf.not_valid_before_utc, leaf.not_valid_after_utc
+
+
+def is_due(begin: datetime, end: datetime, now: datetime) -> bool:
+    """Whether a certificate is old enough for its renewal."""
+    return end - now <= (end - begin) * RENEW_AT
+
+
+def is_ending(begin: datetime, end: datetime, now: datetime) -> bool:
+    """Whether a certificate that has not been renewed deserves a warning."""
+    return end - now <= (end - begin) * WARN_AT
+
+
+def moves(certificate: bytes, ca: bytes) -> bool:
+    """Whether another CA replaces the one that issued a certificate, so that it must be renewed. Both are PEM.
+
+    The CA file then begins with the new CA. An intermediate CA after its root is no other CA. Files that cannot be
+    read are reported where TLS uses them.
+    """
+    try:
+        leaf = x509.load_pem_x509_certificate(certificate)
+        first, *others = x509.load_pem_x509_certificates(ca)
+    except UNREADABLE:
+        return False
+    return not issued(leaf, first) and any(issued(leaf, each) for each in others if each.issuer == each.subject)
+
+
+def issuer(certificate: bytes, ca: bytes) -> bytes | None:
+    """Returns the SHA-256 fingerprint of the CA (PEM) that issued a certificate, or None. Raises UNREADABLE."""
+    leaf = x509.load_pem_x509_certificate(certificate)
+    found = (each for each in x509.load_pem_x509_certificates(ca) if issued(leaf, each))
+    return next((each.fingerprint(hashes.SHA256()) for each in found), None)
+
+
+def request_like(certificate: bytes) -> tuple[bytes, bytes]:
+    """Creates a new key, and a request (DER) for it with the names of a certificate (PEM).
+
+    Returns the key in PEM, unencrypted, and the request. Raises UNREADABLE.
+    """
+    old = x509.load_pem_x509_certificate(certificate)
+    names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    key = ec.generate_private_key(ec.SECP256R1())
+    request = (
+        x509.CertificateSigningRequestBuilder()
+        .subject_name(old.subject)
+        .add_extension(names, critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return private_pem(key), request.public_bytes(serialization.Encoding.DER)

@@ -1,0 +1,113 @@
+"""Verifies that the server at an address is a node, not another server with a certificate of its CA, like a KME.
+
+gRPC checks the certificate chain and the host name, but does not expose the certificate to clients. So a client
+first fetches it over a separate connection, and then makes gRPC trust only that certificate, as its root.
+"""
+
+import re
+import socket
+import ssl
+from datetime import UTC, datetime
+from http.client import HTTPConnection, HTTPException
+from urllib.parse import urlsplit
+
+from cryptography import x509
+
+from qkms import tls
+from qkms.addresses import split_address
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.pem import PemSource, PemText, read_pem
+from qkms.tls.adapter import receive_over, shake_hands_over
+
+DIRECT = (("grpc.enable_http_proxy", 0),)
+"""Options of gRPC channels between nodes: they ignore proxies that are set in the environment."""
+NODE = re.compile(r"spiffe://[^/]+/node/[^/]+")
+
+
+class NotANode(Exception):
+    """The server cannot be reached, has no certificate of this CA, or is not a node; the message says which."""
+
+
+class NoConnection(NotANode):
+    """No connection was established, so it is unknown what serves there."""
+
+
+def node_certificate(
+    address: str, ca: bytes, certificate: PemSource, private_key: PemSource, timeout_s: float, proxy: str = ""
+) -> str:
+    """Fetches the certificate (PEM) of the node at `address` (host:port). Sends no request.
+
+    `ca` (PEM) must have issued it; `certificate` and `private_key` are the caller's own. `proxy`:
+    "http://host:port". Raises NotANode.
+    """
+    try:
+        host, port = split_address(address)
+        # Like gRPC, an intermediate CA is sufficient. gRPC checks the host name on the actual connection.
+        context = tls.client_context([PemText(ca)], certificate, private_key, alpn=["h2"], partial_chain=True)
+        session = tls.Session(context, host, check_host=False)
+        with _connected(host, port, timeout_s, proxy) as sock:
+            spoke = shake_hands_over(sock, session)
+            assert session.peer is not None
+            shown = session.peer.certificates[0]
+            require_node(address, shown)
+            if not spoke and not _accepted(sock, session):
+                raise NotANode(f"{address} refuses the certificate {certificate}: {_why_refused(certificate)}")
+    except (OSError, ValueError, HTTPException, tls.TlsFilesError) as error:
+        kind: type[NotANode] = NoConnection
+        why = str(error)
+        if isinstance(error, tls.TlsError) and error.verify_code:
+            kind = NotANode
+            if error.verify_code == tls.EXPIRED:
+                why = "its certificate has expired; an operator can renew it (docs/operate/certificates.md)"
+        raise kind(f"failed to connect to {address}: {why}") from None
+    return ssl.DER_cert_to_PEM_cert(shown)
+
+
+def _accepted(sock: socket.socket, session: tls.Session) -> bool:
+    """Whether the server accepts the client's certificate.
+
+    In TLS 1.3 the client's handshake ends before the server checks it. A gRPC server then either speaks first,
+    with its HTTP/2 settings, or closes the connection.
+    """
+    try:
+        while not receive_over(sock, session):
+            if session.peer_closed:
+                return False
+    except (tls.TlsError, ConnectionError):
+        return False
+    return True
+
+
+def _why_refused(certificate: PemSource) -> str:
+    """The likely reason, from the certificate itself."""
+    try:
+        end = x509.load_pem_x509_certificate(read_pem(certificate)).not_valid_after_utc
+    except (OSError, *UNREADABLE):
+        return "it cannot be read"
+    if end < datetime.now(UTC):
+        return f"it expired on {end:%Y-%m-%d %H:%M} UTC"
+    return "check that the cluster's CA issued it"
+
+
+def require_node(address: str, shown: bytes) -> None:
+    """Raises NotANode unless `shown`, the certificate (DER) of `address`, belongs to a node."""
+    try:
+        extensions = x509.load_der_x509_certificate(shown).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    except UNREADABLE:
+        uris = []
+    if len(uris) != 1 or NODE.fullmatch(uris[0]) is None:
+        raise NotANode(
+            f"{address} is not a node of the cluster: its certificate names {', '.join(uris) or 'no URI'}, "
+            "not spiffe://<trust domain>/node/<id>; nothing was sent to it"
+        )
+
+
+def _connected(host: str, port: int, timeout_s: float, proxy: str) -> socket.socket:
+    if not proxy:
+        return socket.create_connection((host, port), timeout_s)
+    through = HTTPConnection(urlsplit(proxy).netloc, timeout=timeout_s)
+    through.set_tunnel(host, port)
+    through.connect()
+    return through.sock

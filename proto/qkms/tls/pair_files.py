@@ -1,0 +1,115 @@
+"""Replaces the files of a certificate and its private key, even during a crash or while others read them.
+
+They are two files, and a crash may occur between their renames. Both are therefore first written under temporary
+names and made durable, and the key is renamed first. `settle` completes an interrupted replacement: a temporary
+certificate that matches the installed key belongs to it. Symbolic links stay: the files they name are replaced.
+"""
+
+import os
+import stat
+from contextlib import suppress
+from pathlib import Path
+from typing import Protocol
+
+from qkms import tls
+from qkms.fs.atomic import sync_folder, write_durably
+from qkms.fs.pem import PemSource
+from qkms.pki import pem_pair
+
+ASIDE = ".renewed"
+
+
+class NotReplaced(Exception):
+    """The new pair cannot be used, and the old one stays; the message says why and what to do."""
+
+    code = "PAIR_NOT_REPLACED"
+
+
+class PairPaths(Protocol):
+    """The PEM files of a certificate and its private key, and the CA that issued it."""
+
+    @property
+    def ca(self) -> PemSource: ...
+    @property
+    def certificate(self) -> Path: ...
+    @property
+    def private_key(self) -> Path: ...
+
+
+class TlsPaths(PairPaths, Protocol):
+    """PEM files: the cluster's CA, the owner's certificate, and its private key."""
+
+    @property
+    def ca(self) -> Path: ...
+
+
+def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> None:
+    """Installs a new certificate and key (PEM) with the owners and modes of the old ones.
+
+    `settle` can complete this after a crash at any point. Raises OSError, and NotReplaced if nodes would refuse
+    the new certificate.
+    """
+    key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
+    if key_file == certificate_file:
+        raise NotReplaced(f"{certificate_file} holds certificate and key; only separate files can be replaced")
+    asides = _aside(key_file), _aside(certificate_file)
+    try:
+        _write_like(key_file, private_key, 0o600)
+        _write_like(certificate_file, certificate, 0o644)
+        shake_hands(paths.ca, asides[1], asides[0])
+    except (OSError, tls.TlsFilesError) as error:  # TlsError is an OSError
+        for aside in asides:
+            with suppress(OSError):
+                aside.unlink()
+        if not isinstance(error, tls.TlsError | tls.TlsFilesError):
+            raise
+        raise NotReplaced(
+            f"{paths.certificate}: other nodes would refuse the new certificate ({error}); the old one stays; "
+            f"check {paths.ca}"
+        ) from None
+    asides[0].rename(key_file)
+    asides[1].rename(certificate_file)
+    for folder in {key_file.parent, certificate_file.parent}:
+        sync_folder(folder)
+
+
+def settle(paths: PairPaths) -> None:
+    """Completes a replacement that a crash interrupted between the renames; discards an earlier one."""
+    key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
+    aside = _aside(certificate_file)
+    if not aside.exists():
+        _aside(key_file).unlink(missing_ok=True)
+        return
+    try:
+        pem_pair.check_pair(aside.read_bytes(), key_file.read_bytes())
+    except (OSError, pem_pair.PairInvalid):
+        aside.unlink()
+        _aside(key_file).unlink(missing_ok=True)
+    else:
+        aside.rename(certificate_file)
+    sync_folder(certificate_file.parent)
+
+
+def shake_hands(ca: PemSource, certificate: Path, private_key: Path) -> None:
+    """Tests that two ends with this certificate accept each other under the CA. Raises TlsError, TlsFilesError."""
+    client = tls.Session(tls.client_context([ca], certificate, private_key))
+    server = tls.Session(tls.server_context([ca], certificate, private_key))
+    while not server.established:
+        client.receive(server.drain())
+        server.receive(client.drain())
+
+
+def _write_like(path: Path, content: bytes, mode: int) -> None:
+    """Writes the temporary file with owner and mode of `path`, or with `mode` if that does not exist."""
+    aside = _aside(path)
+    write_durably(aside, content)
+    with suppress(FileNotFoundError):
+        old, new = path.stat(), aside.stat()
+        mode = stat.S_IMODE(old.st_mode)
+        if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
+            os.chown(aside, old.st_uid, old.st_gid)
+    aside.chmod(mode)
+
+
+def _aside(path: Path) -> Path:
+    return path.with_name(path.name + ASIDE)

@@ -1,0 +1,1 @@
+"""HTTPS between SAEs and KMEs, whatever the protocol on top."""

@@ -1,0 +1,115 @@
+"""HTTP client for a KME: mutual TLS, bounded time and size, every failure a LinkError.
+
+Requests are not retried here: they consume keys, so the caller decides whether to repeat one after a lost answer.
+`http_answers` interprets the answers.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from urllib.parse import quote, urlencode
+
+import httpx
+
+from qkms.fs.redaction import redact
+from qkms_qkd.errors import LinkError, NoAnswerError
+from qkms_qkd.http.connection_faults import explained
+from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.tls import TlsFiles, client_context
+
+MAX_ANSWER_BYTES = 1 << 20
+
+
+class KmeHttpClient:
+    """Sends requests to the KME `kme_id` under the URL `base`; `timeout_s` bounds each request as a whole.
+
+    `kme_identity` is the identity that the KME's certificate must have (see `identity`), by default the host of
+    `base`. `old_ciphers` also allows old ciphers, for KMEs that have no others. `require_hybrid` refuses
+    classical key exchange. Raises TlsFilesError.
+    """
+
+    def __init__(
+        self,
+        kme_id: str,
+        base: str,
+        files: TlsFiles,
+        timeout_s: float,
+        kme_identity: str | None,
+        *,
+        old_ciphers: bool = False,
+        require_hybrid: bool = False,
+    ) -> None:
+        self.kme_id = kme_id
+        self._base = base.rstrip("/")
+        self._timeout_s = timeout_s
+        self._files = files
+        self._context = client_context(files, kme_identity, old_ciphers=old_ciphers, require_hybrid=require_hybrid)
+        self._http = httpx.AsyncClient(
+            verify=self._context,
+            timeout=timeout_s,
+            trust_env=False,
+            follow_redirects=False,
+            # No compression: a small answer must not unfold into a large one.
+            headers={"Accept": "application/json", "Accept-Encoding": "identity"},
+        )
+
+    async def ask(
+        self,
+        method: str,
+        operation: str,
+        *,
+        path: str = "",
+        query: Mapping[str, str] | None = None,
+        body: bytes | None = None,
+    ) -> HttpAnswer:
+        """Sends one request and returns the answer, whatever its status. `operation` names the request in errors
+        and is the path unless `path` is given. `path` is percent-encoded already, `query` is not. Raises
+        LinkError.
+        """
+        url = f"{self._base}/{path or operation}"
+        if query:
+            # Not the encoding of HTML forms: servers that follow RFC 3986 read "+" as a plus, not as a space.
+            url += f"?{urlencode(query, quote_via=quote, safe='')}"
+        headers = {} if body is None else {"Content-Type": "application/json"}
+        self._require_open(operation)
+        try:
+            async with (
+                asyncio.timeout(self._timeout_s),
+                self._http.stream(method, url, content=body, headers=headers) as response,
+            ):
+                return await self._bounded(response)
+        except (TimeoutError, httpx.TimeoutException):
+            raise NoAnswerError(
+                self.kme_id,
+                f"no answer to {operation} within {self._timeout_s:g} s; check that the KME runs, and its load",
+            ) from None
+        except httpx.InvalidURL as error:
+            raise LinkError(
+                self.kme_id,
+                "KME_UNREACHABLE",
+                f"{redact(self._base)} is not a valid address: {error}; correct kme_url",
+            ) from error
+        # An ExceptionGroup is what httpx lets through if the port is over 65535.
+        except (httpx.HTTPError, OSError, ExceptionGroup) as error:
+            self._require_open(operation)
+            fault = await explained(error, self._base, self._context, self._files)
+            raise LinkError(self.kme_id, fault.code, f"{operation} failed: {fault.reason}") from error
+
+    async def close(self) -> None:
+        """Closes the connections to the KME."""
+        await self._http.aclose()
+
+    def _require_open(self, operation: str) -> None:
+        """Raises LinkError if the link is closed: its pending requests may fail with any error."""
+        if self._http.is_closed:
+            raise LinkError(self.kme_id, "KME_UNREACHABLE", f"{operation} was cancelled: the link is closed")
+
+    async def _bounded(self, response: httpx.Response) -> HttpAnswer:
+        encoding = response.headers.get("Content-Encoding", "identity")
+        if encoding != "identity":
+            raise LinkError(self.kme_id, "KME_BAD_ANSWER", "sent a compressed answer, which the request excludes")
+        body = bytearray()
+        async for chunk in response.aiter_raw():
+            body += chunk
+            if len(body) > MAX_ANSWER_BYTES:
+                raise LinkError(self.kme_id, "KME_BAD_ANSWER", f"sent an answer of over {MAX_ANSWER_BYTES} bytes")
+        return HttpAnswer(response.status_code, response.headers.get("Content-Type", ""), bytes(body))

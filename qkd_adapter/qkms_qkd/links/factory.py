@@ -1,0 +1,134 @@
+"""Opens links as the operator configured them, so that their users need not know the protocols."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Literal, NoReturn
+
+from qkms_qkd.errors import LinkError
+from qkms_qkd.etsi014.client import Etsi014Link
+from qkms_qkd.http.tls import TlsFiles, TlsFilesError
+from qkms_qkd.keyfiles.client import KeyFileLink
+from qkms_qkd.link import Link, LinkStatus, QkdKey
+from qkms_qkd.links.draw_policy import Oversight
+from qkms_qkd.links.failover import FailoverLink, KmeLink
+from qkms_qkd.links.turn_taking import TurnTakingLink
+from qkms_qkd.links.zero_count import ZeroCountLink
+from qkms_qkd.prefetch.link import Marks, PrefetchLink
+from qkms_qkd.prefetch.rows import Place
+from qkms_qkd.prefetch.store import PrefetchStore
+from qkms_qkd.skip.client import SkipLink
+
+LinkProtocol = Literal["etsi014", "skip", "files"]
+
+
+@dataclass(frozen=True, slots=True)
+class LinkSource:
+    """A source of keys; `place` is the KME's URL (etsi014, skip) or the folder of key files (files).
+
+    `kme_identity`, `old_ciphers`, `require_hybrid`: see `http_client.KmeHttpClient`. `take_turns`: see
+    `turn_taking`. The source with the lowest `priority` is preferred. `peer_ids`: SAE ids of peers that have
+    another id at this KME.
+    """
+
+    protocol: LinkProtocol
+    kme_id: str
+    place: str
+    tls: TlsFiles
+    timeout_s: float
+    kme_identity: str | None
+    priority: int = 0
+    old_ciphers: bool = False
+    take_turns: bool = False
+    peer_ids: Mapping[str, str] = field(default_factory=dict)
+    require_hybrid: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Prefetching:
+    """Settings for drawing ahead: where the keys are stored, and how many."""
+
+    store: PrefetchStore
+    marks: Marks
+
+
+@dataclass(frozen=True, slots=True)
+class LinkOpener:
+    """Opens the links of a node, each through all `sources` (at least one). `retry_s`: see `failover`."""
+
+    sources: Sequence[LinkSource]
+    retry_s: float
+    prefetching: Prefetching | None = None
+
+    def open(self, local_sae: str, peer_sae: str, oversight: Oversight) -> Link:
+        """Opens the link from `local_sae` to `peer_sae`. Raises TlsFilesError if no KME has usable TLS files."""
+        parts: list[KmeLink] = []
+        problems: list[TlsFilesError] = []
+        for source in self.sources:
+            link: Link
+            try:
+                link = self._through(source, local_sae, peer_sae, oversight)
+            except TlsFilesError as error:
+                problems.append(error)
+                link = UnopenedLink(source.kme_id, peer_sae, str(error))
+            parts.append(KmeLink(source.kme_id, source.priority, link))
+        if len(problems) == len(parts):
+            raise problems[0]
+        return parts[0].link if len(parts) == 1 else FailoverLink(parts, oversight, self.retry_s)
+
+    def _through(self, source: LinkSource, local_sae: str, peer_sae: str, oversight: Oversight) -> Link:
+        link = open_link(source, local_sae, peer_sae)
+        # Key files are local already.
+        if self.prefetching is None or source.protocol == "files":
+            return link
+        place = Place(source.kme_id, local_sae, peer_sae)
+        return PrefetchLink(link, place, self.prefetching.store, self.prefetching.marks, oversight)
+
+
+class UnopenedLink:
+    """Replaces a link that could not be opened; every request raises the reason. Satisfies Link."""
+
+    def __init__(self, kme_id: str, peer_sae: str, reason: str) -> None:
+        self.peer_sae = peer_sae
+        self._error = kme_id, reason
+
+    async def status(self) -> LinkStatus:
+        """Raises LinkError."""
+        self._fail()
+
+    async def draw(self, number: int = 1, size_bits: int = 256) -> list[QkdKey]:
+        """Raises LinkError."""
+        self._fail()
+
+    async def collect(self, key_ids: Sequence[str], size_bits: int = 256) -> list[QkdKey]:
+        """Raises LinkError."""
+        self._fail()
+
+    async def close(self) -> None:
+        """Does nothing."""
+
+    def _fail(self) -> NoReturn:
+        kme_id, reason = self._error
+        raise LinkError(kme_id, "KME_UNAUTHORIZED", reason)
+
+
+def open_link(source: LinkSource, local_sae: str, peer_sae: str) -> Link:
+    """Opens the link from `local_sae` to `peer_sae` through one KME. Raises TlsFilesError."""
+    if source.protocol == "files":
+        return KeyFileLink(source=source.kme_id, folder=Path(source.place), local_sae=local_sae, peer_sae=peer_sae)
+    opened = SkipLink if source.protocol == "skip" else Etsi014Link
+    link = opened(
+        kme_id=source.kme_id,
+        url=source.place,
+        local_sae=local_sae,
+        peer_sae=peer_sae,
+        ca=source.tls.ca,
+        certificate=source.tls.certificate,
+        private_key=source.tls.private_key,
+        timeout_s=source.timeout_s,
+        kme_identity=source.kme_identity,
+        old_ciphers=source.old_ciphers,
+        require_hybrid=source.require_hybrid,
+        peer_name=source.peer_ids.get(peer_sae),
+    )
+    return TurnTakingLink(ZeroCountLink(link), local_sae, source.take_turns)
