@@ -1,19 +1,17 @@
-"""`qkms-kme conformance`: runs a table of cases against any KME and prints the report, as text or JSON.
+"""`qkms-kme conformance`: runs a table of cases against any KME and prints the report, as text or JSON."""
 
-Exit status: 0 when nothing deviates, 1 when a case deviates or gets no answer, 2 when the caller must correct the
-options. The command draws and discards a few dozen keys of the given link.
-"""
-
-import argparse
 import asyncio
-import sys
 from collections import Counter
 from collections.abc import Sequence
-from typing import get_args
+from pathlib import Path
+from typing import Any, get_args
 
+import click
 import msgspec
 
-from qkms.cli.arguments import DurationArgument, parse_disk_path
+from qkms.cli.exits import FAILED
+from qkms.cli.parameters import DiskPath, Duration
+from qkms_qkd.cli import fail
 from qkms_qkd.conformance.etsi014_table import ETSI014_CASES
 from qkms_qkd.conformance.runner import Bench, Case, Outcome, Party, Verdict, run
 from qkms_qkd.conformance.skip_table import SKIP_CASES
@@ -21,60 +19,86 @@ from qkms_qkd.http.identity import normal_identity
 from qkms_qkd.http.tls import TlsFiles, TlsFilesError
 
 TABLES: dict[str, Sequence[Case]] = {"skip": SKIP_CASES, "etsi014": ETSI014_CASES}
-_PAIR = ("certificate", "private-key")
+_IDENTITY_FORMS = "dns:NAME, ip:ADDRESS, cn:NAME, a URI, or sha256:FINGERPRINT"
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Adds the command's arguments."""
-    parser.add_argument("url", metavar="URL", help="the KME to test: https://host:port")
-    parser.add_argument("--protocol", required=True, choices=sorted(TABLES))
-    parser.add_argument("--ca", required=True, type=parse_disk_path, help="PEM file of the CA of the KMEs")
-    parser.add_argument("--local", required=True, metavar="ID", help="SAE id (SKIP: system id) of --certificate")
-    parser.add_argument("--peer", required=True, metavar="ID", help="SAE id (SKIP: system id) at the other end")
-    parser.add_argument("--peer-url", metavar="URL", help="the KME at the other end")
-    for party, whose in (("", "the drawing SAE's"), ("peer-", "the peer's"), ("bystander-", "a third SAE's")):
-        for part in _PAIR:
-            parser.add_argument(
-                f"--{party}{part}", type=parse_disk_path, required=not party, help=f"{whose} PEM file"
-            )
-    for party, which in (("", "the KME"), ("peer-", "the peer's KME")):
-        parser.add_argument(
-            f"--{party}kme-identity",
-            metavar="NAME",
-            type=normal_identity,
-            help=f"name in the certificate of {which}, if not the host of its URL: dns:NAME, ip:ADDRESS, "
-            "cn:NAME, a URI, or sha256:FINGERPRINT",
-        )
-    parser.add_argument("--old-ciphers", action="store_true", help="allow old ciphers too, with TLS 1.2")
-    parser.add_argument(
-        "--timeout",
-        type=DurationArgument(),
-        default=5.0,
-        metavar="DURATION",
-        help="time limit of each request (5s)",
+def _pem_option(name: str, content: str, *, required: bool = False) -> Any:
+    return click.option(name, type=DiskPath(), metavar="FILE", required=required, help=f"PEM file of {content}.")
+
+
+def _identity_option(name: str, kme: str) -> Any:
+    text = f"Name in the certificate of {kme}, if not the host of its URL: {_IDENTITY_FORMS}."
+    return click.option(name, type=normal_identity, metavar="NAME", help=text)
+
+
+@click.command("conformance", short_help="Test whether a KME conforms to its protocol.")
+@click.argument("url")
+@click.option("--protocol", required=True, type=click.Choice(sorted(TABLES)), help="Protocol to test.")
+@_pem_option("--ca", "the CA of the KMEs", required=True)
+@click.option("--local", required=True, metavar="ID", help="SAE ID (SKIP: system ID) of --certificate.")
+@click.option("--peer", required=True, metavar="ID", help="SAE ID (SKIP: system ID) at the other end.")
+@click.option("--peer-url", metavar="URL", help="The KME at the other end.")
+@_pem_option("--certificate", "the master SAE's certificate", required=True)
+@_pem_option("--private-key", "the master SAE's private key", required=True)
+@_pem_option("--peer-certificate", "the peer's certificate")
+@_pem_option("--peer-private-key", "the peer's private key")
+@_pem_option("--bystander-certificate", "a third SAE's certificate")
+@_pem_option("--bystander-private-key", "a third SAE's private key")
+@_identity_option("--kme-identity", "the KME")
+@_identity_option("--peer-kme-identity", "the peer's KME")
+@click.option("--old-ciphers", is_flag=True, help="Also allow legacy cipher suites, with TLS 1.2.")
+@click.option("--timeout", type=Duration(), default="5s", show_default=True, help="Time limit of each request.")
+@click.option("--json", "as_json", is_flag=True, help="Print the report as one JSON object.")
+def conformance_command(
+    *,
+    url: str,
+    protocol: str,
+    ca: Path,
+    local: str,
+    peer: str,
+    peer_url: str | None,
+    certificate: Path,
+    private_key: Path,
+    peer_certificate: Path | None,
+    peer_private_key: Path | None,
+    bystander_certificate: Path | None,
+    bystander_private_key: Path | None,
+    kme_identity: str | None,
+    peer_kme_identity: str | None,
+    old_ciphers: bool,
+    timeout: float,
+    as_json: bool,
+) -> None:
+    """Test whether the KME at URL (https://host:port) conforms to its protocol.
+
+    The test draws and discards a few dozen keys of the link.
+
+    Exit status: 0 when nothing deviates, 1 when a case deviates or gets no response, 2 for an invalid option.
+    """
+    for address in (url, peer_url or url):
+        if not address.startswith("https://"):
+            fail(f"{address}: must begin with https://")
+
+    def remote_party(sae: str, chain: Path | None, key: Path | None) -> Party | None:
+        if peer_url is None or chain is None or key is None:
+            return None
+        return Party(sae, peer_url, TlsFiles(ca, chain, key), peer_kme_identity, old_ciphers)
+
+    bench = Bench(
+        Party(local, url, TlsFiles(ca, certificate, private_key), kme_identity, old_ciphers),
+        peer,
+        remote_party(peer, peer_certificate, peer_private_key),
+        remote_party("bystander", bystander_certificate, bystander_private_key),
+        timeout,
     )
-    parser.add_argument("--json", action="store_true", help="print the report as one JSON object")
-
-
-def conformance(options: argparse.Namespace) -> int:
-    """Runs the table, prints the report and returns the exit status."""
-    for url in (options.url, options.peer_url or options.url):
-        if not url.startswith("https://"):
-            print(f"qkms-kme: {url}: must begin with https://", file=sys.stderr)
-            return 2
-    peer = _party(options, "peer", options.peer)
-    bystander = _party(options, "bystander", "bystander")
-    tls = TlsFiles(options.ca, options.certificate, options.private_key)
-    local = Party(options.local, options.url, tls, options.kme_identity, options.old_ciphers)
-    bench = Bench(local, options.peer, peer, bystander, options.timeout)
     try:
-        verdicts = asyncio.run(_run(TABLES[options.protocol], bench))
+        verdicts = asyncio.run(_run(TABLES[protocol], bench))
     except TlsFilesError as error:
-        print(f"qkms-kme: {error}", file=sys.stderr)
-        return 2
+        fail(error)
     counts = Counter(verdict.outcome for verdict in verdicts)
-    print(_as_json(options, verdicts, counts) if options.json else _as_text(options, verdicts, counts))
-    return 1 if counts["deviates"] or counts["unknown"] else 0
+    print((_format_json if as_json else _format_text)(url, protocol, verdicts, counts))
+    if counts["deviates"] or counts["unknown"]:
+        raise click.exceptions.Exit(FAILED)
 
 
 async def _run(cases: Sequence[Case], bench: Bench) -> list[Verdict]:
@@ -84,29 +108,21 @@ async def _run(cases: Sequence[Case], bench: Bench) -> list[Verdict]:
         await bench.close()
 
 
-def _party(options: argparse.Namespace, name: str, sae: str) -> Party | None:
-    certificate, private_key = getattr(options, f"{name}_certificate"), getattr(options, f"{name}_private_key")
-    if options.peer_url is None or certificate is None or private_key is None:
-        return None
-    tls = TlsFiles(options.ca, certificate, private_key)
-    return Party(sae, options.peer_url, tls, options.peer_kme_identity, options.old_ciphers)
-
-
-def _as_json(options: argparse.Namespace, verdicts: list[Verdict], counts: Counter[Outcome]) -> str:
+def _format_json(url: str, protocol: str, verdicts: list[Verdict], counts: Counter[Outcome]) -> str:
     report = {
-        "url": options.url,
-        "protocol": options.protocol,
+        "url": url,
+        "protocol": protocol,
         "counts": {outcome: counts[outcome] for outcome in get_args(Outcome)},
         "cases": verdicts,
     }
     return msgspec.json.format(msgspec.json.encode(report), indent=2).decode()
 
 
-def _as_text(options: argparse.Namespace, verdicts: list[Verdict], counts: Counter[Outcome]) -> str:
+def _format_text(url: str, protocol: str, verdicts: list[Verdict], counts: Counter[Outcome]) -> str:
     lines = [
         f"{verdict.outcome:9} {verdict.clause:15} {verdict.requirement}"
         + (f"\n{'':26}{verdict.reason}" if verdict.reason else "")
         for verdict in verdicts
     ]
     total = ", ".join(f"{counts[outcome]} {outcome}" for outcome in get_args(Outcome))
-    return "\n".join([*lines, f"{options.protocol} at {options.url}: {total}"])
+    return "\n".join([*lines, f"{protocol} at {url}: {total}"])

@@ -1,16 +1,21 @@
-"""`qkms-kme plan`: works out a plan. Exit status: 0 if every demand is met, 1 if not, 2 for a wrong file."""
+"""`qkms-kme plan`: evaluates a network plan and prints the result."""
 
-import argparse
 import sys
 
+import click
+
 from qkms.cli.arguments import STREAM, describe_input
+from qkms.cli.exits import FAILED
+from qkms_qkd.cli import fail, report, verbatim
 from qkms_qkd.kme.toml_files import SettingsError
 
-DESCRIPTION = """\
-Plans a quantum network before you buy it. Prints for every link the key rate that its devices can reach, for
-everybody who needs keys the relays between them, and for every link what its failure would cost."""
+_DESCRIPTION = """\
+Plan a QKD network before you buy it. FILE is the plan (- for stdin). Prints the key rate that the devices of every
+link can reach, the relays that every consumer of keys depends on, and the effect of each link's failure.
 
-EXAMPLE = """\
+Exit status: 0 if every demand is met, 1 if not, 2 for an invalid file."""
+
+_EXAMPLE = """\
 A plan:
 
   [[sites]]
@@ -34,16 +39,13 @@ A plan:
 docs/qkd/planning.md has all fields, and the models behind the rates."""
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Adds the command's arguments."""
-    parser.add_argument("plan", metavar="FILE", help="TOML file of the plan, see below; - for stdin")
-    parser.add_argument("--json", action="store_true", help="print one JSON object")
-    parser.add_argument(
-        "--plot", metavar="FILE", help="draw the network; FILE ends in .png or .svg; - for SVG on stdout"
-    )
-
-
-def plan_command(options: argparse.Namespace) -> int:
+@click.command(
+    "plan", short_help="Plan a network: key rates, relays, failures.", help=_DESCRIPTION, epilog=verbatim(_EXAMPLE)
+)
+@click.argument("file", metavar="FILE")
+@click.option("--json", "json_output", is_flag=True, help="Print one JSON object.")
+@click.option("--plot", metavar="FILE", help="Draw the network. FILE ends in .png or .svg; - for SVG on stdout.")
+def plan_command(file: str, json_output: bool, plot: str | None) -> None:
     """Prints the result."""
     # Imports networkx here, because that takes as long as all other imports together.
     from qkms_qkd.pictures import PlottingUnavailable, choose_format
@@ -52,27 +54,22 @@ def plan_command(options: argparse.Namespace) -> int:
     from qkms_qkd.plan.plausibility import find_warnings
     from qkms_qkd.plan.report import as_json, as_text, result_of
 
-    prefix = f"qkms-kme: {describe_input(options.plan)}"
     try:
-        if options.plot is not None:
-            choose_format(options.plot)
-        plan = read_plan(options.plan)
+        if plot is not None:
+            choose_format(plot)
+        plan = read_plan(file)
     except ValueError as error:
-        print(f"qkms-kme: {error}", file=sys.stderr)
-        return 2
+        fail(error)
     except SettingsError as error:
-        print(f"{prefix}: {error}", file=sys.stderr)
-        return 2
+        fail(f"{describe_input(file)}: {error}")
     for warning in find_warnings(plan):
-        print(f"{prefix}: warning: {warning}", file=sys.stderr)
+        report(f"{describe_input(file)}: warning: {warning}")
     result = result_of(plan)
-    print(
-        as_json(result) if options.json else as_text(result), file=sys.stderr if options.plot == STREAM else None
-    )
-    if options.plot is not None:
+    print(as_json(result) if json_output else as_text(result), file=sys.stderr if plot == STREAM else None)
+    if plot is not None:
         try:
-            draw(result, options.plot)
+            draw(result, plot)
         except (PlottingUnavailable, OSError) as error:
-            print(f"qkms-kme: {error}", file=sys.stderr)
-            return 2
-    return 0 if result.works else 1
+            fail(error)
+    if not result.works:
+        raise click.exceptions.Exit(FAILED)

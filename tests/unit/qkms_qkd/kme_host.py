@@ -29,8 +29,8 @@ def run(arguments: list[str], out: str, log: str, patience: float) -> NoReturn:
             os.dup2(os.open(file, os.O_RDWR | os.O_APPEND | os.O_CREAT), number)
         for module, name in DEADLINES:
             setattr(module, name, patience * getattr(module, name))
-        status = main(arguments)
-    except SystemExit as ending:  # raised by argparse
+        main(arguments)
+    except SystemExit as ending:
         status = int(ending.code or 0)
     except BaseException:
         traceback.print_exc()

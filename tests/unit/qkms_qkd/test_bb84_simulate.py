@@ -12,8 +12,9 @@ from matplotlib.image import imread
 from qkms_qkd.bb84.physics.attacks import NoAttack
 from qkms_qkd.bb84.physics.setup import Setup
 from qkms_qkd.bb84.simulate.benchmark import measure
-from qkms_qkd.kme.__main__ import main
 from qkms_qkd.pictures import PlottingUnavailable
+
+from .command_line import run_command
 
 KEY = ["simulate", "--km", "0", "--pulses", "1e8", "--seed", "1"]
 NO_KEY = ["simulate", "--km", "50", "--pulses", "2e7", "--seed", "1"]
@@ -21,7 +22,7 @@ NO_KEY = ["simulate", "--km", "50", "--pulses", "2e7", "--seed", "1"]
 
 @pytest.mark.slow
 def test_a_run_with_a_key_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(KEY) == 0
+    assert run_command(KEY) == 0
     out, progress = capsys.readouterr()
     assert "Key: " in out
     assert "the same at both ends" in out
@@ -32,7 +33,7 @@ def test_a_run_with_a_key_is_reported(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 def test_a_run_without_a_key_reports_the_reason_and_the_pulses_needed(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(NO_KEY) == 0
+    assert run_command(NO_KEY) == 0
     out, _ = capsys.readouterr()
     assert "No key: the decoys do not prove" in out
     assert "A key takes about" in out
@@ -41,7 +42,7 @@ def test_a_run_without_a_key_reports_the_reason_and_the_pulses_needed(capsys: py
 def test_json_is_the_same_for_the_same_seed(capsys: pytest.CaptureFixture[str]) -> None:
     reports = []
     for seed in ("1", "1", "2"):
-        assert main([*NO_KEY[:-1], seed, "--json", "--eve", "0.1"]) == 0
+        assert run_command([*NO_KEY[:-1], seed, "--json", "--eve", "0.1"]) == 0
         reports.append(json.loads(capsys.readouterr().out))
     for report in reports:
         del report["transmission_s"], report["distillation_s"]
@@ -64,7 +65,7 @@ def test_json_is_the_same_for_the_same_seed(capsys: pytest.CaptureFixture[str]) 
 def test_each_attack_ends_without_a_key(
     attack: str, eve: str, verdict: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main([*NO_KEY, "--attack", attack, "--eve", eve]) == 0
+    assert run_command([*NO_KEY, "--attack", attack, "--eve", eve]) == 0
     out, _ = capsys.readouterr()
     assert verdict in out
     assert "Key: " not in out
@@ -72,7 +73,7 @@ def test_each_attack_ends_without_a_key(
 
 def test_a_plot_as_png(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "link.png"
-    assert main([*NO_KEY, "--plot", str(path)]) == 0
+    assert run_command([*NO_KEY, "--plot", str(path)]) == 0
     image = imread(path)
     assert image.shape[0] > 1000
     assert image.shape[1] > 1000
@@ -87,7 +88,7 @@ def test_a_plot_as_png(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> No
 def test_a_plot_as_svg_is_reproducible(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     paths = [tmp_path / "one.svg", tmp_path / "two.SVG"]
     for path in paths:
-        assert main([*NO_KEY, "--eve", "0.2", "--plot", str(path)]) == 0
+        assert run_command([*NO_KEY, "--eve", "0.2", "--plot", str(path)]) == 0
         assert ElementTree.parse(path).getroot().tag.endswith("svg")  # noqa: S314 - our own file
     assert paths[0].read_bytes() == paths[1].read_bytes()
 
@@ -96,7 +97,7 @@ def test_a_plot_without_matplotlib_says_what_to_install(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "matplotlib.figure", None)
-    assert main([*NO_KEY, "--plot", str(tmp_path / "link.png")]) == 2
+    assert run_command([*NO_KEY, "--plot", str(tmp_path / "link.png")]) == 2
     assert "pip install 'qkms[plot]'" in capsys.readouterr().err
     assert PlottingUnavailable.code == "PLOTTING_UNAVAILABLE"
 
@@ -112,15 +113,13 @@ def test_a_plot_without_matplotlib_says_what_to_install(
     ],
 )
 def test_invalid_options_are_refused(arguments: list[str], named: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([*NO_KEY, *arguments]) == 2
+    assert run_command([*NO_KEY, *arguments]) == 2
     assert named in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("pulses", ["0", "1.5", "many", "1e14"])
 def test_the_number_of_pulses_must_be_an_integer(pulses: str, capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as raised:
-        main(["simulate", "--pulses", pulses])
-    assert raised.value.code == 2
+    assert run_command(["simulate", "--pulses", pulses]) == 2
     assert "--pulses" in capsys.readouterr().err
 
 
@@ -128,7 +127,7 @@ def test_the_benchmark_measures_both_on_one_link(capsys: pytest.CaptureFixture[s
     speed = measure(Setup(0), NoAttack(), 2 * 10**6, 10**5, 1)
     assert speed.clicks_per_pulse == pytest.approx(speed.naive_clicks_per_pulse, rel=0.2)
     assert speed.ratio == speed.pulses_per_s / speed.naive_pulses_per_s > 0
-    assert main(["simulate", "--benchmark", "--pulses", "1e5", "--seed", "1"]) == 0
+    assert run_command(["simulate", "--benchmark", "--pulses", "1e5", "--seed", "1"]) == 0
     assert "plain loop" in capsys.readouterr().out
 
 

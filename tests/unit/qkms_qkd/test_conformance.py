@@ -20,9 +20,9 @@ from qkms_qkd.conformance.command import TABLES
 from qkms_qkd.conformance.runner import Bench, DeviationError, Party, UnusualError, Verdict, run
 from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.http.tls import TlsFiles
-from qkms_qkd.kme.__main__ import main
 
 from .certificates import Leaf
+from .command_line import run_command
 from .kme_network import KmeNetwork, qkms_kme
 
 pytestmark = pytest.mark.cluster
@@ -67,7 +67,7 @@ def arguments(network: KmeNetwork, protocol: str, *, others: bool = True) -> lis
 def test_the_simulated_kme_conforms_case_by_case(
     network: KmeNetwork, protocol: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    status = main([*arguments(network, protocol), "--json"])
+    status = run_command([*arguments(network, protocol), "--json"])
     report = json.loads(capsys.readouterr().out)
     assert {case["requirement"]: case["reason"] for case in report["cases"] if case["outcome"] != "conforms"} == {}
     assert report["counts"] == {
@@ -92,16 +92,16 @@ def test_a_kme_that_gives_no_answer_is_unknown_not_conforming(
 ) -> None:
     [port] = free_ports(1)
     words = arguments(network, "skip")
-    assert main([*words[:-1], f"https://127.0.0.1:{port}", "--json"]) == 1
+    assert run_command([*words[:-1], f"https://127.0.0.1:{port}", "--json"]) == 1
     counts = json.loads(capsys.readouterr().out)["counts"]
     assert counts == {"conforms": 0, "deviates": 0, "unknown": len(TABLES["skip"]), "not run": 0, "differs": 0}
 
 
 def test_invalid_options_end_with_status_2(network: KmeNetwork, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([*arguments(network, "skip")[:-1], "http://127.0.0.1:1"]) == 2
+    assert run_command([*arguments(network, "skip")[:-1], "http://127.0.0.1:1"]) == 2
     words = arguments(network, "skip", others=False)
     words[words.index("--ca") + 1] = "absent.pem"
-    assert main(words) == 2
+    assert run_command(words) == 2
     said = capsys.readouterr().err
     assert "must begin with https://" in said
     assert "absent.pem" in said

@@ -85,3 +85,17 @@ def test_the_log_is_json_and_names_the_listeners(quiet_pair: KmeNetwork) -> None
     assert ready[0]["links"] == ["kme-2"]
     assert isinstance(ready[0]["hybrid_tls_group"], bool)
     assert json.dumps(ready[0])
+
+
+@pytest.mark.parametrize("arguments", [[], ["--config", "a.toml", "--network", "b.toml"]])
+def test_serve_takes_exactly_one_file(arguments: list[str]) -> None:
+    done = qkms_kme("serve", *arguments)
+    assert done.returncode == 2
+    assert "either --config or --network" in done.stderr
+
+
+@pytest.mark.parametrize("command", [[], ["serve"], ["map"], ["plan"], ["simulate"], ["conformance"]])
+def test_short_help_option(command: list[str]) -> None:
+    done = qkms_kme(*command, "-h")
+    assert done.returncode == 0
+    assert done.stdout.startswith(" ".join(["Usage: qkms-kme", *command]))

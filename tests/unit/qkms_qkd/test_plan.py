@@ -6,18 +6,19 @@ from pathlib import Path
 
 import pytest
 
-from qkms_qkd.kme.__main__ import main
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.network.reading import read_network
 from qkms_qkd.kme.production import GivenProduction
 from qkms_qkd.kme.toml_files import SettingsError
 from qkms_qkd.plan.file import parse_plan
 
+from .command_line import run_command
+
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "network" / "plan.toml"
 
 
 def planned(capsys, *arguments):
-    status = main(["plan", *map(str, arguments)])
+    status = run_command(["plan", *map(str, arguments)])
     return status, capsys.readouterr()
 
 

@@ -1,23 +1,23 @@
 """`qkms-kme map`: prints a network file as text or JSON: its links, and the routes between all sites."""
 
-import argparse
-import sys
 from itertools import combinations
 
+import click
 import msgspec
 
 from qkms.cli.arguments import describe_input
 from qkms_qkd.bb84.decoy import GYS, figures
+from qkms_qkd.cli import fail, report, verbatim
 from qkms_qkd.kme.network.file import NetworkFile, SpanSection
 from qkms_qkd.kme.network.reading import read_network
 from qkms_qkd.kme.network.route import Route, relays
 from qkms_qkd.kme.toml_files import SettingsError
 
-DESCRIPTION = """\
-Checks a network file. Prints its first error, or else its links with the key rate that their length allows, and
-for every two sites the disjoint routes that a key between them can take when all links work."""
+_DESCRIPTION = """\
+Check a network file (- for stdin). Prints its first error, or else its links with the key rate that their length
+allows, and for every two sites the disjoint routes that a key between them can take when all links work."""
 
-EXAMPLE = """\
+_EXAMPLE = """\
 A network file (serve it with: qkms-kme serve --network FILE). Paths are relative to the file:
 
   data_dir = "var/{site}"          # {site} stands for the site's id, also in [tls]
@@ -49,22 +49,18 @@ A network file (serve it with: qkms-kme serve --network FILE). Paths are relativ
 [keys] and [[quotas]] are as in a KME's own file (qkms-kme serve --help) and apply to every site."""
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Adds the command's arguments."""
-    parser.add_argument("network", metavar="FILE", help="TOML file, see below; - for stdin")
-    parser.add_argument("--json", action="store_true", help="print one JSON object")
-
-
-def map_command(options: argparse.Namespace) -> int:
-    """Prints the map. Returns 0, or 2 for an invalid file."""
-    prefix = f"qkms-kme: {describe_input(options.network)}"
+@click.command(
+    "map", short_help="Check a network file and show its routes.", help=_DESCRIPTION, epilog=verbatim(_EXAMPLE)
+)
+@click.argument("file", metavar="FILE")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def map_command(file: str, as_json: bool) -> None:
+    """Prints the map."""
     try:
-        network = read_network(options.network, lambda text: print(f"{prefix}: warning: {text}", file=sys.stderr))
+        network = read_network(file, lambda text: report(f"{describe_input(file)}: warning: {text}"))
     except SettingsError as error:
-        print(f"{prefix}: {error}", file=sys.stderr)
-        return 2
-    print(_as_json(network) if options.json else _as_text(network))
-    return 0
+        fail(f"{describe_input(file)}: {error}")
+    print(_format_json(network) if as_json else _format_text(network))
 
 
 def routes(network: NetworkFile) -> dict[tuple[str, str], list[Route]]:
@@ -84,8 +80,8 @@ def _rate_bps(link: SpanSection) -> float:
     return figures(link.length_km, GYS, 0.0).rate_vacuum_weak * link.pulse_rate_hz
 
 
-def _as_json(network: NetworkFile) -> str:
-    report = {
+def _format_json(network: NetworkFile) -> str:
+    document = {
         "sites": {site.id: site.saes for site in network.sites},
         "links": [
             {"sites": link.sites, "length_km": link.length_km, "skr_bps": _rate_bps(link)}
@@ -93,10 +89,10 @@ def _as_json(network: NetworkFile) -> str:
         ],
         "routes": [{"sites": pair, "routes": found} for pair, found in routes(network).items()],
     }
-    return msgspec.json.format(msgspec.json.encode(report), indent=2).decode()
+    return msgspec.json.format(msgspec.json.encode(document), indent=2).decode()
 
 
-def _as_text(network: NetworkFile) -> str:
+def _format_text(network: NetworkFile) -> str:
     lines = [f"{site.id}: {', '.join(site.saes) or 'no SAEs'}" for site in network.sites]
     lines.append("")
     lines += [
