@@ -6,15 +6,14 @@ once and drops packets, as a real one does: TCP retransmits, and connections tha
 one-way cut also drops the acknowledgements that travel in that direction.
 
 Needs root, iproute2 and nftables. Delays would need the kernel's netem and are Unsupported; bandwidth limits need
-its tbf. A driver that was killed leaves its bridge and namespaces behind; find these with
-`ip netns list | grep qkms-`.
+its tbf. A separate process removes the network, so that a driver that is killed leaves nothing behind.
 """
 
 import os
+import shlex
 import shutil
 import subprocess
 from collections.abc import Iterable, Sequence
-from contextlib import ExitStack
 from types import TracebackType
 
 from qkms_chaos.faults.kinds import Slow
@@ -24,7 +23,7 @@ from qkms_dev.cluster.network import Loopback
 from qkms_dev.cluster.waits import patient
 
 SUBNET = "10.213"
-BRIDGE_PLACE = 254
+BRIDGE_HOST = 254
 TIMEOUT_S = 15.0
 
 
@@ -42,23 +41,25 @@ class NamespaceNetwork(Loopback):
         self._net = f"{SUBNET}.{os.getpid() % 250}"
         self._cuts: set[Pair] = set()
         self._limited: set[str] = set()
-        self._ending = ExitStack()
 
     def host(self, member: str) -> str:
         """See Network."""
-        return f"{self._net}.{self._place(member)}"
+        return f"{self._net}.{self._host_number(member)}"
 
     def inside(self, member: str, command: Sequence[str]) -> list[str]:
         """See Network."""
-        return [_program("ip"), "netns", "exec", self._namespace(self._place(member)), *command]
+        return [_program("ip"), "netns", "exec", self._namespace(self._host_number(member)), *command]
 
-    def _place(self, member: str) -> int:
+    def _host_number(self, member: str) -> int:
         if member == CLIENTS:
-            return BRIDGE_PLACE
+            return BRIDGE_HOST
         return self._layout.sites.index(self._layout.site(member)) + 1
 
-    def _namespace(self, place: int) -> str:
-        return f"qkms-{self._mark}-{place}"
+    def _namespace(self, number: int) -> str:
+        return f"qkms-{self._mark}-{number}"
+
+    def _veth(self, number: int) -> str:
+        return f"qc{self._mark}-{number}"
 
     @property
     def _bridge(self) -> str:
@@ -72,32 +73,51 @@ class NamespaceNetwork(Loopback):
         problem = unavailable()
         if problem:
             raise Unsupported(problem)
+        self._cleaner = self._start_cleaner()
         try:
             self._build()
         except BaseException:
-            self._ending.close()
+            self._remove()
             raise
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._ending.close()
+        self._remove()
+
+    def _start_cleaner(self) -> subprocess.Popen[bytes]:
+        """Starts a shell that removes the network when its stdin gets a line, or closes with the driver's
+        death."""
+        ip, nft = _program("ip"), _program("nft")
+        commands: list[tuple[str, ...]] = [("read", "_")]
+        for number in range(1, len(self._layout.sites) + 1):
+            commands += [
+                (ip, "link", "delete", self._veth(number)),
+                (ip, "netns", "delete", self._namespace(number)),
+            ]
+        commands += [(ip, "link", "delete", self._bridge), (nft, "delete", "table", "bridge", self._table)]
+        return subprocess.Popen(
+            [_program("sh"), "-c", "; ".join(map(shlex.join, commands))],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,  # a signal to the driver's process group must not reach it
+        )
+
+    def _remove(self) -> None:
+        self._cleaner.communicate(b"\n", patient(TIMEOUT_S))
 
     def _build(self) -> None:
-        self._ending.callback(_quietly, "nft", "delete", "table", "bridge", self._table)
         _run("ip", "link", "add", self._bridge, "type", "bridge")
-        self._ending.callback(_quietly, "ip", "link", "delete", self._bridge)
-        _run("ip", "address", "add", f"{self._net}.{BRIDGE_PLACE}/24", "dev", self._bridge)
+        _run("ip", "address", "add", f"{self._net}.{BRIDGE_HOST}/24", "dev", self._bridge)
         _run("ip", "link", "set", self._bridge, "up")
-        for place in range(1, len(self._layout.sites) + 1):
-            name, cable = self._namespace(place), f"qc{self._mark}-{place}"
+        for number in range(1, len(self._layout.sites) + 1):
+            name, veth = self._namespace(number), self._veth(number)
             _run("ip", "netns", "add", name)
-            self._ending.callback(_quietly, "ip", "netns", "delete", name)
-            _run("ip", "link", "add", cable, "type", "veth", "peer", "eth0", "netns", name)
-            self._ending.callback(_quietly, "ip", "link", "delete", cable)
-            _run("ip", "link", "set", cable, "master", self._bridge, "up")
-            _run("ip", "-n", name, "address", "add", f"{self._net}.{place}/24", "dev", "eth0")
+            _run("ip", "link", "add", veth, "type", "veth", "peer", "eth0", "netns", name)
+            _run("ip", "link", "set", veth, "master", self._bridge, "up")
+            _run("ip", "-n", name, "address", "add", f"{self._net}.{number}/24", "dev", "eth0")
             for link in ("lo", "eth0"):
                 _run("ip", "-n", name, "link", "set", link, "up")
 
@@ -115,18 +135,18 @@ class NamespaceNetwork(Loopback):
     def limit(self, pairs: Iterable[Pair], kib_per_s: int) -> None:
         """See FaultyNetwork; here the limit applies to everything that the first of a pair sends."""
         for sender in {sender for sender, _ in pairs if sender != CLIENTS}:
-            place = self._place(sender)
+            number = self._host_number(sender)
             shape = ("tbf", "rate", f"{kib_per_s * 8}kbit", "burst", "32kbit", "latency", "400ms")
-            verb = "replace" if self._namespace(place) in self._limited else "add"
-            _run("tc", "-n", self._namespace(place), "qdisc", verb, "dev", "eth0", "root", *shape)
-            self._limited.add(self._namespace(place))
+            verb = "replace" if self._namespace(number) in self._limited else "add"
+            _run("tc", "-n", self._namespace(number), "qdisc", verb, "dev", "eth0", "root", *shape)
+            self._limited.add(self._namespace(number))
 
     def reset(self, pairs: Iterable[Pair]) -> None:
         """See FaultyNetwork."""
         # The receiver's sockets are closed, so that it answers everything that still arrives on them with a reset.
         for sender, receiver in pairs:
             if receiver != CLIENTS:
-                namespace = self._namespace(self._place(receiver))
+                namespace = self._namespace(self._host_number(receiver))
                 _run("ip", "netns", "exec", namespace, "ss", "--kill", "dst", self.host(sender))
 
     def heal(self) -> None:
@@ -173,7 +193,7 @@ def unavailable() -> str:
     probe = _done("ip", "netns", "add", name)
     if probe.returncode != 0:
         return f"this machine cannot create network namespaces: {probe.stderr.strip()[:100]}"
-    _quietly("ip", "netns", "delete", name)
+    _done("ip", "netns", "delete", name)
     table = _done("nft", "-c", "-f", "-", data="table bridge qkms_probe { }")
     return f"this kernel has no nftables for bridges: {table.stderr.strip()[:100]}" if table.returncode else ""
 
@@ -200,7 +220,3 @@ def _run(name: str, *arguments: str, data: str = "") -> None:
     done = _done(name, *arguments, data=data)
     if done.returncode != 0:
         raise Unsupported(f"{name} {' '.join(arguments)}: {done.stderr.strip()[:200]}")
-
-
-def _quietly(name: str, *arguments: str) -> None:
-    _done(name, *arguments)
