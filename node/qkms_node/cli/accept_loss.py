@@ -3,6 +3,9 @@
 import os
 from pathlib import Path
 
+import click
+
+from qkms_node.cli.options import NodeCommand, config_option, load_config, yes_option
 from qkms_node.consensus.journal.newcomer import accept_loss
 from qkms_node.consensus.model.files import lock_folder
 
@@ -15,6 +18,17 @@ of a disk, and for a backup. To accept the loss, run this again with --yes."""
 
 class NotAccepted(Exception):
     """Nothing was changed; the message says why."""
+
+
+@click.command("accept-loss", cls=NodeCommand)
+@config_option
+@yes_option
+def command(config_file: Path | None, yes: bool) -> None:
+    """Let a node with a new or rolled-back disk vote immediately.
+
+    Use it after the loss of most disks. Without --yes it only explains the consequences.
+    """
+    print(run(load_config(config_file).node.data_dir, sure=yes))
 
 
 def run(data_dir: Path, *, sure: bool) -> str:

@@ -2,8 +2,29 @@
 
 from pathlib import Path
 
+import click
+
+from qkms.cli.parameters import Duration
+from qkms_node.cli.options import PATH, NodeCommand, config_option, load_config
 from qkms_node.config.node import Config
 from qkms_node.service.audit.archiving import archive_folder, archive_older
+
+
+@click.command("archive-audit", cls=NodeCommand)
+@config_option
+@click.option("--to", type=PATH, required=True, metavar="FOLDER", help="The archive.")
+@click.option(
+    "--keep-days",
+    type=Duration(unit="d"),
+    default=30,
+    help="Leave newer files in place: days, or a duration such as 12h. Default: 30.",
+)
+def command(config_file: Path | None, to: Path, keep_days: float) -> None:
+    """Compress old audit files and move them into an archive.
+
+    Run it once a day. The node may be running.
+    """
+    print(run(load_config(config_file), to, keep_days))
 
 
 def run(config: Config, target: Path, keep_days: float) -> str:

@@ -6,11 +6,13 @@ Errors would stop the node or cut it off from the others. Warnings may be intend
 import errno
 import os
 import socket
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import click
 from cryptography import x509
 
 from qkms.addresses import split_address
@@ -22,6 +24,7 @@ from qkms.pki.leaf import host_names
 from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.tls import TlsError, TlsFilesError
 from qkms_node.access.rule_warnings import check_configured
+from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_option, find_config, load_config
 from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.config.listeners import ListenerSettings, list_listeners, list_own_listeners
 from qkms_node.config.node import Config
@@ -35,6 +38,22 @@ from qkms_node.service.root_store.seals.seal import SealError
 from qkms_node.telemetry.files import earliest_expiry
 
 SOON = timedelta(days=7)
+
+
+@click.command("check", cls=NodeCommand)
+@config_option
+def command(config_file: Path | None) -> None:
+    """Validate the configuration and everything that it refers to: files, names and ports."""
+    path = find_config(config_file)
+    config = load_config(path)
+    problems = list(errors(config))
+    for problem in problems:
+        print(f"qkms-node: {path}: {problem}", file=sys.stderr)
+    if problems:
+        sys.exit(BAD_INPUT)
+    for warning in warnings(config):
+        print(f"qkms-node: {path}: warning: {warning}", file=sys.stderr)
+    print(f"{path}: valid; node {config.node.id} of cluster {config.cluster.id}")
 
 
 def errors(config: Config) -> Iterator[str]:

@@ -3,8 +3,12 @@
 import secrets
 from collections.abc import Sequence
 from contextlib import closing
+from pathlib import Path
 from uuid import uuid4
 
+import click
+
+from qkms_node.cli.options import NodeCommand, config_option, load_config, yes_option
 from qkms_node.config.node import Config
 from qkms_node.consensus.survivor import Survivor
 from qkms_node.ledger.command import Request
@@ -26,6 +30,17 @@ Continue alone only if a majority of the voters is lost for good. Otherwise star
 
 class NotConfirmed(Exception):
     """Nothing was changed; the message tells what to consider."""
+
+
+@click.command("continue-alone", cls=NodeCommand)
+@config_option
+@yes_option
+def command(config_file: Path | None, yes: bool) -> None:
+    """Make this node the only member, after a majority was lost for good.
+
+    Without --yes it only explains the consequences.
+    """
+    print(run(load_config(config_file), sure=yes))
 
 
 def run(config: Config, *, sure: bool) -> str:

@@ -4,16 +4,19 @@ It connects to the node's own listener, with the node's certificate. So it needs
 profile, and no way through a firewall.
 """
 
+from pathlib import Path
 from typing import Any
 
+import click
 import grpc
 from grpc_health.v1 import health, health_pb2
 
 from qkms.addresses import split_address
 from qkms.tls.node_identity import DIRECT
+from qkms_node.cli.options import NodeCommand, config_option, load_config
 from qkms_node.config.node import Config
 from qkms_node.pki import tls_files
-from qkms_node.telemetry.health_aspects import ASPECTS
+from qkms_node.telemetry.health_aspects import ASPECTS, LIVE
 
 TIMEOUT_S = 5.0
 _EVERYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - read from the configuration, not bound
@@ -21,6 +24,17 @@ _EVERYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - read from th
 
 class Unhealthy(Exception):
     """The node does not answer, or reports a problem; the message says which."""
+
+
+@click.command("health", cls=NodeCommand)
+@config_option
+@click.argument("aspect", type=click.Choice(list(ASPECTS)), default=LIVE)
+def command(config_file: Path | None, aspect: str) -> None:
+    """Ask the node running here whether it is healthy; exit status 1 if not.
+
+    The default aspect is live.
+    """
+    print(ask_health(load_config(config_file), aspect))
 
 
 def ask_health(config: Config, aspect: str) -> str:

@@ -1,28 +1,64 @@
 """Implements `qkms-node init`: asks for the nodes if none are named, and says what to do next."""
 
-import argparse
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from shlex import quote
+from typing import Any
 from urllib.parse import urlsplit
 
+import click
+
+from qkms_node.cli.options import PATH, NodeCommand
 from qkms_node.setup.bootstrap import OPERATOR, Founder, FoundingFailed, Plan, found
 
 
-def init(arguments: argparse.Namespace) -> str:
+@dataclass(frozen=True)
+class InitOptions:
+    """The options of the command."""
+
+    cluster: str
+    node: Sequence[str]
+    kme: Sequence[str]
+    trust_domain: str | None
+    company_ca: bool
+    dir: Path | None
+
+
+@click.command("init", cls=NodeCommand)
+@click.option("--cluster", default="qkms", metavar="ID", help="The cluster's name. Default: qkms.")
+@click.option(
+    "--node",
+    multiple=True,
+    metavar="ID=HOST[:PORT]",
+    help="A node and its Raft address; repeat it for each node. Default port: 9101; RPC uses the port 100 above.",
+)
+@click.option("--kme", multiple=True, metavar="ID=URL", help="The KME beside a node: https://HOST:PORT.")
+@click.option("--trust-domain", metavar="DOMAIN", help="The SPIFFE trust domain. Default: the cluster's name.")
+@click.option("--company-ca", is_flag=True, help="Write certificate requests for your own CA.")
+@click.option("--dir", type=PATH, metavar="DIR", help="A new folder. Default: the cluster's name.")
+def command(**options: Any) -> None:
+    """Create a cluster: its CA, a folder for each node, and the first operator's profile.
+
+    Copy each node's folder to its machine.
+    """
+    print(init(InitOptions(**options)))
+
+
+def init(options: InitOptions) -> str:
     """Writes the folders and returns the next steps. Raises FoundingFailed."""
-    given = arguments.node or list(_asked())
+    given = options.node or list(_asked())
     if not given:
         raise FoundingFailed("--node: name at least one node, such as --node node-1=10.0.0.1")
-    kmes = dict(text.partition("=")[::2] for text in arguments.kme)
-    if len(kmes) < len(arguments.kme):
+    kmes = dict(text.partition("=")[::2] for text in options.kme)
+    if len(kmes) < len(options.kme):
         raise FoundingFailed("--kme: name one KME per node; add others to its node.toml (docs/qkd/alarms.md)")
     founders = [Founder.parse(text) for text in given]
-    plan = Plan(arguments.cluster, founders, arguments.trust_domain or arguments.cluster, kmes)
-    folder = arguments.dir or Path(plan.cluster)
-    found(folder, plan, company_ca=arguments.company_ca)
-    return "\n".join(_steps(folder, plan, company_ca=arguments.company_ca))
+    plan = Plan(options.cluster, founders, options.trust_domain or options.cluster, kmes)
+    folder = options.dir or Path(plan.cluster)
+    found(folder, plan, company_ca=options.company_ca)
+    return "\n".join(_steps(folder, plan, company_ca=options.company_ca))
 
 
 def _asked() -> Iterator[str]:

@@ -9,17 +9,30 @@ from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any
 
+import click
 import structlog
 
 from qkms.cli.systemd import notify
 from qkms.fs.lock import held_folder
 from qkms_node.assembly.node import Node
 from qkms_node.assembly.wiring import make_links, replica_maker
+from qkms_node.cli.options import NodeCommand, config_option, find_config, load_config
 from qkms_node.cli.reload import reload
 from qkms_node.config.node import Config
 from qkms_node.frontends.descriptors import raise_limit
 from qkms_node.memory_protection import protect_memory
 from qkms_node.pki.tls_files import settle
+
+
+@click.command("serve", cls=NodeCommand)
+@config_option
+def command(config_file: Path | None) -> None:
+    """Run the node.
+
+    It logs JSON lines to stderr, drains and stops on SIGTERM or SIGINT, and reloads on SIGHUP.
+    """
+    path = find_config(config_file)
+    serve(load_config(path), path)
 
 
 def serve(config: Config, path: Path) -> None:

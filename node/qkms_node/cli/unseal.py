@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import click
 import grpc
 
 from qkms.cli.arguments import STREAM
@@ -20,6 +21,7 @@ from qkms.fs.redaction import describe_secret_file
 from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import cluster_pb2_grpc
+from qkms_node.cli.options import NodeCommand, config_option, load_config
 from qkms_node.config.node import Config
 from qkms_node.service.root_store.roots import FILE_NAME
 
@@ -28,6 +30,25 @@ TIMEOUT_S = 60.0
 
 class UnsealFailed(Exception):
     """The node stays sealed; the message says why."""
+
+
+@click.command("unseal", cls=NodeCommand)
+@config_option
+@click.option(
+    "--secret-file",
+    type=click.Path(allow_dash=True, readable=False),
+    metavar="FILE",
+    help="Read the secret from FILE; - for stdin.",
+)
+@click.option("--secret-fd", type=int, metavar="N", help="Read the secret from descriptor N.")
+def command(config_file: Path | None, secret_file: str | None, secret_fd: int | None) -> None:
+    """Supply the passphrase or PIN to the node running here.
+
+    Without an option it prompts for the secret, or reads it from stdin.
+    """
+    if secret_file is not None and secret_fd is not None:
+        raise click.UsageError("--secret-fd is not allowed with --secret-file")
+    print(unseal(load_config(config_file), secret_file, secret_fd))
 
 
 def unseal(config: Config, secret_file: str | Path | None, secret_fd: int | None) -> str:

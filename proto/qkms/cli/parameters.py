@@ -1,5 +1,6 @@
-"""Click types of durations and paths, for all programs."""
+"""Click types of durations and paths, and abbreviated options, for all programs."""
 
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -51,3 +52,26 @@ class DiskPath(click.Path):
         if value == STREAM:
             self.fail(NO_STREAM, param, ctx)
         return super().convert(value, param, ctx)
+
+
+def expand_prefixes(ctx: click.Context, args: list[str]) -> list[str]:
+    """Replaces each unique prefix of a long option with its full name, as `getopt_long` does."""
+    takes_value = {
+        name: not param.is_flag
+        for param in ctx.command.get_params(ctx)
+        if isinstance(param, click.Option)
+        for name in (*param.opts, *param.secondary_opts)
+    }
+    expanded: list[str] = []
+    words = iter(args)
+    for word in words:
+        if word == "--" or not (word.startswith("-") or ctx.allow_interspersed_args):
+            return [*expanded, word, *words]
+        name, equals, value = word.partition("=")
+        matches = [option for option in takes_value if option.startswith(name)]
+        if name.startswith("--") and len(matches) == 1:
+            name = matches[0]
+        expanded.append(name + equals + value)
+        if takes_value.get(name) and not equals:
+            expanded += islice(words, 1)
+    return expanded

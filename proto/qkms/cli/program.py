@@ -2,6 +2,7 @@
 
 import errno
 import sys
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -34,6 +35,8 @@ class Program(click.Group):
         except (Exception, KeyboardInterrupt) as error:
             text, status = self.ending(ctx, error)
             if isinstance(error, OSError):
+                with suppress(OSError, ValueError):
+                    sys.stdout.flush()
                 exits.drop_output()
             if text:
                 click.echo(text, err=True)

@@ -9,13 +9,16 @@ from cryptography import x509
 
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
-from qkms_node.__main__ import parser
 from qkms_node.assembly.wiring import link_source
-from qkms_node.cli.init import init
+from qkms_node.cli.main import main as qkms_node
 from qkms_node.config.node import load
 from qkms_node.setup.bootstrap import Founder, FoundingFailed, Plan, found
 
 THREE = [Founder(f"node-{n}", f"10.0.0.{n}") for n in (1, 2, 3)]
+
+
+def init(*options):
+    return CliRunner().invoke(qkms_node, ["init", *options])
 
 
 @pytest.mark.parametrize(
@@ -59,7 +62,7 @@ def test_nodes_on_one_host_need_ports_of_their_own(port: int) -> None:
 
 def test_the_next_steps_are_commands_for_any_address_and_folder(tmp_path: Path) -> None:
     folder = tmp_path / "my cluster"
-    told = init(parser().parse_args(["init", "--node=a=fd00::1", "--node=b=10.0.0.2", f"--dir={folder}"]))
+    told = init("--node=a=fd00::1", "--node=b=10.0.0.2", f"--dir={folder}").stdout
     copied = [split(line) for line in told.splitlines() if "scp" in line]
     assert copied == [["scp", "-r", f"{folder}/a", "[fd00::1]:"], ["scp", "-r", f"{folder}/b", "10.0.0.2:"]]
     assert split(told.splitlines()[-1]) == ["qkms", "--profile", f"{folder}/operator/profile.toml", "status"]
@@ -101,7 +104,7 @@ def test_printed_commands_issue_the_kme_certificates_that_nodes_expect(tmp_path,
     monkeypatch.chdir(tmp_path)
     kmes = {"node-1": "127.0.0.1", "shares-it": "127.0.0.1", "paris": "[::1]:9301", "n" * 63: "localhost"}
     options = [f"--node={node}=127.0.0.{n}" for n, node in enumerate(kmes, 1)]
-    steps = init(parser().parse_args(["init", *options, *(f"--kme={n}=https://{at}" for n, at in kmes.items())]))
+    steps = init(*options, *(f"--kme={n}=https://{at}" for n, at in kmes.items())).stdout
     results = [CliRunner().invoke(main, split(line)[1:]) for line in steps.splitlines() if "cert issue" in line]
     assert [result.exit_code for result in results] == [0, 0, 0]
     for node in kmes:
@@ -115,7 +118,8 @@ def test_printed_commands_issue_the_kme_certificates_that_nodes_expect(tmp_path,
 )
 def test_an_invalid_kme_is_refused(kmes, tmp_path):
     options = ["--node=a=127.0.0.1", f"--dir={tmp_path / 'new'}", *(f"--kme={kme}" for kme in kmes.split())]
-    with pytest.raises(FoundingFailed, match="--kme") as refusal:
-        init(parser().parse_args(["init", *options]))
-    assert "hunter2" not in str(refusal.value)
+    refusal = init(*options)
+    assert refusal.exit_code == 1
+    assert refusal.stderr.startswith("qkms-node: --kme: ")
+    assert "hunter2" not in refusal.output
     assert list(tmp_path.iterdir()) == []

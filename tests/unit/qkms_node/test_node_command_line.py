@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from qkms_node.__main__ import main
 from qkms_node.cli.accept_loss import NotAccepted, run
@@ -17,6 +18,8 @@ from qkms_node.consensus.journal.newcomer import Newcomer
         (["--config", "here.toml", "check"], "here.toml"),
         (["check", "--config", "here.toml"], "here.toml"),
         (["--config", "there.toml", "check", "--config", "here.toml"], "here.toml"),
+        (["--conf", "here.toml", "check"], "here.toml"),
+        (["--config", "check", "check", "--c=here.toml"], "here.toml"),
         (["check"], "check needs --config FILE"),
         (
             ["--config", "here.toml", "join", "--token", "t", "--server", "s:1", "--ca-fingerprint", "f"],
@@ -37,6 +40,51 @@ def test_config_may_precede_or_follow_the_command(
         main()
     assert ended.value.code == 2
     assert told in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("line", "start"),
+    [
+        ("", "qkms-node: error: Missing command"),
+        ("start", "qkms-node: error: No such command"),
+        ("check extra", "qkms-node check: error: unrecognized arguments: extra"),
+        ("check --config -", "qkms-node check: error: Invalid value for '--config': must be a path on disk"),
+        ("health well", "qkms-node health: error: Invalid value"),
+        ("archive-audit", "qkms-node archive-audit: error: Missing option '--to'"),
+        ("init --c x", "qkms-node init: error: No such option"),
+        ("unseal --secret-file a --secret-fd 0", "qkms-node unseal: error: --secret-fd is not allowed with"),
+        ("check --config missing.toml", "qkms-node: missing.toml"),
+    ],
+)
+def test_error_names_the_program_and_command(line, start):
+    result = CliRunner().invoke(main, line.split())
+    assert result.exit_code == 2
+    assert result.stderr.splitlines()[-1].startswith(start)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "unseal hunter2",
+        "unseal --hunter2",
+        "unseal -- -hunter2",
+        "unseal --secret=hunter2",
+        "--hunter2 unseal",
+        "join --token - --server s:1 --ca-fingerprint f hunter2",
+    ],
+)
+def test_stray_secret_is_not_repeated(line):
+    result = CliRunner().invoke(main, line.split())
+    assert result.exit_code == 2
+    assert "may be a secret" in result.stderr
+    assert "hunter2" not in result.output
+
+
+@pytest.mark.parametrize("name", main.commands)
+def test_command_has_help(name):
+    result = CliRunner().invoke(main, [name, "-h"])
+    assert result.exit_code == 0
+    assert result.stdout.startswith(f"Usage: qkms-node {name} ")
 
 
 def test_a_loss_is_accepted_only_with_confirmation(tmp_path: Path) -> None:

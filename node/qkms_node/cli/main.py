@@ -1,0 +1,87 @@
+"""The entry point of `qkms-node`: names its commands and reports their errors."""
+
+import errno
+from pathlib import Path
+from typing import Any
+
+import click
+
+from qkms.cli import exits
+from qkms.cli.lazy import LazyCommand, LazyCommands, format_summaries
+from qkms.cli.program import Program, status_of
+from qkms_node.cli.options import NodeCommand, config_option, usage_errors
+
+# Imported on demand: container probes run `health` every few seconds.
+COMMANDS = {
+    name: LazyCommand(name.replace("-", "_"), "command", summary)
+    for name, summary in {
+        "init": "Create a cluster: its CA, a folder for each node, and the first operator's profile.",
+        "join": "Exchange a one-time token for a certificate, and write a new node's configuration.",
+        "check": "Validate the configuration and everything that it refers to.",
+        "serve": "Run the node.",
+        "health": "Ask the node running here whether it is healthy.",
+        "unseal": "Supply the passphrase or PIN to the node running here.",
+        "archive-audit": "Compress old audit files and move them into an archive.",
+        "inspect-journal": "List the records of the Raft journal, without their content.",
+        "accept-loss": "Let a node with a new or rolled-back disk vote immediately.",
+        "continue-alone": "Make this node the only member, after a majority was lost for good.",
+    }.items()
+}
+EXIT_CODES = "Exit status: 0 done or stopped on request, 1 failed, 2 bad configuration or usage, 130 interrupted."
+
+
+class NodeProgram(NodeCommand, Program):
+    """Reports errors as `qkms-node: message`."""
+
+    def main(self, *args: Any, **extra: Any) -> Any:
+        """Runs the program under its own name, also when started as `python -m qkms_node`."""
+        return super().main(*args, **{"prog_name": self.name, **extra})
+
+    def invoke(self, ctx: click.Context) -> object:
+        """Runs the command."""
+        with usage_errors(ctx):
+            return super().invoke(ctx)
+
+    def ending(self, ctx: click.Context, error: BaseException) -> tuple[str, int]:
+        """See Program."""
+        if isinstance(error, OSError) and error.errno != errno.EPIPE:
+            # Without a file name this is more likely a socket than stdout.
+            return f"{self.name}: {exits.system_fault(error)}", status_of(error)
+        return super().ending(ctx, error)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Lists the commands without importing them."""
+        format_summaries(COMMANDS, formatter)
+
+
+@click.group(
+    "qkms-node",
+    cls=NodeProgram,
+    styled=True,  # the log is JSON, which needs no second pass of escaping
+    no_args_is_help=False,
+    epilog=EXIT_CODES,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
+)
+@click.version_option(package_name="qkms", message="qkms-node %(version)s")
+@config_option
+def main(config_file: Path | None) -> None:
+    """Run a node of a qkms cluster: a replicated, QKD-rooted key management service.
+
+    --config goes before or after the command; init and join write a configuration instead.
+
+    \b
+    Examples:
+      qkms-node init --cluster example --node node-1=10.0.0.1 --node node-2=10.0.0.2 --node node-3=10.0.0.3
+      qkms-node check --config node-1.toml
+      qkms-node health --config node-1.toml
+      qkms-node inspect-journal --config node-1.toml
+      qkms-node unseal --config node-1.toml
+      qkms-node archive-audit --config node-1.toml --to audit-archive
+      qkms-node accept-loss --config node-1.toml
+      qkms-node continue-alone --config node-1.toml
+      qkms-node join --token - --server HOST:PORT --ca-fingerprint F --dir node-4
+      qkms-node serve --config node-1.toml
+    """
+
+
+main.commands = LazyCommands("qkms_node.cli", COMMANDS)
