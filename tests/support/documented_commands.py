@@ -1,14 +1,11 @@
 """Finds the commands in docs, --help and messages, and checks that they exist."""
 
 import ast
-import contextlib
 import inspect
-import io
 import re
 import shlex
 import textwrap
-from argparse import ArgumentParser, _SubParsersAction
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -17,22 +14,20 @@ from unittest import mock
 import click
 from click.testing import CliRunner
 
-import qkms_node.__main__
-import qkms_qkd.kme.__main__
 from qkms_chaos.__main__ import main as qkms_chaos
 from qkms_client.agent.main import main as qkms_agent
 from qkms_client.cli.main import main as qkms
+from qkms_node.cli.main import main as qkms_node
+from qkms_qkd.kme.__main__ import main as qkms_kme
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = (ROOT / "README.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").glob("*/*.md")))
 SOURCES = ("proto", "node", "qkd_adapter", "client", "chaos")
 
 CLICK: dict[str, click.Group] = {"qkms": qkms, "qkms-agent": qkms_agent, "qkms-chaos": qkms_chaos}
-ARGPARSE: dict[str, Callable[[], ArgumentParser]] = {
-    "qkms-node": qkms_node.__main__.parser,
-    "qkms-kme": qkms_qkd.kme.__main__.parser,
-}
-PROGRAMS = (*CLICK, *ARGPARSE, "make")
+"""The programs that tests may run in their own process."""
+GROUPS = {**CLICK, "qkms-node": qkms_node, "qkms-kme": qkms_kme}
+PROGRAMS = (*GROUPS, "make")
 
 _FENCED = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 _INDENTED = re.compile(r"(?<=\n\n)(?: {4}.*\n)+")
@@ -76,16 +71,12 @@ def elsewhere(path: Path) -> Iterator[str]:
 
 def in_help() -> Iterator[Block]:
     """The examples in every command's --help."""
-    for name, group in CLICK.items():
+    for name, group in GROUPS.items():
         for path, command in [(name, group), *_below(group, name)]:
             text = re.sub(r"^example: +", "  ", inspect.cleandoc(command.help or ""), flags=re.MULTILINE)
             for body in re.findall(r"(?:^ {2}.*\n?)+", text, re.MULTILINE):
                 if any(f"{program} " in body for program in PROGRAMS):
                     yield Block(f"{path} --help", textwrap.dedent(body))
-    for program, parser in ARGPARSE.items():
-        # The epilog has two columns: the command and its description.
-        lines = re.findall(rf"^ +({program} .*?)(?: {{2,}}.*)?$", parser().epilog or "", re.MULTILINE)
-        yield Block(f"{program} --help", "\n".join(lines))
 
 
 def _below(group: click.Group, path: str) -> Iterator[tuple[str, click.Command]]:
@@ -101,21 +92,13 @@ def problem_of(words: Sequence[str]) -> str:
     if program == "make":
         known = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
         return "" if set(arguments) <= set(known) else "there is no such target"
-    if program in CLICK:
-        # Files need not exist, since the commands that create them were not run either.
-        with (
-            mock.patch.object(click.Command, "invoke", return_value=None),
-            mock.patch.object(click.Path, "convert", lambda _, value, *__: value),
-        ):
-            done = CliRunner().invoke(CLICK[program], arguments)
-        return done.output if done.exit_code else ""
-    said = io.StringIO()
-    try:
-        with contextlib.redirect_stderr(said):
-            ARGPARSE[program]().parse_args(arguments)
-    except SystemExit:
-        return said.getvalue()
-    return ""
+    # Files need not exist, since the commands that create them were not run either.
+    with (
+        mock.patch.object(click.Command, "invoke", return_value=None),
+        mock.patch.object(click.Path, "convert", lambda _, value, *__: value),
+    ):
+        done = CliRunner().invoke(GROUPS[program], arguments)
+    return done.output if done.exit_code else ""
 
 
 def mentioned(text: str) -> list[str]:
@@ -157,18 +140,9 @@ def unknown_in(command: str) -> str:
 @cache
 def _offer(program: str, path: tuple[str, ...]) -> tuple[set[str], set[str]]:
     """The options and subcommands of a command."""
-    if program in CLICK:
-        command: click.Command = CLICK[program]
-        for name in path:
-            assert isinstance(command, click.Group)
-            command = command.commands[name]
-        options = {name for option in command.params for name in (*option.opts, *option.secondary_opts)}
-        return {*options, "--help"}, set(getattr(command, "commands", ()))
-    parser = ARGPARSE[program]()
+    command: click.Command = GROUPS[program]
     for name in path:
-        parser = _subparsers(parser)[name]
-    return set(parser._option_string_actions), set(_subparsers(parser))
-
-
-def _subparsers(parser: ArgumentParser) -> dict[str, ArgumentParser]:
-    return next((dict(a.choices) for a in parser._actions if isinstance(a, _SubParsersAction)), {})
+        assert isinstance(command, click.Group)
+        command = command.commands[name]
+    options = {name for option in command.params for name in (*option.opts, *option.secondary_opts)}
+    return {*options, "--help"}, set(getattr(command, "commands", ()))

@@ -1,21 +1,15 @@
 """Every duration and file name of every program goes through the shared readers."""
 
-import argparse
 import re
 from typing import Any, NamedTuple
 
 import click
 import pytest
 
-from qkms.cli.arguments import DurationArgument, parse_disk_path
+from documented_commands import GROUPS
 from qkms.cli.parameters import DiskPath, Duration
 from qkms.durations import UNIT_SECONDS
-from qkms_chaos.__main__ import main as chaos
-from qkms_client.agent.main import main as agent
-from qkms_client.cli.main import main as qkms
 from qkms_client.cli.options import ConsistencyType, FileName
-from qkms_node.__main__ import parser as node_parser
-from qkms_qkd.kme.__main__ import parser as kme_parser
 
 TIME_WORDS = re.compile(
     r"\b(seconds|minutes|hours|days|ms|ttl|timeout|period|interval|grace|lifetime|duration|delay|how long)\b", re.I
@@ -36,30 +30,17 @@ class Option(NamedTuple):
         return f"{self.command} {self.name}"
 
 
-def walk_click(command, path):
+def walk(command, path):
     for param in command.params:
         if not getattr(param, "is_flag", False) and not isinstance(param.type, click.Choice):
             kind = param.type.types[-1] if isinstance(param.type, click.Tuple) else param.type
             yield Option(path, param.opts[-1], kind, param.metavar, getattr(param, "help", ""))
     for name in getattr(command, "commands", ()):
-        yield from walk_click(command.commands[name], f"{path} {name}")
+        yield from walk(command.commands[name], f"{path} {name}")
 
 
-def walk_argparse(parser):
-    for action in parser._actions:
-        if isinstance(action, argparse._SubParsersAction):
-            for command in action.choices.values():
-                yield from walk_argparse(command)
-        elif action.nargs != 0:
-            name = (action.option_strings or [action.dest])[-1]
-            yield Option(parser.prog, name, action.type, action.metavar, action.help)
-
-
-OPTIONS = [
-    *(option for program in (qkms, agent, chaos) for option in walk_click(program, program.name)),
-    *(option for parser in (node_parser(), kme_parser()) for option in walk_argparse(parser)),
-]
-DURATIONS = [option for option in OPTIONS if isinstance(option.type, Duration | DurationArgument)]
+OPTIONS = [option for name, program in GROUPS.items() for option in walk(program, name)]
+DURATIONS = [option for option in OPTIONS if isinstance(option.type, Duration)]
 
 
 def looks_like_duration(option):
@@ -75,8 +56,9 @@ def looks_like_file(option):
 
 
 def handles_dash(option):
-    """With argparse, a name for `read_input` has no type."""
-    return isinstance(option.type, FileName | DiskPath) or option.type in (None, parse_disk_path)
+    """In the servers' programs, a name for `read_input` is a plain string."""
+    is_input = option.type is click.STRING and option.command.startswith(("qkms-node", "qkms-kme"))
+    return is_input or isinstance(option.type, FileName | DiskPath) or getattr(option.type, "allow_dash", False)
 
 
 def test_walk_reaches_every_program():
@@ -115,8 +97,7 @@ def test_limits_are_reported_in_words(kind, text, message):
         kind(text)
 
 
-@pytest.mark.parametrize("parse", [DiskPath(), parse_disk_path])
-def test_disk_path_refuses_a_bare_dash(parse):
-    assert parse("./-").name == "-"
-    with pytest.raises((click.BadParameter, argparse.ArgumentTypeError), match=r"write \./-"):
-        parse("-")
+def test_disk_path_refuses_a_bare_dash():
+    assert DiskPath()("./-").name == "-"
+    with pytest.raises(click.BadParameter, match=r"write \./-"):
+        DiskPath()("-")
