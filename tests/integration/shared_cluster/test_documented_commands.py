@@ -293,7 +293,9 @@ def test_the_first_key_in_python_and_in_the_shell(checkout: Path) -> None:
         text=True,
         timeout=patient(60),
     )
-    assert "attack at dawn" in pasted.stdout, pasted.stderr
+    [printed] = pasted.stdout.splitlines() or [pasted.stderr]  # the interpreter echoes every unassigned result
+    assert "attack at dawn" in printed
+    assert f"It prints `{printed}`" in readme
     shell = next(block for block in in_document(ROOT / "README.md") if "export" in block.text)
     said = in_bash(shell.text)
     assert "node-1" in said
@@ -302,7 +304,7 @@ def test_the_first_key_in_python_and_in_the_shell(checkout: Path) -> None:
 
 @pytest.mark.cluster
 def test_commands_of_the_pages(typist: Typist) -> None:
-    # test_encryptors.py covers the shell functions of northbound.md, and the test above the lines that export the
+    # test_encryptors.py covers the shell functions of encryptors.md, and the test above the lines that export the
     # profile.
     elsewhere = ("north()", "export ")
     blocks = [b for page in DOCUMENTS for b in in_document(page) if not b.text.startswith(elsewhere)]
