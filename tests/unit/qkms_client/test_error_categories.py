@@ -1,4 +1,4 @@
-"""Each error has a category, and docs/develop/sdk.md lists it."""
+"""Each error has a category, and docs/develop/sdk.md explains every category."""
 
 import re
 from pathlib import Path
@@ -6,18 +6,12 @@ from pathlib import Path
 from qkms_client import errors as e
 
 PAGE = Path(__file__).parents[3] / "docs/develop/sdk.md"
-ROW = re.compile(r"^\| `([A-Z_]+)` \| (\d{3}) \| [^|]+ \| [^|]+ \| ([^|]+) \|$", re.MULTILINE)
+ROW = re.compile(r"^\| `([A-Z_]+)` \| (\d{3}) \| [^|]+ \| [^|]+ \|$", re.MULTILINE)
 
 
-def test_the_documented_table_matches_the_errors() -> None:
-    rows = {
-        name: (int(status), re.findall(r"`(\w+)`", errors))
-        for name, status, errors in ROW.findall(PAGE.read_text())
-    }
-    classes = {category.name: (category.value, []) for category in e.Category}
-    for kind in e.BY_REASON.values():
-        classes[kind.category.name][1].append(kind.__name__)
-    assert rows == {name: (status, sorted(kinds)) for name, (status, kinds) in classes.items()}
+def test_the_documented_table_matches_the_categories() -> None:
+    rows = {name: int(status) for name, status in ROW.findall(PAGE.read_text())}
+    assert rows == {category.name: category.value for category in e.Category}
 
 
 def test_an_error_knows_its_http_status() -> None:

@@ -1,4 +1,4 @@
-"""The code in docs/develop/sdk.md works as the page says."""
+"""The code in the SDK guide and in the page on testing works as they say."""
 
 import base64
 import json
@@ -14,17 +14,18 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256
 
 from qkms_client import Client
-from qkms_client.errors import InvalidField, QkmsError, RateLimited
+from qkms_client.errors import InvalidField, PlaintextTooLarge, QkmsError, RateLimited
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
 
-PAGE = Path(__file__).parents[3] / "docs/develop/sdk.md"
+PAGES = [Path(__file__).parents[3] / "docs/develop" / name for name in ("sdk.md", "testing.md")]
 
 
 @pytest.fixture(scope="module")
 def page(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
-    """The names that the page's code defines."""
-    blocks = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    """The names that the pages' code defines."""
+    text = "".join(path.read_text() for path in PAGES)
+    blocks = re.findall(r"^```python\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
     service = tmp_path_factory.mktemp("service") / "service.py"
     service.write_text("\n".join(blocks))
     return run_path(str(service))
@@ -41,10 +42,10 @@ def test_an_error_becomes_an_http_response(
 ) -> None:
     with pytest.raises(QkmsError) as caught:
         kms.encrypt("no-such-key", b"")
-    assert page["answer"](caught.value) == (404, {}, "NOT_FOUND")
+    assert page["to_response"](caught.value) == (404, {}, "NOT_FOUND")
     assert "KEY_NOT_FOUND" in caplog.text
     late = RateLimited("too many", retry_after=0.2)
-    assert page["answer"](late) == (429, {"Retry-After": "1"}, "LIMITED")
+    assert page["to_response"](late) == (429, {"Retry-After": "1"}, "LIMITED")
 
 
 def test_a_key_refuses_a_context_without_the_tenant(page: dict[str, Any], kms: Client) -> None:
@@ -54,15 +55,24 @@ def test_a_key_refuses_a_context_without_the_tenant(page: dict[str, Any], kms: C
     assert kms.encrypt("cards", b"4111", context={"tenant": "acme"}).version == 1
 
 
-def test_the_example_of_a_test_passes(page: dict[str, Any]) -> None:
-    page["test_a_card_is_encrypted_for_its_tenant"]()
+def test_a_batch_returns_an_error_for_the_failed_item_only(page: dict[str, Any]) -> None:
+    with MemoryServer(timeout_s=patient(15)) as server, server.client("shop") as kms:
+        page["create_cards"](kms)
+        ciphertext, error = page["encrypt_cards"](kms, "acme", [b"4111", bytes(65_537)])
+        assert page["decrypt_card"](kms, "acme", ciphertext) == b"4111"
+        assert isinstance(error, PlaintextTooLarge)
+
+
+@pytest.mark.parametrize("name", re.findall(r"^def (test_\w+)", PAGES[1].read_text(), re.MULTILINE))
+def test_the_example_of_a_test_passes(page: dict[str, Any], name: str) -> None:
+    page[name]()
 
 
 def test_a_token_verifies_with_the_published_keys(page: dict[str, Any], kms: Client) -> None:
     kms.create_key("tokens", algorithm="ECDSA_P256_SHA256")
-    tokens = [page["token"](kms, {"sub": "alice"})]
+    tokens = [page["sign_jwt"](kms, {"sub": "alice"})]
     kms.rotate_key("tokens")
-    tokens.append(page["token"](kms, {"sub": "bob"}))
+    tokens.append(page["sign_jwt"](kms, {"sub": "bob"}))
     published = {jwk["kid"]: jwk for jwk in kms.get_jwks("tokens")["keys"]}
     for number, text in enumerate(tokens, 1):
         header, claims, signature = (base64.urlsafe_b64decode(part + "===") for part in text.split("."))
