@@ -24,8 +24,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 from rich.console import Console
 
-import qkms_node.__main__
-import qkms_qkd.kme.__main__
 from documented_commands import (
     CLICK,
     DOCUMENTS,
@@ -62,7 +60,7 @@ ONLY_PARSED = {
     "qkms-kme conformance": "needs a purchased KME: test_conformance.py",
     "qkms-kme serve": "runs until Ctrl-C",
     "qkms-kme simulate": "computes for some seconds",
-    "qkms-node init": "founds another cluster: test_founding.py",
+    "qkms-node init": "bootstraps another cluster: test_founding.py",
     "qkms-node join": "is for another machine, with a token: test_members_join_and_leave.py",
     "qkms-node serve": "runs until Ctrl-C",
 }
@@ -231,20 +229,6 @@ def started(words: Sequence[str], data: bytes) -> tuple[int, bytes, str]:
     if Path(program).name in CLICK:
         done = CliRunner().invoke(CLICK[Path(program).name], arguments, input=data)
         return done.exit_code, done.stdout_bytes, done.stderr + (repr(done.exception) if done.exception else "")
-    if program in ("qkms-node", "qkms-kme"):
-        out = io.StringIO()
-        with (
-            contextlib.redirect_stdout(out),
-            contextlib.redirect_stderr(out),
-            pytest.MonkeyPatch.context() as patch,
-        ):
-            patch.setattr(sys, "argv", list(words))
-            main = qkms_node.__main__.main if program == "qkms-node" else qkms_qkd.kme.__main__.main
-            try:
-                code = main() or 0
-            except SystemExit as end:
-                code = int(end.code or 0)
-        return code, out.getvalue().encode(), ""
     if program not in OTHERS:
         return 1, b"", f"{program} is in neither OTHERS nor ONLY_PARSED"
     ran = subprocess.run(words, input=data, capture_output=True, timeout=patient(60), check=False)

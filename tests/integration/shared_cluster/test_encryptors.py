@@ -61,7 +61,7 @@ def arguments(world: World, protocol: NorthboundProtocol) -> list[str]:
 def test_the_cluster_conforms_case_by_case(
     cluster: World, protocol: NorthboundProtocol, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    status = qkms_kme(arguments(cluster, protocol))
+    status = qkms_kme(arguments(cluster, protocol), standalone_mode=False) or 0
     report = json.loads(capsys.readouterr().out)
     assert {case["requirement"]: case["reason"] for case in report["cases"] if case["outcome"] != "conforms"} == {}
     assert report["counts"]["conforms"] == len(TABLES[protocol])
