@@ -27,7 +27,7 @@ MANIFESTS = sorted((ROOT / "examples" / "kubernetes").glob("*.yaml"))
 NODES = ("qkms-0", "qkms-1", "qkms-2")
 
 
-def documented(*words: str) -> list[list[str]]:
+def read_commands(*words: str) -> list[list[str]]:
     """The commands of docs/operate/deploy.md that contain these words, from the program's name on."""
     page = (ROOT / "docs" / "operate/deploy.md").read_text()
     lines = Block("", "".join(re.findall(r"```bash\n(.*?)```", page, re.DOTALL))).lines
@@ -36,11 +36,11 @@ def documented(*words: str) -> list[list[str]]:
 
 
 def test_the_page_shows_valid_commands() -> None:
-    assert len(documented()) >= 7
-    assert not [problem for command in documented() if (problem := problem_of(command))]
+    assert len(read_commands()) >= 7
+    assert not [problem for command in read_commands() if (problem := problem_of(command))]
 
 
-def objects() -> dict[tuple[str, str], Any]:
+def load_manifests() -> dict[tuple[str, str], Any]:
     """The objects of all manifests, by kind and name."""
     found = [one for path in MANIFESTS for one in yaml.safe_load_all(path.read_text())]
     return {(one["kind"], one["metadata"]["name"]): one for one in found}
@@ -48,9 +48,9 @@ def objects() -> dict[tuple[str, str], Any]:
 
 @pytest.mark.parametrize("version", ["1.30", kubernetes_validate.latest_version()])
 def test_manifests_match_the_schemas_of_kubernetes(version: str) -> None:
-    assert objects()
+    assert load_manifests()
     plugin = yaml.safe_load((ROOT / "examples" / "kubernetes-secrets" / "plugin.yaml").read_text())
-    for manifest in (plugin, *objects().values()):
+    for manifest in (plugin, *load_manifests().values()):
         kubernetes_validate.validate(manifest, version, strict=True)
 
 
@@ -62,13 +62,13 @@ def image() -> Iterator[Image]:
         yield build(ROOT / "examples" / "container" / "Containerfile", ROOT, Path(folder))
 
 
-def ran(command: Sequence[str | Path]) -> subprocess.CompletedProcess[str]:
+def run(command: Sequence[str | Path]) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=patient(60))
 
 
 def require(command: Sequence[str]) -> None:
     """Raises NotYet unless the command succeeds."""
-    done = ran(command)
+    done = run(command)
     if done.returncode:
         raise NotYet(done.stdout + done.stderr)
 
@@ -76,11 +76,11 @@ def require(command: Sequence[str]) -> None:
 @pytest.fixture
 def pods(image: Image, tmp_path: Path) -> Iterator[dict[str, Pod]]:
     """The three nodes of a new cluster and the operator's pod, as applied, but not started."""
-    found = objects()
+    found = load_manifests()
     nodes = found["StatefulSet", "qkms"]["spec"]
     domain = f"{nodes['serviceName']}.{found['Service', 'qkms']['metadata']['namespace']}.svc"
-    [command] = documented("init", "--node qkms-0=")
-    done = ran([BIN / command[0], *command[1:], "--dir", tmp_path / "example"])
+    [command] = read_commands("init", "--node qkms-0=")
+    done = run([BIN / command[0], *command[1:], "--dir", tmp_path / "example"])
     assert done.returncode == 0, done.stderr
     template = nodes["template"]["spec"] | {"volumeClaimTemplates": nodes["volumeClaimTemplates"]}
     specs = dict.fromkeys(NODES, template) | {"operator": found["Pod", "operator"]["spec"]}
@@ -102,7 +102,7 @@ def pods(image: Image, tmp_path: Path) -> Iterator[dict[str, Pod]]:
 def test_the_image_runs_the_folder_of_a_node(image: Image, tmp_path: Path) -> None:
     """With its own command and health check, at an IP address."""
     home, address = tmp_path / "example" / "node-1", "192.0.2.1"
-    done = ran([BIN / "qkms-node", "init", f"--node=node-1={address}", "--dir", tmp_path / "example"])
+    done = run([BIN / "qkms-node", "init", f"--node=node-1={address}", "--dir", tmp_path / "example"])
     assert done.returncode == 0, done.stderr
     for path in (home, *home.iterdir()):
         os.chown(path, *map(int, image.user.split(":")))
@@ -132,7 +132,7 @@ def test_the_manifests_run_the_image_as_a_cluster(pods: dict[str, Pod], tmp_path
         running[name].wait_ready(lambda: require(pods[name].probe("readinessProbe")), timeout_s=60)
 
     def operator(*words: str) -> str:
-        done = ran(pods["operator"].inside("qkms", "--timeout", str(patient(15.0)), *words))
+        done = run(pods["operator"].inside("qkms", "--timeout", str(patient(15.0)), *words))
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -140,7 +140,7 @@ def test_the_manifests_run_the_image_as_a_cluster(pods: dict[str, Pod], tmp_path
     try:
         for name in NODES:
             pods[name].prepare()
-            checked = ran(pods[name].inside("qkms-node", "check", "--config", "/var/lib/qkms/node/node.toml"))
+            checked = run(pods[name].inside("qkms-node", "check", "--config", "/var/lib/qkms/node/node.toml"))
             assert (checked.returncode, checked.stderr) == (0, "")
             start(name)
         for name in NODES:
@@ -150,7 +150,7 @@ def test_the_manifests_run_the_image_as_a_cluster(pods: dict[str, Pod], tmp_path
         assert all(f"{name} " in operator("status") for name in NODES)
         operator("keys", "create", "orders")
         assert running["qkms-1"].terminate() == 0
-        assert ran(pods["qkms-1"].probe("livenessProbe")).returncode == 1
+        assert run(pods["qkms-1"].probe("livenessProbe")).returncode == 1
         start("qkms-1")
         ready("qkms-1")
         assert "orders" in operator("keys", "list")

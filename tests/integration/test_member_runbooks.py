@@ -1,4 +1,4 @@
-"""The remedies for a member that moves and for one that is dead, typed as docs/operate/members.md shows them.
+"""Moves a member and replaces a dead one, as docs/operate/members.md describes.
 
 A service with the old list of nodes works all the time, and sees no error.
 """
@@ -32,7 +32,7 @@ NODES = ("node-1", "node-2", "node-3")
 
 @dataclass
 class Site:
-    """A cluster founded by `qkms-node init`, with one folder for each machine."""
+    """A cluster created by `qkms-node init`, with one folder for each machine."""
 
     folder: Path
     nodes: dict[str, Process] = field(default_factory=dict)
@@ -66,7 +66,7 @@ class Site:
         """Adds a member at new ports of this host, and types what that prints on its new `machine`."""
         raft, rpc = free_ports(2)
         added = "HOST:PORT"
-        while "HOST:PORT" in added:  # no node has said within three seconds where new ones enrol
+        while "HOST:PORT" in added:  # no node reported its enrolment address within three seconds
             added = self.typed(
                 f"qkms cluster add {node} --raft-address 127.0.0.1:{raft} --rpc-address 127.0.0.1:{rpc}"
             )
@@ -78,43 +78,43 @@ class Site:
         assert config is not None, ready
         self.serve(node, machine / config[1])
 
-        def holds_the_root() -> None:
+        def require_root() -> None:
             members = self.typed("qkms cluster members")
             if re.search(rf"^{node} +learner +learner +yes +\S+ +\d+ +yes ", members, re.MULTILINE) is None:
                 raise NotYet(members)
 
-        wait_for(f"{node} to hold the root", holds_the_root, 60)
+        wait_for(f"{node} to hold the root", require_root, 60)
         self.typed(f"qkms cluster promote {node} --timeout {patient(60):g}")
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    made = Site(tmp_path)
-    founders = " ".join(f"--node {node}=127.0.0.1:{first_port()}" for node in NODES)
-    made.typed(f"qkms-node init --cluster example {founders}")
+    site = Site(tmp_path)
+    members = " ".join(f"--node {node}=127.0.0.1:{first_port()}" for node in NODES)
+    site.typed(f"qkms-node init --cluster example {members}")
     unhurried.slow_elections(tmp_path / "example")
-    made.profile.write_text(f"timeout_s = {patient(15.0)}\n{made.profile.read_text()}")
+    site.profile.write_text(f"timeout_s = {patient(15.0)}\n{site.profile.read_text()}")
     try:
         for node in NODES:
-            made.serve(node, tmp_path / "example" / node / "node.toml")
-        with Client.from_profile(made.profile) as client:
+            site.serve(node, tmp_path / "example" / node / "node.toml")
+        with Client.from_profile(site.profile) as client:
 
-            def founded() -> None:
+            def create_first_key() -> None:
                 try:
                     client.create_key("payments")
                 except QkmsError as error:
                     raise NotYet(str(error)) from None
 
-            wait_for("the first key", founded, 60)
-        yield made
+            wait_for("the first key", create_first_key, 60)
+        yield site
     finally:
-        for process in made.nodes.values():
+        for process in site.nodes.values():
             process.kill()
 
 
 @contextmanager
-def served(site: Site) -> Iterator[None]:
-    """A service with the founders' addresses decrypts and rotates meanwhile. Fails at its first error."""
+def under_load(site: Site) -> Iterator[None]:
+    """A service with the initial addresses decrypts and rotates meanwhile. Fails at its first error."""
     ended, calls, errors = threading.Event(), [], []
 
     def work(client: Client) -> None:
@@ -139,8 +139,8 @@ def served(site: Site) -> Iterator[None]:
     assert calls == list(range(calls[0], calls[0] + len(calls)))
 
 
-def agrees(site: Site, node: str) -> None:
-    """The new member answers from the same data, as a voter, and the cluster does without any other."""
+def assert_serves(site: Site, node: str) -> None:
+    """The new member is a voter, and serves all versions to a client that knows only its address."""
     members = site.typed("qkms cluster members")
     address = re.search(rf"^{node} +voter +voter .*?(127\.0\.0\.1:\d+)", members, re.MULTILINE)
     assert address is not None, members
@@ -152,16 +152,16 @@ def agrees(site: Site, node: str) -> None:
 
 
 def test_a_member_moves_to_another_address(site: Site) -> None:
-    with served(site):
+    with under_load(site):
         site.typed("qkms cluster remove node-1")
         site.nodes["node-1"].terminate()
         site.join("node-1", site.folder / "moved")
-    agrees(site, "node-1")
+    assert_serves(site, "node-1")
 
 
 def test_a_dead_node_is_replaced(site: Site) -> None:
-    with served(site):
+    with under_load(site):
         site.nodes["node-2"].kill()
         site.typed("qkms cluster remove node-2")
         site.join("node-4", site.folder / "node-4")
-    agrees(site, "node-4")
+    assert_serves(site, "node-4")

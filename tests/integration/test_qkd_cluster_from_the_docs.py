@@ -1,4 +1,4 @@
-"""From the installed wheel to a key of grade QKD_PQC, with the commands of operations.md and attach-kme.md.
+"""From the installed wheel to a key of grade QKD_PQC, with the commands of docs/operate and docs/qkd.
 
 Commands come from the pages. Only addresses change, and the numbers of those that are repeated for each node.
 A generated file is edited only where a page says so. Each machine is a folder.
@@ -40,8 +40,8 @@ def shell(programs, tmp_path):
         yield shell
 
 
-def read_operations(heading):
-    return "".join(read_blocks("operate/members.md", heading))
+def read_commands(page, heading):
+    return "".join(read_blocks(f"operate/{page}.md", heading))
 
 
 def renumber(text, site):
@@ -53,8 +53,8 @@ def renumber(text, site):
 def start_nodes(shell, sites, grade):
     for n in sites:
         shutil.copytree(shell.folder / f"example/node-{n}", shell.folder / f"host-{n}/node-{n}")
-        shell.run(renumber(read_operations("Starting the nodes"), n), f"host-{n}")
-    export, status, *first_key = split_commands(read_operations("The first key"))
+        shell.run(renumber(read_commands("deploy", "Start the nodes"), n), f"host-{n}")
+    export, status, *first_key = split_commands(read_commands("deploy", "Create the first key"))
     shell.run(export)
     shell.wait_until(status, rf"^node-\d +(\S+ +){{6}}{re.escape(grade)} ", len(sites))
     output = shell.run("\n".join(first_key))
@@ -63,7 +63,7 @@ def start_nodes(shell, sites, grade):
 
 
 def start_simulated_kmes(shell, sites):
-    """Follows kme.md, with a fourth site for the member that operations.md adds."""
+    """Follows simulator.md, with a fourth site for the node that members.md adds."""
     certificates, text, serve = read_blocks("qkd/simulator.md", "KMEs for a new cluster")
     shell.run(certificates + renumber(split_commands(certificates)[1], 4))
     network = tomllib.loads(text)
@@ -98,7 +98,7 @@ def sign_as_vendor(shell, name):
 
 
 def add_member(shell, n):
-    add, members, promote, _ = split_commands(renumber(read_operations("Members"), n))
+    add, members, promote = split_commands(renumber(read_commands("members", "Add a node"), n))
     shell.wait_until("qkms status", r"^node-\d +\S+ +leader ")
     invitation = None
     while invitation is None:  # a node that is too busy to answer names no listener
@@ -116,34 +116,35 @@ def assert_reseeded(shell, nodes):
 
 
 def test_new_cluster_with_qkd(shell):
-    shell.run(read_operations("With QKD"))
+    shell.run(read_commands("deploy", "With QKD"))
     start_simulated_kmes(shell, (*SITES, 4))
     start_nodes(shell, SITES, "QKD+PQC")
-    shell.run(read_operations("Services and people"))
+    shell.run(read_commands("deploy", "Add a service"))
 
     add_member(shell, 4)
-    shell.run(split_commands(read_operations("Members"))[-1])
+    shell.run(read_commands("members", "Remove a node"))
     shell.stop("host-1")
     profile = shell.folder / "example/operator/profile.toml"
     endpoints = {"node-1": None, "node-4": shell.localize("10.0.0.4:9201")}
     overlay_file(profile, {"node": {"endpoints": endpoints}}, "node")
 
-    folder, recovery, *others, restore = split_commands(read_operations("The root"))
-    shell.run(f"{folder}\n{recovery}")
+    shell.run(read_commands("backup", "Create recovery shares"))
     shell.wait_until("qkms root show", r"\A.*\n\d+ +ACTIVE +QKD\+PQC .* yes .*\n\Z")
     shares = "".join(path.read_text() for path in sorted((shell.folder / "var/shares").iterdir())[:3])
-    shell.run("\n".join(others), typed=shares)
+    for heading in ("Save a backup", "Seal and unseal a node", "Recover the root"):
+        shell.run(read_commands("backup", heading), typed=shares)
+    restore = read_commands("backup", "Restore a backup")
     assert "CLUSTER_NOT_EMPTY" in shell.run(restore, typed=shares, status=REFUSED)
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is missing; install it with `make test-tools`")
 def test_attaching_vendor_kmes_to_a_running_cluster(shell):
-    shell.run(read_operations("A new cluster"))
+    shell.run(read_commands("deploy", "Create the cluster"))
     start_nodes(shell, SITES, "PQC")
     shell.run("echo -n earlier | qkms encrypt first > earlier")
     start_vendor_kmes(shell)
 
-    request, split_p12, settings, restart, use = read_blocks("qkd/attach-kme.md", "In five steps")
+    request, split_p12, settings, restart, use = read_blocks("qkd/attach-kme.md", "Attach the nodes")
     for n in SITES:
         home = f"host-{n}/node-{n}"
         shell.run(renumber(request, n), home)
@@ -167,12 +168,12 @@ def test_attaching_vendor_kmes_to_a_running_cluster(shell):
     assert shell.run(use).endswith("secret")
     assert "QKD+PQC" in shell.run("qkms keys versions quantum")
     assert shell.run("qkms decrypt first < earlier") == "earlier"
-    [conformance] = read_blocks("qkd/attach-kme.md", "Testing the KME first")
+    [conformance] = read_blocks("qkd/attach-kme.md", "Test the KME first")
     shell.run(conformance, "host-1/node-1")
 
 
 def test_growing_from_one_node_and_from_a_survivor(shell):
-    shell.run(re.sub(r"--\w+ node-[23]=\S+", "", read_operations("With QKD")))
+    shell.run(re.sub(r"--\w+ node-[23]=\S+", "", read_commands("deploy", "With QKD")))
     start_simulated_kmes(shell, SITES)
     start_nodes(shell, [1], "PQC")
     alone = "below policy require_qkd; it is reseeded once there is a second voter"
@@ -185,7 +186,7 @@ def test_growing_from_one_node_and_from_a_survivor(shell):
     shell.stop("host-2")
     shell.stop("host-1")
     shell.run("qkms-node continue-alone --config node-1/node.toml --yes", "host-1")
-    shell.run(read_operations("Starting the nodes"), "host-1")
+    shell.run(read_commands("deploy", "Start the nodes"), "host-1")
     shell.wait_until("qkms status", alone)
     add_member(shell, 3)
     assert_reseeded(shell, 1)

@@ -20,7 +20,9 @@ def read_blocks(page: str, heading: str) -> list[str]:
     """Returns the code blocks between a heading and the next one."""
     sections = re.split(r"^##+ ", (ROOT / "docs" / page).read_text(), flags=re.MULTILINE)
     [section] = [text for text in sections if text.startswith(f"{heading}\n")]
-    return [textwrap.dedent(body) for _, body in _FENCED.findall(section)]
+    blocks = [textwrap.dedent(body) for _, body in _FENCED.findall(section)]
+    assert blocks, f"{page} has no code under {heading!r}"
+    return blocks
 
 
 def split_commands(block: str) -> list[str]:
