@@ -6,17 +6,23 @@ from typing import Any
 
 from qkms.v1 import audit_pb2, cluster_pb2, crypto_pb2, enrol_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
 from qkms_node.api.handlers.audit import AuditHandlers
+from qkms_node.api.handlers.backup import BackupHandlers
 from qkms_node.api.handlers.batches import BatchHandlers
-from qkms_node.api.handlers.cluster import ClusterHandlers, QkdHandlers
 from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
+from qkms_node.api.handlers.import_export import ImportExportHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
-from qkms_node.api.handlers.metrics import MetricsHandlers
+from qkms_node.api.handlers.members import MemberHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
+from qkms_node.api.handlers.roots import RecoveryHandlers, RootHandlers, SealHandlers
 from qkms_node.api.handlers.sae import SaeHandlers
 from qkms_node.api.handlers.sessions import SessionHandlers
+from qkms_node.api.handlers.staging import StagingHandlers
+from qkms_node.api.handlers.status import MetricsHandlers, StatusHandlers
+from qkms_node.api.handlers.tokens import TokenHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.operations import Handlers, Operation
@@ -45,13 +51,21 @@ class Api:
 
     pipeline: Pipeline
     keys: KeyHandlers
+    staging: StagingHandlers
+    import_export: ImportExportHandlers
     crypto: CryptoHandlers
     batches: BatchHandlers
     sessions: SessionHandlers
     policies: PolicyHandlers
+    tokens: TokenHandlers
     audit: AuditHandlers
-    cluster: ClusterHandlers
-    qkd: QkdHandlers
+    status: StatusHandlers
+    members: MemberHandlers
+    roots: RootHandlers
+    seal: SealHandlers
+    recovery: RecoveryHandlers
+    backup: BackupHandlers
+    links: LinkHandlers
     enrolment: EnrolHandlers
     transit: TransitHandlers
     kmip: KmipHandlers

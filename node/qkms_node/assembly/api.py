@@ -1,20 +1,27 @@
 """Builds the pipeline, the use cases, and the handlers between them."""
 
+from qkms_node.access.rule_warnings import RuleWarnings
 from qkms_node.access.trusted_cas import TrustedCas
 from qkms_node.api.catalog import Api
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.handlers.audit import AuditHandlers
+from qkms_node.api.handlers.backup import BackupHandlers
 from qkms_node.api.handlers.batches import BatchHandlers
-from qkms_node.api.handlers.cluster import ClusterHandlers, QkdHandlers
 from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
+from qkms_node.api.handlers.import_export import ImportExportHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
-from qkms_node.api.handlers.metrics import MetricsHandlers
+from qkms_node.api.handlers.members import MemberHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
+from qkms_node.api.handlers.roots import RecoveryHandlers, RootHandlers, SealHandlers
 from qkms_node.api.handlers.sae import SaeHandlers
 from qkms_node.api.handlers.sessions import SessionHandlers
+from qkms_node.api.handlers.staging import StagingHandlers
+from qkms_node.api.handlers.status import MetricsHandlers, StatusHandlers
+from qkms_node.api.handlers.tokens import TokenHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.limiter import Limiter
@@ -25,10 +32,11 @@ from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.service.access.policies import Access
 from qkms_node.service.access.tokens import Tokens
 from qkms_node.service.audit.archiving import Archiving
+from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.restore import Restore
 from qkms_node.service.cluster.roster import Roster
-from qkms_node.service.cluster.status import Cluster
+from qkms_node.service.cluster.status import Diagnostics, StatusReporter
 from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.kem import Encapsulation
@@ -41,7 +49,9 @@ from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.object_names import ObjectNames
 from qkms_node.service.keys.staging import Staging
 from qkms_node.service.keys.watch import Watch
+from qkms_node.service.qkd.status import LinkReporter
 from qkms_node.service.root_epochs.node_seal import NodeSeal
+from qkms_node.service.root_epochs.rotation import RootRotation
 from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys
 from qkms_node.service.sessions import Sessions
 
@@ -61,24 +71,9 @@ def build_api(base: Foundation, background: Background, archiving: Archiving, wa
     keys = Keys(guard, store, proposer, freshness, materials)
     staging = Staging(guard, replica, store, proposer, freshness, materials)
     import_export = ImportExport(guard, replica, store, roots, background.versions, materials, base.work)
-    key_handlers = KeyHandlers(keys, staging, import_export, watch, headers, config.limits)
-
-    cluster = Cluster(
-        config,
-        guard,
-        replica,
-        store,
-        roots,
-        base.links,
-        proposer,
-        background.upkeep,
-        base.members,
-        background.certificates,
-        base.capacity,
-        base.versions,
-        lambda: "; ".join(filter(None, (background.audit.failure, archiving.failure))),
-        lambda: filter(None, [base.rejoining.warning]),
-    )
+    key_handlers = KeyHandlers(keys, watch, headers, config.limits)
+    import_handlers = ImportExportHandlers(import_export, keys, headers)
+    audit = Audit(config, guard, store, freshness, base.calls, background.anchorer, base.work)
     sealing = NodeSeal(config, guard, replica, store, roots, background.voter)
     backup = Backup(config, guard, store, roots, freshness, now_ms)
     restore = Restore(config, guard, store, roots, proposer)
@@ -90,20 +85,50 @@ def build_api(base: Foundation, background: Background, archiving: Archiving, wa
     return Api(
         pipeline,
         keys=key_handlers,
+        staging=StagingHandlers(staging, keys, headers),
+        import_export=import_handlers,
         crypto=crypto,
         batches=BatchHandlers(pipeline, crypto, headers),
         sessions=SessionHandlers(Sessions(guard, store, roots, proposer, freshness), headers),
-        policies=PolicyHandlers(Access(guard, store, proposer, freshness), tokens, headers),
-        audit=AuditHandlers(background.audit, headers),
-        cluster=ClusterHandlers(cluster, roster, sealing, background.recovery, backup, restore, headers),
-        qkd=QkdHandlers(cluster, headers),
+        policies=PolicyHandlers(Access(guard, store, proposer, freshness), headers),
+        tokens=TokenHandlers(tokens, headers),
+        audit=AuditHandlers(audit, headers),
+        status=StatusHandlers(config, _build_status(base, background, archiving), roster, sealing, headers),
+        members=MemberHandlers(roster, headers),
+        roots=RootHandlers(RootRotation(config.root, guard, store, proposer), headers),
+        seal=SealHandlers(sealing, headers),
+        recovery=RecoveryHandlers(config.cluster.id, background.recovery, headers),
+        backup=BackupHandlers(backup, restore, headers),
+        links=LinkHandlers(LinkReporter(config.node.id, guard, store, base.members, base.links), headers),
         enrolment=EnrolHandlers(background.enrolment, headers, config.tls.trust_domain),
         transit=TransitHandlers(encryption, macs, signing, exportable),
-        kmip=KmipHandlers(key_handlers, keys, ObjectNames(guard, store, freshness), exportable),
+        kmip=KmipHandlers(key_handlers, import_handlers, keys, ObjectNames(guard, store, freshness), exportable),
         logins=LoginHandlers(tokens),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), roster.seen),
         metrics=MetricsHandlers(guard),
         sae=_build_sae_handlers(base),
+    )
+
+
+def _build_status(base: Foundation, background: Background, archiving: Archiving) -> StatusReporter:
+    config = base.config
+    rules = RuleWarnings(config.access.rules, config.access.admin, base.store.view)
+
+    def list_warnings() -> list[str]:
+        return [
+            *base.capacity.warnings,
+            *base.versions.warnings(),
+            *background.seeder.warnings,
+            *rules.collect(),
+            *filter(None, [base.rejoining.warning]),
+        ]
+
+    def describe_audit_failure() -> str:
+        return "; ".join(filter(None, (background.anchorer.failure, archiving.failure)))
+
+    diagnostics = Diagnostics(background.describe_waiting, describe_audit_failure, list_warnings)
+    return StatusReporter(
+        config, base.guard, base.replica, base.store, base.roots, background.certificates, diagnostics
     )
 
 

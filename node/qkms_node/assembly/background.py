@@ -9,17 +9,24 @@ from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.assembly.signers import NodeSigners
 from qkms_node.config.node import Config
 from qkms_node.pki.ca import SigningCa
-from qkms_node.service.audit.anchoring import Audit
-from qkms_node.service.background_loop import lasting
+from qkms_node.service.audit.anchoring import Anchorer
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.cluster.enrolment import Enrolment
-from qkms_node.service.cluster.maintenance import Upkeep
 from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.keys.evidence import Witness
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import Rotator
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
+from qkms_node.service.maintenance.loop import MaintenanceLoop, supervise
+from qkms_node.service.maintenance.tasks import (
+    EpochMaintenance,
+    KeyMaintenance,
+    LedgerClock,
+    LinkMaintenance,
+    MemberMaintenance,
+    RootMaintenance,
+)
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
 from qkms_node.service.qkd.prefetch_key import PrefetchUnlocking
 from qkms_node.service.root_epochs.pruning import EpochPruner
@@ -57,29 +64,28 @@ class Background:
         self._factory = VersionFactory(store, roots, base.work)
         self.materials = Materials(store, roots, self._factory, proposer, freshness)
         self._rotator = Rotator(replica, store, self.materials, proposer, now_ms)
-        self.audit = Audit(
-            config, base.guard, store, roots, proposer, freshness, base.calls, base.spool, base.work
+        self.anchorer = Anchorer(config, store, roots, proposer, freshness, base.calls, base.spool)
+        rewrapper = Rewrapper(store, roots, proposer, now_ms)
+        self._root_steps = self.voter, seeder, redistribution, rewrapper
+        self.seeder = seeder
+        witness = Witness(config.node.id, store, roots, self.materials, proposer)
+        keys = KeyMaintenance(roots, self.versions, witness)
+        reporter = AlarmReporter(config.node.id, links.monitor, store, proposer, time.monotonic)
+        members = MemberMaintenance(self.membership, base.versions, now_ms)
+        epochs = EpochMaintenance(roots, seeder, rewrapper, EpochPruner(store, proposer))
+        tasks = (
+            # A step that lacks the quorum ends the pass, so those that propose nothing come first.
+            keys.sweep,
+            members.reset,
+            epochs.reset,
+            LinkMaintenance(store, base.members, links, reporter).step,
+            RootMaintenance(store, roots, self.voter, self.recovery, redistribution, seeder.peers).step,
+            keys.validate,
+            members.step,
+            epochs.step,
+            LedgerClock(store, proposer, now_ms).step,
         )
-        self.upkeep = Upkeep(
-            replica,
-            store,
-            roots,
-            self.voter,
-            seeder,
-            redistribution,
-            self.recovery,
-            Rewrapper(store, roots, proposer, now_ms),
-            proposer,
-            self.versions,
-            now_ms,
-            base.members,
-            self.membership,
-            links,
-            Witness(config.node.id, store, roots, self.materials, proposer),
-            AlarmReporter(config.node.id, links.monitor, store, proposer, time.monotonic),
-            EpochPruner(store, proposer),
-            base.versions,
-        )
+        self.maintenance = MaintenanceLoop(replica, store, base.members, tasks)
         prefetched = links.prefetched
         self._unlocking = (
             PrefetchUnlocking(prefetched, config.node.data_dir, roots) if prefetched is not None else None
@@ -90,14 +96,20 @@ class Background:
         """Returns the loops to run until the node stops, by name."""
         loops = {
             "links": self._base.links.watch,
-            "upkeep": self.upkeep.run,
+            "upkeep": self.maintenance.run,
             "rotation": self._rotator.run,
-            "audit": self.audit.run,
+            "audit": self.anchorer.run,
             "certificates": self.certificates.run,
         }
         if self._unlocking is not None:
             loops["prefetch"] = self._unlocking.run
-        return {name: lasting(name, loop) for name, loop in loops.items()}
+        return {name: supervise(name, loop) for name, loop in loops.items()}
+
+    def describe_waiting(self) -> str:
+        """Returns what the root epochs wait for at this node; empty: nothing."""
+        if self._base.roots.sealed:
+            return f"this node is sealed: {self._base.roots.reason}"
+        return next((step.waiting for step in self._root_steps if step.waiting), self.maintenance.problem)
 
     def _wipe_keys(self) -> None:
         if self._unlocking is not None:

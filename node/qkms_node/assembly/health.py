@@ -32,7 +32,7 @@ class Health:
         fresh = status.staleness_s is not None and status.staleness_s <= bound_s
         with self._base.store.view() as state:
             ready = self._base.holds_root(state)
-        audit = self._background.audit
+        audit = self._background.anchorer
         read = fresh and ready and not audit.refuses
         write = read and status.leader_id is not None
         certificate = not self._background.certificates.warnings

@@ -32,9 +32,9 @@ from qkms_node.frontends.vault.api import Standing, VaultApi
 from qkms_node.frontends.xks.api import XksApi
 from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.service.audit.archiving import Archiving
-from qkms_node.service.background_loop import lasting
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.keys.watch import Watch
+from qkms_node.service.maintenance.loop import supervise
 from qkms_node.telemetry.audit import ArchiveState
 from qkms_node.telemetry.connections import ConnectionMetrics
 from qkms_node.telemetry.files import FileState
@@ -87,7 +87,7 @@ class Listeners:
             else:
                 log.info(_READY.get(name, "integration.ready"), protocol=name, listen=listener.settings.address)
         await self._grpc.start()
-        self._archive_loop = asyncio.create_task(lasting("archive", self._archiving.run), name="archive")
+        self._archive_loop = asyncio.create_task(supervise("archive", self._archiving.run), name="archive")
 
     async def stop(self, drain_s: float) -> None:
         """Ends streams immediately; gives other calls in progress `drain_s` to finish. See `stop_monitoring`."""

@@ -10,8 +10,9 @@ from qkms_node.api.operations import Handlers, read, write
 from qkms_node.audit.spool import STEM as MUTATIONS
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
-from qkms_node.service.audit.anchoring import Audit, signed
+from qkms_node.service.audit.anchoring import signed
 from qkms_node.service.audit.reader import CALLS, Fields, Filter, Record
+from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.freshness import LINEARIZABLE, STALE_OK
 
 CHAINS = {pb.MUTATIONS: MUTATIONS, pb.CALLS: CALLS}

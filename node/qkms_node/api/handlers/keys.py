@@ -1,4 +1,4 @@
-"""KeyService: messages to use cases and back, nothing else."""
+"""The methods of KeyService for keys and their versions in use."""
 
 from collections.abc import AsyncGenerator
 from typing import Any
@@ -8,36 +8,26 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, key_fields, key_settings, messages, paging
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.watch_encoding import encoded
-from qkms_node.api.handlers.staging import StagingMethods
-from qkms_node.api.operations import read, write
+from qkms_node.api.operations import Handlers, read, write
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import Outcome
 from qkms_node.service.freshness import LINEARIZABLE
-from qkms_node.service.keys.import_export import ImportExport
 from qkms_node.service.keys.lifecycle import Keys
-from qkms_node.service.keys.staging import Staging
 from qkms_node.service.keys.watch import Watch
 
 MAX_GRACE_MS = 120 * 24 * 3600 * 1000
 
 
-class KeyHandlers(StagingMethods):
-    """The operations of qkms.v1.KeyService."""
+class KeyHandlers(Handlers):
+    """Creates, reads, changes and watches keys."""
 
     SERVICE = "KeyService"
 
-    def __init__(
-        self,
-        keys: Keys,
-        staging: Staging,
-        import_export: ImportExport,
-        watch: Watch,
-        headers: Headers,
-        limits: LimitsSection,
-    ) -> None:
-        super().__init__(keys, staging, import_export, headers)
+    def __init__(self, keys: Keys, watch: Watch, headers: Headers, limits: LimitsSection) -> None:
+        self._keys = keys
         self._watch = watch
+        self._headers = headers
         self._limits = limits
 
     @write("keys.create")
@@ -137,7 +127,7 @@ class KeyHandlers(StagingMethods):
         return pb.RotateKeyResponse(
             header=self._headers.make(),
             key=messages.key(outcome.key),
-            version=self._version(key_id, outcome),
+            version=convert_version(self._keys, key_id, outcome),
             replayed=outcome.replayed,
         )
 
@@ -145,21 +135,27 @@ class KeyHandlers(StagingMethods):
     async def DisableVersion(self, caller: Caller, request: pb.DisableVersionRequest) -> pb.DisableVersionResponse:
         key_id, outcome = await self._change(caller, "keys.disable", request)
         return pb.DisableVersionResponse(
-            header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
+            header=self._headers.make(),
+            version=convert_version(self._keys, key_id, outcome),
+            replayed=outcome.replayed,
         )
 
     @write("keys.enable")
     async def EnableVersion(self, caller: Caller, request: pb.EnableVersionRequest) -> pb.EnableVersionResponse:
         key_id, outcome = await self._change(caller, "keys.enable", request)
         return pb.EnableVersionResponse(
-            header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
+            header=self._headers.make(),
+            version=convert_version(self._keys, key_id, outcome),
+            replayed=outcome.replayed,
         )
 
     @write("keys.restore")
     async def RestoreVersion(self, caller: Caller, request: pb.RestoreVersionRequest) -> pb.RestoreVersionResponse:
         key_id, outcome = await self._change(caller, "keys.restore", request)
         return pb.RestoreVersionResponse(
-            header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
+            header=self._headers.make(),
+            version=convert_version(self._keys, key_id, outcome),
+            replayed=outcome.replayed,
         )
 
     @write("keys.compromise", urgent=True)
@@ -170,7 +166,9 @@ class KeyHandlers(StagingMethods):
         identity = mutation_request(caller.principal, request)
         outcome = await self._keys.compromise(identity, key_id, number, key_fields.reason(request.reason))
         return pb.CompromiseVersionResponse(
-            header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
+            header=self._headers.make(),
+            version=convert_version(self._keys, key_id, outcome),
+            replayed=outcome.replayed,
         )
 
     @write("keys.destroy")
@@ -181,7 +179,9 @@ class KeyHandlers(StagingMethods):
             grace_ms = fields.milliseconds("grace", request.grace, 0, MAX_GRACE_MS)
         outcome = await self._keys.destroy(mutation_request(caller.principal, request), key_id, number, grace_ms)
         return pb.DestroyVersionResponse(
-            header=self._headers.make(), version=self._version(key_id, outcome), replayed=outcome.replayed
+            header=self._headers.make(),
+            version=convert_version(self._keys, key_id, outcome),
+            replayed=outcome.replayed,
         )
 
     @read("keys.watch")
@@ -206,3 +206,9 @@ class KeyHandlers(StagingMethods):
     ) -> Outcome:
         key_id = fields.key_name("name", request.name)
         return await self._keys.switch(action, mutation_request(caller.principal, request), key_id)
+
+
+def convert_version(keys: Keys, key_id: str, outcome: Outcome) -> pb.KeyVersion:
+    """Converts the version that a mutation returned, with its provenance."""
+    assert outcome.version is not None
+    return messages.version(key_id, *keys.with_provenance(outcome.version))

@@ -10,6 +10,7 @@ from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import mutation_request
+from qkms_node.api.handlers.import_export import ImportExportHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.operations import Handlers, Operation, read, write
 from qkms_node.kmip_labels import read_name
@@ -46,8 +47,16 @@ class Material:
 class KmipHandlers(Handlers):
     """Mutations that name an object choose their own request id, and write it into the request for the audit."""
 
-    def __init__(self, handlers: KeyHandlers, keys: Keys, names: ObjectNames, exportable: ExportableKeys) -> None:
+    def __init__(
+        self,
+        handlers: KeyHandlers,
+        imports: ImportExportHandlers,
+        keys: Keys,
+        names: ObjectNames,
+        exportable: ExportableKeys,
+    ) -> None:
         self._handlers = handlers
+        self._imports = imports
         self._keys = keys
         self._names = names
         self._exportable = exportable
@@ -77,7 +86,7 @@ class KmipHandlers(Handlers):
         message = pb.ImportVersionRequest(
             request_id=request.request_id, name=request.name, wrapped_material=wrapped
         )
-        await self._handlers.ImportVersion.handler(caller, message)
+        await self._imports.ImportVersion.handler(caller, message)
 
     @write("keys.disable", name="KeyService/DeactivateVersion", urgent=True)
     async def deactivate(self, caller: Caller, request: pb.DisableVersionRequest) -> None:

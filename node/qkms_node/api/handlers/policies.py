@@ -1,4 +1,4 @@
-"""PolicyService: messages to use cases and back, nothing else."""
+"""The methods of PolicyService for policies, roles, tenants and grants."""
 
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.access.policy import Call
@@ -7,22 +7,21 @@ from qkms_node.api.convert import access_fields as own
 from qkms_node.api.convert import access_messages as messages
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers, mutation_request
-from qkms_node.api.handlers.tokens import MAX_TTL_MS, MIN_TTL_MS, TokenMethods
-from qkms_node.api.operations import read, write
+from qkms_node.api.handlers.tokens import MAX_TTL_MS, MIN_TTL_MS
+from qkms_node.api.operations import Handlers, read, write
 from qkms_node.ledger import commands as c
 from qkms_node.service.access.policies import Access
-from qkms_node.service.access.tokens import Tokens
 from qkms_node.service.freshness import LINEARIZABLE
 
 
-class PolicyHandlers(TokenMethods):
-    """The operations of qkms.v1.PolicyService."""
+class PolicyHandlers(Handlers):
+    """Changes, reads and explains access rules."""
 
     SERVICE = "PolicyService"
 
-    def __init__(self, access: Access, tokens: Tokens, headers: Headers) -> None:
-        super().__init__(tokens, headers)
+    def __init__(self, access: Access, headers: Headers) -> None:
         self._access = access
+        self._headers = headers
 
     @write("policies.create", urgent=True)
     async def CreatePolicy(self, caller: Caller, request: pb.CreatePolicyRequest) -> pb.CreatePolicyResponse:

@@ -1,4 +1,4 @@
-"""The methods of PolicyService for access tokens: messages to use cases and back."""
+"""The methods of PolicyService for access tokens."""
 
 from msgspec import UNSET
 
@@ -18,8 +18,10 @@ MAX_TTL_MS = 30 * 24 * 3600 * 1000
 MAX_LIFETIME_MS = 3650 * 24 * 3600 * 1000
 
 
-class TokenMethods(Handlers):
-    """A part of PolicyHandlers."""
+class TokenHandlers(Handlers):
+    """Creates, renews, revokes and lists tokens."""
+
+    SERVICE = "PolicyService"
 
     def __init__(self, tokens: Tokens, headers: Headers) -> None:
         self._tokens = tokens

@@ -60,6 +60,7 @@ class Objects:
         self.pipeline = api.pipeline
         self._call = api.pipeline.call
         self._keys, self._kmip, self._export = api.keys, api.kmip, api.transit.export
+        self._staging, self._imports = api.staging, api.import_export
 
     async def create(self, caller: Caller, given: ClientAttributes, replaces: str = "") -> str:
         """Creates a key, which takes over the name of the object that it `replaces`; returns its identifier."""
@@ -73,7 +74,7 @@ class Objects:
 
     async def register(self, caller: Caller, material: bytes, given: ClientAttributes) -> str:
         """Takes in a key that the caller made. It gets its labels last, so an interrupted call blocks no name."""
-        uid, labels, keys = f"{PREFIX}{new_id()}", encode_labels(given), self._keys
+        uid, labels = f"{PREFIX}{new_id()}", encode_labels(given)
         creation = pb.CreateKeyRequest(
             key_id=uid,
             algorithm=pb.AES_256_GCM,
@@ -85,14 +86,14 @@ class Objects:
         await self._call(caller, self._kmip.create, creation)
         name, version = f"keys/{uid}", _version_name(uid)
         opening = pb.GetImportParametersRequest(request_id=new_id(), name=name, method=pb.MLKEM768_AES_KWP)
-        parameters = (await self._call(caller, keys.GetImportParameters, opening)).parameters
+        parameters = (await self._call(caller, self._imports.GetImportParameters, opening)).parameters
         importing = Material(parameters.name, parameters.public_key, material, new_id())
         await self._call(caller, self._kmip.import_material, importing)
         await self._call(
-            caller, keys.ValidateVersion, pb.ValidateVersionRequest(request_id=new_id(), name=version)
+            caller, self._staging.ValidateVersion, pb.ValidateVersionRequest(request_id=new_id(), name=version)
         )
         activation = pb.ActivateVersionRequest(request_id=new_id(), name=version, expected_primary_version=0)
-        await self._call(caller, keys.ActivateVersion, activation)
+        await self._call(caller, self._staging.ActivateVersion, activation)
         mask = FieldMask(paths=["max_staleness", "labels"])
         try:
             await self._call(

@@ -1,4 +1,4 @@
-"""Use cases of ClusterService and QkdService: status of this node and its links."""
+"""Reports the status of this node, with warnings for its operator."""
 
 import time
 from collections.abc import Callable, Iterable
@@ -6,31 +6,15 @@ from dataclasses import dataclass
 from importlib.metadata import version
 
 from qkms_node.access.guard import Guard
-from qkms_node.access.rule_warnings import RuleWarnings
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, ReplicaStatus
 from qkms_node.consensus.raft.clocks import AGREE_MS
-from qkms_node.errors import QkmsError
-from qkms_node.ledger.commands import Outcome, Request, RequestRoot
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.recovery import present_set
-from qkms_node.ledger.state import State
-from qkms_node.service.capacity import Capacity
 from qkms_node.service.cluster.certificates import Certificates
-from qkms_node.service.cluster.maintenance import Upkeep
-from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
-from qkms_node.service.proposer import Proposer
-from qkms_node.service.qkd.links import LastStatus, Links
-from qkms_node.service.qkd.monitoring.alarms import Alarm
-from qkms_node.service.qkd.monitoring.link_view import LinkView
-from qkms_node.service.qkd.monitoring.sample import LinkSample
 from qkms_node.service.root_store.roots import RootStore
-
-# The leader usually answers within a tenth of a second. Well below the time a client allows for one attempt.
-DECISION_S = 1.5
 
 
 @dataclass(frozen=True)
@@ -68,8 +52,17 @@ class NodeView:
     audit: str = ""
 
 
-class Cluster:
-    """Reports status and links, and requests new root epochs."""
+@dataclass(frozen=True)
+class Diagnostics:
+    """What other parts report: what the root epochs wait for, why the audit fails, and further warnings."""
+
+    waiting: Callable[[], str]
+    audit_failure: Callable[[], str]
+    warnings: Callable[[], Iterable[str]]
+
+
+class StatusReporter:
+    """Collects the status of this node."""
 
     def __init__(
         self,
@@ -78,34 +71,19 @@ class Cluster:
         replica: Replica,
         store: LedgerStore,
         roots: RootStore,
-        links: Links,
-        proposer: Proposer,
-        upkeep: Upkeep,
-        members: Members,
         certificates: Certificates,
-        capacity: Capacity,
-        versions: ClusterVersions,
-        audit_failure: Callable[[], str] = str,
-        more_warnings: Callable[[], Iterable[str]] = tuple,
+        diagnostics: Diagnostics,
     ) -> None:
-        self.config = config
+        self._config = config
         self._guard = guard
         self._replica = replica
         self._store = store
         self._roots = roots
-        self._links = links
-        self._proposer = proposer
-        self._upkeep = upkeep
-        self._members = members
         self._certificates = certificates
-        self._capacity = capacity
-        self._versions = versions
-        self._audit_failure = audit_failure
-        self._more_warnings = more_warnings
-        self._rule_warnings = RuleWarnings(config.access.rules, config.access.admin, store.view)
+        self._diagnostics = diagnostics
         self._start_s = time.time()
 
-    def status(self, principal: str) -> NodeView:
+    def report(self, principal: str) -> NodeView:
         """Returns this node's status; needs no quorum."""
         self._guard.require(principal, "cluster.status")
         applied_index, revision, digest = self._store.digest()
@@ -123,7 +101,7 @@ class Cluster:
             digest=digest,
             root=root,
             open_epochs=self._roots.open_epochs(),
-            seeding=self._upkeep.waiting,
+            seeding=self._diagnostics.waiting(),
             key_count=key_count,
             version=version("qkms"),
             cluster_version=common_version,
@@ -132,19 +110,15 @@ class Cluster:
             recovery_set=recovery_set,
             warnings=(
                 *self._certificates.warnings,
-                *_of_clocks(status.clock_problem, ledger_ms),
-                *_of_votes(status),
+                *_list_clock_warnings(status.clock_problem, ledger_ms),
+                *_list_vote_warnings(status),
                 *filter(None, [status.disk_problem]),
-                *self._capacity.warnings,
-                *self._versions.warnings(),
-                *self._upkeep.warnings,
-                *self._rule_warnings.collect(),
-                *self._more_warnings(),
+                *self._diagnostics.warnings(),
             ),
             certificate_expire_ms=self._certificates.expire_ms,
-            enrol_address=_enrol_address(self.config),
-            signs=self.config.ca is not None,
-            audit=self._audit_failure(),
+            enrol_address=_enrol_address(self._config),
+            signs=self._config.ca is not None,
+            audit=self._diagnostics.audit_failure(),
         )
 
     def _epoch_uses(self) -> list[EpochUse]:
@@ -164,69 +138,8 @@ class Cluster:
                 if r.state in (EpochState.ACTIVE, EpochState.RETIRED)
             ]
 
-    async def rotate_root(self, request: Request, expected_epoch: int) -> Outcome:
-        """Requests a new root epoch to replace `expected_epoch`.
 
-        Raises QkmsError EPOCH_CONFLICT, or STORE_EXHAUSTED if the policy is to refuse when QKD keys run out.
-        """
-        self._guard.require(request.principal, "root.rotate")
-        outcome = await self._proposer.effect(RequestRoot(request, expected_epoch))
-        if self.config.root.on_exhaustion == "refuse":
-            await self._answered(expected_epoch, outcome.revision)
-        return outcome
-
-    async def _answered(self, epoch: int, revision: int) -> None:
-        """Waits briefly for the leader's decision on a request. Raises QkmsError STORE_EXHAUSTED."""
-
-        def decided(state: State) -> bool:
-            moved = state.active_epoch != epoch or state.staged_epoch or epoch in state.root_refusals
-            return state.revision >= revision and bool(moved)
-
-        if not await self._store.wait_for(decided, DECISION_S):
-            return
-        with self._store.view() as state:
-            refusal = state.root_refusals.get(epoch)
-        if refusal is not None:
-            raise QkmsError(
-                "STORE_EXHAUSTED",
-                f"root epoch {epoch} was not replaced because QKD keys ran out: {refusal.reason}; "
-                "when keys are in store (qkms links), retry with a new request_id",
-                epoch=epoch,
-            )
-
-    def links(self, principal: str) -> dict[str, LastStatus | None]:
-        """Returns the last status of this node's links, by peer node id."""
-        self._guard.require(principal, "links.list")
-        return {peer: self._links.last_statuses.get(peer) for peer in sorted(self._links.peers)}
-
-    def link_alarms(self, principal: str, *, history: bool) -> list[Alarm]:
-        """Raised alarms of this node's links, most severe first; or all stored changes, oldest first."""
-        self._guard.require(principal, "links.list")
-        return self._links.monitor.steps if history else self._links.monitor.raised
-
-    def link_samples(self, principal: str, peer: str) -> list[LinkSample]:
-        """Returns the samples of the link to `peer`, oldest first. Raises QkmsError LINK_NOT_FOUND."""
-        self._guard.require(principal, "links.list")
-        if peer not in self._links.peers:
-            raise QkmsError("LINK_NOT_FOUND", f"{self.config.node.id} has no QKD link to {peer}", peer=peer)
-        return list(self.link_view(peer).samples())
-
-    def link_view(self, peer: str) -> LinkView:
-        """Returns the monitor's view of the link to `peer`, for the serving KME."""
-        return self._links.view(peer)
-
-    def sae_ids(self) -> tuple[str, dict[str, str]]:
-        """Returns this node's SAE id, and those of its peers by node id."""
-        with self._store.view() as state:
-            peers = self._members.peers(state)
-            return self._members.sae_id(state), {n: m.sae_id for n, m in peers.items()}
-
-    def link_problem(self, peer: str) -> str:
-        """Returns why a link is not usable now; empty if it is."""
-        return self._links.problem(peer)
-
-
-def _of_clocks(problem: str, ledger_ms: int) -> list[str]:
+def _list_clock_warnings(problem: str, ledger_ms: int) -> list[str]:
     """Warnings about the clocks of this node and of the ledger."""
     ahead_s = ledger_ms // 1000 - int(time.time())
     late = (
@@ -235,7 +148,7 @@ def _of_clocks(problem: str, ledger_ms: int) -> list[str]:
     return [*filter(None, [problem]), *([late] if ahead_s > AGREE_MS // 1000 and not problem else [])]
 
 
-def _of_votes(status: ReplicaStatus) -> list[str]:
+def _list_vote_warnings(status: ReplicaStatus) -> list[str]:
     """Warns if this voter does not vote."""
     if status.may_vote or not status.configuration.voters:
         return []

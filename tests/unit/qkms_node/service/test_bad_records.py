@@ -17,7 +17,7 @@ from qkms_node.ledger.access.records import TokenRecord
 from qkms_node.ledger.commands import AdvanceTime, encode_command
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.queues import Queue
-from qkms_node.service.background_loop import lasting
+from qkms_node.service.maintenance.loop import supervise
 
 HINTS = typing.get_type_hints(State) | {"tokens": dict[str, TokenRecord]}
 
@@ -52,17 +52,17 @@ async def test_a_node_survives_a_bad_record_of_every_kind(tmp_path: Path) -> Non
         await kms.create_key("payments")
         sealed = await kms.encrypt("payments", b"attack at dawn")
         passes = 0
-        upkeep = node.node._background.upkeep
-        ordinary = upkeep._pass
+        maintenance = node.node._background.maintenance
+        ordinary = maintenance._run_pass
 
-        async def counted() -> None:
+        async def counted() -> str:
             nonlocal passes
             try:
-                await ordinary()
+                return await ordinary()
             finally:
                 passes += 1
 
-        upkeep._pass = counted
+        maintenance._run_pass = counted
         for name, key, record in tables():
             with node.node.base.store.view() as state:
                 getattr(state, name)[key] = record
@@ -85,7 +85,7 @@ async def test_a_failed_loop_restarts() -> None:
         begun.put_nowait(1)
         raise ValueError("unforeseen")
 
-    running = asyncio.create_task(lasting("failing", failing, pause_s=0))
+    running = asyncio.create_task(supervise("failing", failing, pause_s=0))
     for _ in range(3):
         await begun.get()
     running.cancel()

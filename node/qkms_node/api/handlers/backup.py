@@ -1,0 +1,68 @@
+"""The methods of ClusterService for backups."""
+
+from collections.abc import AsyncGenerator
+
+from qkms.crypto.kem import HybridPublicKey
+from qkms.crypto.passphrase import Argon2Parameters
+from qkms.errors import CryptoError
+from qkms.v1 import cluster_pb2 as pb
+from qkms.v1.common_pb2 import ResponseHeader
+from qkms_node.api.caller import Caller
+from qkms_node.api.convert import fields
+from qkms_node.api.convert.header import Headers
+from qkms_node.api.handlers.roots import parse_set_id
+from qkms_node.api.operations import Handlers, read, write
+from qkms_node.errors import InvalidField
+from qkms_node.service.cluster.backup import MESSAGE_BYTES, Backup, BackupKey
+from qkms_node.service.cluster.restore import Restore
+from qkms_node.service.freshness import LINEARIZABLE
+from qkms_node.service.proposer import request as make_request
+
+
+class BackupHandlers(Handlers):
+    """Saves and restores backups."""
+
+    SERVICE = "ClusterService"
+
+    def __init__(self, backup: Backup, restore: Restore, headers: Headers) -> None:
+        self._backup = backup
+        self._restore = restore
+        self._headers = headers
+
+    @read("backup.save", cost=lambda _: MESSAGE_BYTES)
+    async def Backup(self, caller: Caller, request: pb.BackupRequest) -> AsyncGenerator[pb.BackupResponse]:
+        if request.HasField("passphrase"):
+            key = _passphrase_key(request.passphrase)
+        else:
+            set_id = parse_set_id("recovery_set_id", request.recovery_set_id)
+            key = self._backup.recovery_key(caller.principal, set_id)
+        header: ResponseHeader | None = None
+        async for data, last in self._backup.save(caller.principal, key):
+            first = header is None
+            header = header or self._headers.make(LINEARIZABLE)
+            yield pb.BackupResponse(header=header if first else None, data=data, last=last)
+
+    @write("backup.restore")
+    async def RestoreBackup(self, caller: Caller, request: pb.RestoreBackupRequest) -> pb.RestoreBackupResponse:
+        restore_id = fields.restore_id(request.restore_id)
+        # Only the last part changes keys, so the restore_id identifies the request.
+        identity = make_request(restore_id, caller.principal, "RestoreBackup", restore_id.encode())
+        restored = await self._restore.take(
+            identity, restore_id, request.sealed_file_key, request.offset, request.data, request.last
+        )
+        return pb.RestoreBackupResponse(
+            header=self._headers.make(),
+            next_offset=restored.next_offset,
+            key_count=restored.key_count,
+            epochs=restored.epochs,
+        )
+
+
+def _passphrase_key(message: pb.PassphraseBackupKey) -> BackupKey:
+    derivation = message.derivation
+    try:
+        Argon2Parameters(derivation.salt, derivation.memory_kib, derivation.passes, derivation.lanes)
+        public = HybridPublicKey(message.public_key.mlkem, message.public_key.x25519)
+    except CryptoError as error:
+        raise InvalidField("passphrase", str(error)) from error
+    return BackupKey(public, "", derivation)

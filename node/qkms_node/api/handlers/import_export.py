@@ -1,0 +1,65 @@
+"""The methods of KeyService that import and export wrapped key material."""
+
+from qkms.v1 import key_pb2 as pb
+from qkms_node.api.caller import Caller
+from qkms_node.api.convert import fields, key_fields, messages
+from qkms_node.api.convert.header import Headers, mutation_request
+from qkms_node.api.handlers.keys import convert_version
+from qkms_node.api.operations import Handlers, read, write
+from qkms_node.service.freshness import LINEARIZABLE
+from qkms_node.service.keys.import_export import ImportExport
+from qkms_node.service.keys.lifecycle import Keys
+
+
+class ImportExportHandlers(Handlers):
+    """Imports and exports versions."""
+
+    SERVICE = "KeyService"
+
+    def __init__(self, import_export: ImportExport, keys: Keys, headers: Headers) -> None:
+        self._import_export = import_export
+        self._keys = keys
+        self._headers = headers
+
+    @write("keys.import")
+    async def GetImportParameters(
+        self, caller: Caller, request: pb.GetImportParametersRequest
+    ) -> pb.GetImportParametersResponse:
+        key_id = fields.key_name("name", request.name)
+        method = key_fields.method(request.method)
+        outcome = await self._import_export.open_import(
+            mutation_request(caller.principal, request), key_id, method
+        )
+        assert outcome.wrapping is not None
+        return pb.GetImportParametersResponse(
+            header=self._headers.make(),
+            parameters=messages.import_parameters(outcome.wrapping),
+            replayed=outcome.replayed,
+        )
+
+    @write("keys.import")
+    async def ImportVersion(self, caller: Caller, request: pb.ImportVersionRequest) -> pb.ImportVersionResponse:
+        key_id, import_id = key_fields.import_name("name", request.name)
+        wrapped = key_fields.wrapped(request.wrapped_material)
+        identity = mutation_request(caller.principal, request)
+        outcome = await self._import_export.import_version(identity, key_id, import_id, wrapped)
+        return pb.ImportVersionResponse(
+            header=self._headers.make(),
+            version=convert_version(self._keys, key_id, outcome),
+            replayed=outcome.replayed,
+        )
+
+    @read("keys.export")
+    async def ExportVersion(self, caller: Caller, request: pb.ExportVersionRequest) -> pb.ExportVersionResponse:
+        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        key_id, number = fields.version_name("name", request.name)
+        method = key_fields.method(request.method)
+        wrapped, version = await self._import_export.export(
+            caller.principal, key_id, number, method, request.public_key, wanted
+        )
+        return pb.ExportVersionResponse(
+            header=self._headers.make(wanted),
+            wrapped_material=wrapped,
+            version=version.version,
+            grade=int(version.grade),  # type: ignore[arg-type]
+        )

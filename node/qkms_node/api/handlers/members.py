@@ -1,0 +1,81 @@
+"""The methods of ClusterService for members and leadership."""
+
+from qkms.v1 import cluster_pb2 as pb
+from qkms_node.api.caller import Caller
+from qkms_node.api.convert import fields, member_messages
+from qkms_node.api.convert.header import Headers, mutation_request
+from qkms_node.api.operations import Handlers, read, write
+from qkms_node.ledger.commands import AddMember
+from qkms_node.service.cluster.roster import Roster
+from qkms_node.service.freshness import Level, Wanted
+
+DEFAULT_TOKEN_TTL_MS = 3_600_000
+MAX_TOKEN_TTL_MS = 7 * 24 * 3_600_000
+
+# Operators want the current members, so a node that is cut off reports an error instead of old data.
+MEMBERS_FRESH = Wanted(Level.BOUNDED, max_staleness_ms=5_000)
+
+
+class MemberHandlers(Handlers):
+    """Lists and changes the members."""
+
+    SERVICE = "ClusterService"
+
+    def __init__(self, roster: Roster, headers: Headers) -> None:
+        self._roster = roster
+        self._headers = headers
+
+    @read("cluster.members")
+    async def ListMembers(self, caller: Caller, request: pb.ListMembersRequest) -> pb.ListMembersResponse:
+        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or MEMBERS_FRESH
+        views = await self._roster.list(caller.principal, wanted)
+        return pb.ListMembersResponse(
+            header=self._headers.make(wanted), members=[member_messages.member(view) for view in views]
+        )
+
+    @write("cluster.add")
+    async def AddMember(self, caller: Caller, request: pb.AddMemberRequest) -> pb.AddMemberResponse:
+        ttl_ms = DEFAULT_TOKEN_TTL_MS
+        if request.HasField("token_ttl"):
+            ttl_ms = fields.milliseconds("token_ttl", request.token_ttl, 1_000, MAX_TOKEN_TTL_MS)
+        node_id = fields.node_id("node_id", request.node_id)
+        command = AddMember(
+            request=mutation_request(caller.principal, request),
+            node_id=node_id,
+            raft_address=fields.address("raft_address", request.raft_address),
+            rpc_address=fields.address("rpc_address", request.rpc_address),
+            sae_id=fields.sae_id("sae_id", request.sae_id or node_id),
+            token_hash=fields.sized("token_hash", request.token_hash, 32) if request.token_hash else b"",
+            token_ttl_ms=ttl_ms if request.token_hash else 0,
+        )
+        outcome = await self._roster.add(command)
+        return pb.AddMemberResponse(
+            header=self._headers.make(),
+            member=member_messages.recorded(outcome.member),
+            replayed=outcome.replayed,
+        )
+
+    @write("cluster.promote")
+    async def PromoteMember(self, caller: Caller, request: pb.PromoteMemberRequest) -> pb.PromoteMemberResponse:
+        identity = mutation_request(caller.principal, request)
+        outcome = await self._roster.promote(identity, fields.node_id("node_id", request.node_id))
+        return pb.PromoteMemberResponse(
+            header=self._headers.make(),
+            member=member_messages.recorded(outcome.member),
+            replayed=outcome.replayed,
+        )
+
+    @write("cluster.remove", urgent=True)
+    async def RemoveMember(self, caller: Caller, request: pb.RemoveMemberRequest) -> pb.RemoveMemberResponse:
+        identity = mutation_request(caller.principal, request)
+        outcome = await self._roster.remove(identity, fields.node_id("node_id", request.node_id))
+        return pb.RemoveMemberResponse(header=self._headers.make(), replayed=outcome.replayed)
+
+    @write("cluster.transfer")
+    async def TransferLeadership(
+        self, caller: Caller, request: pb.TransferLeadershipRequest
+    ) -> pb.TransferLeadershipResponse:
+        identity = mutation_request(caller.principal, request)
+        target = fields.node_id("target", request.target) if request.target else ""
+        outcome = await self._roster.transfer(identity, target)
+        return pb.TransferLeadershipResponse(header=self._headers.make(), replayed=outcome.replayed)

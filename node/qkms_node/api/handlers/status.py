@@ -1,0 +1,76 @@
+"""A node's status: GetStatus of ClusterService, and access to `metrics.tls_listen`."""
+
+from qkms.v1 import cluster_pb2 as pb
+from qkms_node.access.guard import Guard
+from qkms_node.api.caller import Caller
+from qkms_node.api.convert import member_messages, messages
+from qkms_node.api.convert.header import Headers
+from qkms_node.api.convert.mapping import timestamp
+from qkms_node.api.handlers.roots import seal_status
+from qkms_node.api.operations import Audited, Handlers, read
+from qkms_node.config.node import Config
+from qkms_node.service.cluster.roster import Roster
+from qkms_node.service.cluster.status import StatusReporter
+from qkms_node.service.freshness import STALE_OK
+from qkms_node.service.root_epochs.node_seal import NodeSeal
+
+
+class StatusHandlers(Handlers):
+    """Reports the status of this node."""
+
+    SERVICE = "ClusterService"
+
+    def __init__(
+        self, config: Config, status: StatusReporter, roster: Roster, sealing: NodeSeal, headers: Headers
+    ) -> None:
+        self._config = config
+        self._status = status
+        self._roster = roster
+        self._sealing = sealing
+        self._headers = headers
+
+    @read("cluster.status", urgent=True, audited=Audited.IF_POSSIBLE)
+    async def GetStatus(self, caller: Caller, request: pb.GetStatusRequest) -> pb.GetStatusResponse:
+        view = self._status.report(caller.principal)
+        config = self._config
+        status = pb.NodeStatus(
+            node_id=config.node.id,
+            cluster_id=config.cluster.id,
+            role=view.replica.role.value,  # type: ignore[arg-type]
+            term=view.replica.term,
+            commit_index=view.replica.commit_index,
+            applied_index=view.applied_index,
+            revision=view.revision,
+            state_digest=view.digest,
+            open_epochs=view.open_epochs,
+            seeding=view.seeding,
+            key_count=view.key_count,
+            version=view.version,
+            start_time=timestamp(int(view.start_s * 1000)),
+            audit=view.audit,
+            seal=seal_status(self._sealing.view()),
+            epoch_uses=[messages.epoch_use(use) for use in view.epoch_uses],
+            recovery_set_id=view.recovery_set,
+            members=[member_messages.member(view) for view in self._roster.seen()],
+            warnings=view.warnings,
+            cluster_version=view.cluster_version,
+            certificate_expire_time=timestamp(view.certificate_expire_ms),
+            enrol_address=view.enrol_address,
+            crypto_address=config.rpc.crypto_listen or "",
+            signs=view.signs,
+        )
+        if view.root is not None:
+            status.root.CopyFrom(messages.root(view.root))
+        return pb.GetStatusResponse(header=self._headers.make(STALE_OK), status=status)
+
+
+class MetricsHandlers(Handlers):
+    """Only refusals are audited: an operator must see the metrics of a node whose audit fails."""
+
+    def __init__(self, guard: Guard) -> None:
+        self._guard = guard
+
+    @read("metrics.read", name="metrics/read", urgent=True, audited=Audited.REFUSALS)
+    def admit(self, caller: Caller, request: None) -> None:
+        """Raises QkmsError unless the caller may read metrics and health."""
+        self._guard.require(caller.principal, "metrics.read")

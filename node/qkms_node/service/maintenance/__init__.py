@@ -1,0 +1,1 @@
+"""The maintenance loop of a node, and its tasks."""

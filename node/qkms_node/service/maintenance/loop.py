@@ -1,0 +1,132 @@
+"""Runs the node's maintenance tasks, and restarts background loops that fail.
+
+The loop wakes when the ledger changes in more than the use of keys, or a short period ends. Its tasks run in
+order, because later ones rely on earlier ones: a link must exist before a root envelope is opened. All steps
+are idempotent, so waking too often or failing half-way is harmless. Errors are logged, shown in the status, and
+retried. Keys are rotated by a separate loop (`keys.rotation`), because generating some kinds takes seconds.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import structlog
+
+from qkms_node.consensus.model.replica import Replica, ReplicaStatus, Role
+from qkms_node.errors import QkmsError, fault
+from qkms_node.ledger.state import State
+from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.members import Members
+from qkms_node.service.root_store.roots import RootStoreError
+
+log = structlog.get_logger(__name__)
+
+PERIOD_S = 0.5
+PAUSE_S = 0.02
+"""Limits how often the loop runs during a stream of writes."""
+RESTART_S = 1.0
+"""Delay before a failed loop restarts."""
+
+_Mark = tuple[int, ...]
+
+
+@dataclass
+class Pass:
+    """One run of all tasks. `status` and `is_member` date from its start; `problem`: the last one, if any."""
+
+    status: ReplicaStatus
+    is_member: bool
+    problem: str = ""
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether commands can be proposed."""
+        return self.status.leader_id is not None
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node is the leader."""
+        return self.has_leader and self.status.role is Role.LEADER
+
+    async def attempt(self, step: str, work: Awaitable[None]) -> None:
+        """Runs a step. A QkmsError ends the pass; after any other, as over a bad record, the next steps run."""
+        try:
+            await work
+        except QkmsError:
+            raise
+        except RootStoreError as error:
+            self.problem = f"{step} failed: {error}"
+            log.error("upkeep.step_failed", step=step, reason=str(error), **fault(error))
+        except Exception as error:
+            self.problem = f"{step} failed with an internal error; see the log of this node"
+            log.error("upkeep.step_failed", step=step, **fault(error))
+
+
+Task = Callable[[Pass], Awaitable[None]]
+
+
+class MaintenanceLoop:
+    """Runs `tasks` in order, again and again. `problem`: what hindered the last pass; empty: nothing."""
+
+    def __init__(self, replica: Replica, store: LedgerStore, members: Members, tasks: Sequence[Task]) -> None:
+        self._replica = replica
+        self._store = store
+        self._members = members
+        self._tasks = tasks
+        self.problem = ""
+
+    async def run(self) -> None:
+        """Runs forever."""
+        while True:
+            seen = self._store.applied
+            with self._store.view() as state:
+                mark = _mark(state)
+            self.problem = await self._run_pass()
+            await asyncio.sleep(PAUSE_S)
+            await self._store.wait_for(partial(self._needs_pass, seen, mark), PERIOD_S)
+
+    async def _run_pass(self) -> str:
+        with self._store.view() as state:
+            is_member = self._members.holds_me(state)
+        current = Pass(self._replica.status(), is_member)
+        try:
+            for task in self._tasks:
+                await task(current)
+        except QkmsError as error:
+            log.info("upkeep.waiting", code=error.code, reason=error.message)
+            return error.message
+        return current.problem if current.has_leader else "there is no leader"
+
+    def _needs_pass(self, seen: int, mark: _Mark, state: State) -> bool:
+        """Whether a command applied since `seen` may need a step now. Most only use keys, and need none."""
+        if self._store.applied <= seen:
+            return False
+        due_ms = state.next_due_ms()
+        unfinished = state.unconfirmed or len(state.versions.counts["epoch"]) > 1
+        return bool(unfinished) or (due_ms is not None and due_ms <= state.time_ms) or _mark(state) != mark
+
+
+def _mark(state: State) -> _Mark:
+    """Changes with everything that the steps work on, other than keys."""
+    tables = (
+        *(state.roots, state.nodes, state.members, state.join_tokens, state.handovers, state.root_refusals),
+        *(state.link_alarms, state.cluster_versions, state.recovery, state.restores, state.unconfirmed),
+    )
+    epochs = state.active_epoch, state.staged_epoch, state.root_requested, state.root_needed
+    return (*epochs, *(table.changes for table in tables))
+
+
+async def supervise(name: str, loop: Callable[[], Coroutine[Any, Any, None]], pause_s: float = RESTART_S) -> None:
+    """Runs a loop forever. If it fails, logs the error and restarts it.
+
+    Errors in a loop come from the ledger, which every node has. If they ended this node, they would also end each
+    node that takes over its work.
+    """
+    while True:
+        try:
+            await loop()
+        except Exception as error:
+            log.error("node.loop_failed", loop=name, **fault(error))
+        await asyncio.sleep(pause_s)

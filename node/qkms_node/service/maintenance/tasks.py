@@ -1,0 +1,167 @@
+"""The tasks of the maintenance loop, by subject. Each decides whether this node takes its steps in a pass."""
+
+import asyncio
+from collections.abc import Callable
+
+from qkms_node.ledger.commands import AdvanceTime
+from qkms_node.ledger.roots.records import NodeRecord
+from qkms_node.ledger.state import State
+from qkms_node.service.cluster.reconciler import Membership
+from qkms_node.service.cluster.versions import ClusterVersions
+from qkms_node.service.keys.evidence import Witness
+from qkms_node.service.keys.versions import Versions
+from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.maintenance.loop import PERIOD_S, Pass
+from qkms_node.service.members import Members
+from qkms_node.service.proposer import Proposer
+from qkms_node.service.qkd.links import Links
+from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
+from qkms_node.service.root_epochs.pruning import EpochPruner
+from qkms_node.service.root_epochs.recovery import Recovery
+from qkms_node.service.root_epochs.redistribution import Redistribution
+from qkms_node.service.root_epochs.rewrapper import Rewrapper
+from qkms_node.service.root_epochs.seeder import Seeder
+from qkms_node.service.root_epochs.voter import Voter
+from qkms_node.service.root_store.roots import RootStore
+
+
+class KeyMaintenance:
+    """Wipes cached versions that must no longer be used, and validates staged ones."""
+
+    def __init__(self, roots: RootStore, versions: Versions, witness: Witness) -> None:
+        self._roots = roots
+        self._versions = versions
+        self._witness = witness
+
+    async def sweep(self, _: Pass) -> None:
+        """Needs no leader. Run it first, so that no failing task holds it up."""
+        self._versions.sweep()
+
+    async def validate(self, current: Pass) -> None:
+        """Supplies this node's evidence on staged versions."""
+        if current.has_leader and current.is_member and not self._roots.sealed:
+            await current.attempt("checking staged versions", self._witness.step())
+
+
+class LinkMaintenance:
+    """Keeps one QKD link to each peer, and reports its alarms to the cluster."""
+
+    def __init__(self, store: LedgerStore, members: Members, links: Links, reporter: AlarmReporter) -> None:
+        self._store = store
+        self._members = members
+        self._links = links
+        self._reporter = reporter
+
+    async def step(self, current: Pass) -> None:
+        """Opens links even without a leader: Raft may need their keys to elect one."""
+        with self._store.view() as state:
+            peers = self._members.peers(state)
+            self._links.follow(self._members.sae_id(state), {n: m.sae_id for n, m in peers.items()})
+        if current.has_leader and current.is_member:
+            await current.attempt("reporting link alarms", self._reporter.step())
+
+
+class RootMaintenance:
+    """Receives this node's roots, and passes them on to peers and to the recovery key."""
+
+    def __init__(
+        self,
+        store: LedgerStore,
+        roots: RootStore,
+        voter: Voter,
+        recovery: Recovery,
+        redistribution: Redistribution,
+        peers: Callable[[State], dict[str, NodeRecord]],
+    ) -> None:
+        self._store = store
+        self._roots = roots
+        self._voter = voter
+        self._recovery = recovery
+        self._redistribution = redistribution
+        self._peers = peers
+
+    async def step(self, current: Pass) -> None:
+        """Runs on every unsealed member."""
+        leader, connected = current.status.leader_id, current.status.connected
+        if leader is None:
+            return
+        if not current.is_member:
+            # It may use the keys it holds until its reads become stale, but receives nothing more.
+            self._voter.waiting = "this node was removed from the cluster"
+            return
+        if self._roots.sealed:
+            return
+        if current.status.staleness_s is not None:
+            await current.attempt("erasing ended roots", self._voter.erase_ended())
+        await current.attempt("registering this node", self._voter.register())
+        await current.attempt("opening root envelopes", self._voter.catch_up())
+        await current.attempt("wrapping the root for recovery", self._recovery.step(leader, connected))
+        with self._store.view() as state:
+            peers = self._peers(state)
+        await current.attempt("distributing the root", self._redistribution.redistribute(leader, connected, peers))
+
+
+class MemberMaintenance:
+    """Applies the member records to Raft, and raises the cluster version."""
+
+    def __init__(self, membership: Membership, versions: ClusterVersions, now_ms: Callable[[], int]) -> None:
+        self._membership = membership
+        self._versions = versions
+        self._now_ms = now_ms
+
+    async def step(self, current: Pass) -> None:
+        """Runs on the leader, also on one that was removed and has yet to hand over."""
+        if current.leads:
+            await current.attempt("changing members", self._membership.step(self._now_ms()))
+            await current.attempt("raising the cluster version", self._versions.step())
+
+    async def reset(self, current: Pass) -> None:
+        """Clears what this node reported as the leader."""
+        if current.has_leader and not current.leads:
+            self._membership.rest()
+
+
+class EpochMaintenance:
+    """Seeds new root epochs, rewraps versions under them, and ends old ones."""
+
+    def __init__(self, roots: RootStore, seeder: Seeder, rewrapper: Rewrapper, pruner: EpochPruner) -> None:
+        self._roots = roots
+        self._seeder = seeder
+        self._rewrapper = rewrapper
+        self._pruner = pruner
+
+    async def step(self, current: Pass) -> None:
+        """Runs on an unsealed leader."""
+        if current.leads and current.is_member and not self._roots.sealed:
+            await current.attempt("seeding a root epoch", self._seeder.step())
+            await current.attempt("rewrapping keys", self._rewrapper.step())
+            await current.attempt("deleting aborted epochs", self._pruner.step())
+
+    async def reset(self, current: Pass) -> None:
+        """Clears what this node reported as the leader."""
+        if current.has_leader and not (current.leads and current.is_member):
+            self._seeder.waiting = self._rewrapper.waiting = ""
+
+
+class LedgerClock:
+    """Advances the ledger's time when a scheduled change is due, because an idle ledger has no other clock."""
+
+    def __init__(self, store: LedgerStore, proposer: Proposer, now_ms: Callable[[], int]) -> None:
+        self._store = store
+        self._proposer = proposer
+        self._now_ms = now_ms
+        self._last_advance = (0, 0.0)
+
+    async def step(self, current: Pass) -> None:
+        """Runs on the leader."""
+        if not current.leads:
+            return
+        with self._store.view() as state:
+            due_ms, ledger_ms = state.next_due_ms(), state.time_ms
+        if due_ms is None or due_ms > self._now_ms():
+            return
+        now, (last_ms, at) = asyncio.get_running_loop().time(), self._last_advance
+        # If this node's clock is ahead of the cluster's time, the same entry stays due: do not repeat it at once.
+        if due_ms <= ledger_ms or due_ms != last_ms or now >= at + PERIOD_S:
+            self._last_advance = due_ms, now
+            await self._proposer.effect(AdvanceTime())

@@ -1,0 +1,52 @@
+"""Use cases of QkdService: status, alarms and samples of this node's links."""
+
+from qkms_node.access.guard import Guard
+from qkms_node.errors import QkmsError
+from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.members import Members
+from qkms_node.service.qkd.links import LastStatus, Links
+from qkms_node.service.qkd.monitoring.alarms import Alarm
+from qkms_node.service.qkd.monitoring.link_view import LinkView
+from qkms_node.service.qkd.monitoring.sample import LinkSample
+
+
+class LinkReporter:
+    """Reports links as this node last saw them; needs no quorum."""
+
+    def __init__(self, node_id: str, guard: Guard, store: LedgerStore, members: Members, links: Links) -> None:
+        self._node_id = node_id
+        self._guard = guard
+        self._store = store
+        self._members = members
+        self._links = links
+
+    def list_statuses(self, principal: str) -> dict[str, LastStatus | None]:
+        """Returns the last status of this node's links, by peer node id."""
+        self._guard.require(principal, "links.list")
+        return {peer: self._links.last_statuses.get(peer) for peer in sorted(self._links.peers)}
+
+    def list_alarms(self, principal: str, *, history: bool) -> list[Alarm]:
+        """Raised alarms of this node's links, most severe first; or all stored changes, oldest first."""
+        self._guard.require(principal, "links.list")
+        return self._links.monitor.steps if history else self._links.monitor.raised
+
+    def list_samples(self, principal: str, peer: str) -> list[LinkSample]:
+        """Returns the samples of the link to `peer`, oldest first. Raises QkmsError LINK_NOT_FOUND."""
+        self._guard.require(principal, "links.list")
+        if peer not in self._links.peers:
+            raise QkmsError("LINK_NOT_FOUND", f"{self._node_id} has no QKD link to {peer}", peer=peer)
+        return list(self.get_view(peer).samples())
+
+    def get_view(self, peer: str) -> LinkView:
+        """Returns the monitor's view of the link to `peer`, for the serving KME."""
+        return self._links.view(peer)
+
+    def get_sae_ids(self) -> tuple[str, dict[str, str]]:
+        """Returns this node's SAE id, and those of its peers by node id."""
+        with self._store.view() as state:
+            peers = self._members.peers(state)
+            return self._members.sae_id(state), {n: m.sae_id for n, m in peers.items()}
+
+    def describe_problem(self, peer: str) -> str:
+        """Returns why a link is not usable now; empty if it is."""
+        return self._links.problem(peer)
