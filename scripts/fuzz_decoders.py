@@ -6,13 +6,13 @@ errors. Then it prints the row and saves the input as `crash-*`. Pass such a fil
 crash, and add its data to the row's regressions together with the fix.
 """
 
-import argparse
 import sys
 import tempfile
 import warnings
 from pathlib import Path
 
 import atheris
+import click
 
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "tests" / "support"))
@@ -22,17 +22,16 @@ with atheris.instrument_imports(include=["qkms", "qkms_node", "qkms_client", "qk
     from decoders import DECODERS
 
 
-def main() -> None:
+@click.command(help=__doc__)
+@click.argument("inputs", nargs=-1, type=click.Path(exists=True))
+@click.option("--seconds", default=300, show_default=True, help="How long to fuzz, unless INPUTS are given.")
+def main(inputs: tuple[str, ...], seconds: int) -> None:
     """Runs until an input fails or the time is over."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("inputs", nargs="*", type=Path, help="run only these inputs")
-    parser.add_argument("--seconds", type=int, default=300)
-    options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="qkms-corpus-") as corpus:
         for number, decoder in enumerate(DECODERS):
-            for place, sample in enumerate((decoder.sample, *decoder.regressions)):
-                (Path(corpus) / f"{number}-{place}").write_bytes(number.to_bytes(2, "big") + sample)
-        chosen = [str(path) for path in options.inputs] or [corpus, f"-max_total_time={options.seconds}"]
+            for index, sample in enumerate((decoder.sample, *decoder.regressions)):
+                (Path(corpus) / f"{number}-{index}").write_bytes(number.to_bytes(2, "big") + sample)
+        chosen = inputs or [corpus, f"-max_total_time={seconds}"]
         limits = ["-max_len=200000", "-timeout=20", "-rss_limit_mb=2048", "-print_final_stats=1"]
         atheris.Setup([sys.argv[0], *chosen, *limits], one)
         atheris.Fuzz()

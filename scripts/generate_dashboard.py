@@ -3,13 +3,14 @@
 `--check` exits 1 when the committed file differs from what would be generated.
 """
 
-import argparse
 import json
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+import click
 
 TARGET = Path(__file__).resolve().parent.parent / "examples" / "monitoring" / "dashboard.json"
 SELECTED = 'job="$job", instance=~"$instance"'
@@ -271,11 +272,11 @@ def _panel(panel: Panel) -> dict[str, Any]:
     }
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else "")
-    parser.add_argument("--check", action="store_true", help="compare only")
+@click.command(help=__doc__)
+@click.option("--check", is_flag=True, help="Write nothing; exit with status 1 if the file is stale.")
+def main(check: bool) -> None:
     text = json.dumps(dashboard(), indent=1) + "\n"
-    if not parser.parse_args().check:
+    if not check:
         TARGET.write_text(text)
     elif not TARGET.exists() or TARGET.read_text() != text:
         sys.exit(f"{TARGET.name} is stale; run scripts/generate_dashboard.py")

@@ -4,13 +4,13 @@
 differ.
 """
 
-import argparse
 import filecmp
 import sys
 import tempfile
 from importlib import resources
 from pathlib import Path
 
+import click
 from google.rpc import status_pb2
 from grpc_tools import protoc
 
@@ -19,22 +19,16 @@ SUFFIXES = ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py", "_pb2_grpc.pyi")
 
 
 def generate(target: Path) -> None:
+    run_protoc(*(f"--{plugin}_out={target}" for plugin in ("python", "grpc_python", "mypy", "mypy_grpc")))
+
+
+def run_protoc(*options: str) -> None:
+    """Compiles all .proto files."""
     sources = sorted(str(p.relative_to(PROTO_ROOT)) for p in PROTO_ROOT.glob("qkms/*/*.proto"))
     well_known = str(resources.files("grpc_tools") / "_proto")
     # googleapis-common-protos installs google/rpc/status.proto next to its stubs.
     common = Path(status_pb2.__file__).parents[2]
-    arguments = [
-        "protoc",
-        f"-I{PROTO_ROOT}",
-        f"-I{well_known}",
-        f"-I{common}",
-        f"--python_out={target}",
-        f"--grpc_python_out={target}",
-        f"--mypy_out={target}",
-        f"--mypy_grpc_out={target}",
-        *sources,
-    ]
-    if protoc.main(arguments) != 0:
+    if protoc.main(["protoc", f"-I{PROTO_ROOT}", f"-I{well_known}", f"-I{common}", *options, *sources]) != 0:
         sys.exit("protoc failed; its message is above")
 
 
@@ -42,7 +36,7 @@ def stubs(root: Path) -> set[Path]:
     return {p.relative_to(root) for s in SUFFIXES for p in root.glob(f"qkms/*/*{s}")}
 
 
-def check() -> None:
+def compare() -> None:
     with tempfile.TemporaryDirectory() as folder:
         fresh = Path(folder)
         generate(fresh)
@@ -59,10 +53,14 @@ def check() -> None:
     print(f"{len(names)} stubs are up to date")
 
 
-if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--check", action="store_true", help="only compare the committed stubs")
-    if parser.parse_args().check:
-        check()
+@click.command(help=__doc__)
+@click.option("--check", is_flag=True, help="Write nothing; exit with status 1 if a stub is stale.")
+def main(check: bool) -> None:
+    if check:
+        compare()
     else:
         generate(PROTO_ROOT)
+
+
+if __name__ == "__main__":
+    main()

@@ -4,11 +4,12 @@ Both have the same calls; only how they wait differs, which `runner.py` of eithe
 committed file differs from what would be generated, naming the files.
 """
 
-import argparse
 import re
 import subprocess
 import sys
 from pathlib import Path
+
+import click
 
 CLIENT = Path(__file__).resolve().parent.parent / "client" / "qkms_client"
 GENERATED = (
@@ -47,10 +48,9 @@ def blocking(name: str) -> str:
     return text
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else "")
-    parser.add_argument("--check", action="store_true", help="compare only")
-    check = parser.parse_args().check
+@click.command(help=__doc__)
+@click.option("--check", is_flag=True, help="Write nothing; exit with status 1 if a module is stale.")
+def main(check: bool) -> None:
     stale = []
     for name in GENERATED:
         path, text = CLIENT / "sync" / f"{name}.py", blocking(name)
