@@ -66,6 +66,11 @@ class AuditServiceServicer:
 
     def QueryAudit(self, request, context):
         """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last.
+
+        Action: `audit.query`.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
+        Errors: damaged records are part of the response, not an error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -73,6 +78,11 @@ class AuditServiceServicer:
 
     def VerifyAudit(self, request, context):
         """Verifies the files of the responding node against the anchors, and returns the first broken record.
+
+        Action: `audit.verify`.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
+        Errors: a broken chain is reported in the response, not as an error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -80,6 +90,10 @@ class AuditServiceServicer:
 
     def GetAuditHead(self, request, context):
         """Returns the heads of both chains, with the node's signature of the head of CALLS.
+
+        Action: `audit.query`.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -87,6 +101,10 @@ class AuditServiceServicer:
 
     def ListAnchors(self, request, context):
         """Lists the anchors and audit keys in the ledger.
+
+        Action: `audit.query`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -94,6 +112,11 @@ class AuditServiceServicer:
 
     def AnchorAudit(self, request, context):
         """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
+
+        Action: `audit.anchor`.
+        Idempotency: `request_id`.
+        Consistency: a committed write of the responding node's head.
+        Errors: AUDIT_KEY_UNKNOWN, AUDIT_BROKEN.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

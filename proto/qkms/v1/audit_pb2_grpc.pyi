@@ -41,29 +41,85 @@ class AuditServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> AuditServiceAsyncStub: ...
     QueryAudit: _grpc.UnaryUnaryMultiCallable[_audit_pb2.QueryAuditRequest, _audit_pb2.QueryAuditResponse]
-    """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last."""
+    """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last.
+
+    Action: `audit.query`.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    Errors: damaged records are part of the response, not an error.
+    """
     VerifyAudit: _grpc.UnaryUnaryMultiCallable[_audit_pb2.VerifyAuditRequest, _audit_pb2.VerifyAuditResponse]
-    """Verifies the files of the responding node against the anchors, and returns the first broken record."""
+    """Verifies the files of the responding node against the anchors, and returns the first broken record.
+
+    Action: `audit.verify`.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    Errors: a broken chain is reported in the response, not as an error.
+    """
     GetAuditHead: _grpc.UnaryUnaryMultiCallable[_audit_pb2.GetAuditHeadRequest, _audit_pb2.GetAuditHeadResponse]
-    """Returns the heads of both chains, with the node's signature of the head of CALLS."""
+    """Returns the heads of both chains, with the node's signature of the head of CALLS.
+
+    Action: `audit.query`.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    """
     ListAnchors: _grpc.UnaryUnaryMultiCallable[_audit_pb2.ListAnchorsRequest, _audit_pb2.ListAnchorsResponse]
-    """Lists the anchors and audit keys in the ledger."""
+    """Lists the anchors and audit keys in the ledger.
+
+    Action: `audit.query`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     AnchorAudit: _grpc.UnaryUnaryMultiCallable[_audit_pb2.AnchorAuditRequest, _audit_pb2.AnchorAuditResponse]
-    """Makes the responding node anchor its chain now, without waiting for the next regular anchor."""
+    """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
+
+    Action: `audit.anchor`.
+    Idempotency: `request_id`.
+    Consistency: a committed write of the responding node's head.
+    Errors: AUDIT_KEY_UNKNOWN, AUDIT_BROKEN.
+    """
 
 @_typing.type_check_only
 class AuditServiceAsyncStub(AuditServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     QueryAudit: _aio.UnaryUnaryMultiCallable[_audit_pb2.QueryAuditRequest, _audit_pb2.QueryAuditResponse]  # type: ignore[assignment]
-    """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last."""
+    """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last.
+
+    Action: `audit.query`.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    Errors: damaged records are part of the response, not an error.
+    """
     VerifyAudit: _aio.UnaryUnaryMultiCallable[_audit_pb2.VerifyAuditRequest, _audit_pb2.VerifyAuditResponse]  # type: ignore[assignment]
-    """Verifies the files of the responding node against the anchors, and returns the first broken record."""
+    """Verifies the files of the responding node against the anchors, and returns the first broken record.
+
+    Action: `audit.verify`.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    Errors: a broken chain is reported in the response, not as an error.
+    """
     GetAuditHead: _aio.UnaryUnaryMultiCallable[_audit_pb2.GetAuditHeadRequest, _audit_pb2.GetAuditHeadResponse]  # type: ignore[assignment]
-    """Returns the heads of both chains, with the node's signature of the head of CALLS."""
+    """Returns the heads of both chains, with the node's signature of the head of CALLS.
+
+    Action: `audit.query`.
+    Idempotency: read.
+    Consistency: the responding node's own files and ledger.
+    """
     ListAnchors: _aio.UnaryUnaryMultiCallable[_audit_pb2.ListAnchorsRequest, _audit_pb2.ListAnchorsResponse]  # type: ignore[assignment]
-    """Lists the anchors and audit keys in the ledger."""
+    """Lists the anchors and audit keys in the ledger.
+
+    Action: `audit.query`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     AnchorAudit: _aio.UnaryUnaryMultiCallable[_audit_pb2.AnchorAuditRequest, _audit_pb2.AnchorAuditResponse]  # type: ignore[assignment]
-    """Makes the responding node anchor its chain now, without waiting for the next regular anchor."""
+    """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
+
+    Action: `audit.anchor`.
+    Idempotency: `request_id`.
+    Consistency: a committed write of the responding node's head.
+    Errors: AUDIT_KEY_UNKNOWN, AUDIT_BROKEN.
+    """
 
 class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -72,7 +128,13 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _audit_pb2.QueryAuditRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_audit_pb2.QueryAuditResponse, _abc.Awaitable[_audit_pb2.QueryAuditResponse]]:
-        """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last."""
+        """Lists records of one chain, by ascending number. Any page may be short or empty, not only the last.
+
+        Action: `audit.query`.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
+        Errors: damaged records are part of the response, not an error.
+        """
 
     @_abc_1.abstractmethod
     def VerifyAudit(
@@ -80,7 +142,13 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _audit_pb2.VerifyAuditRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_audit_pb2.VerifyAuditResponse, _abc.Awaitable[_audit_pb2.VerifyAuditResponse]]:
-        """Verifies the files of the responding node against the anchors, and returns the first broken record."""
+        """Verifies the files of the responding node against the anchors, and returns the first broken record.
+
+        Action: `audit.verify`.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
+        Errors: a broken chain is reported in the response, not as an error.
+        """
 
     @_abc_1.abstractmethod
     def GetAuditHead(
@@ -88,7 +156,12 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _audit_pb2.GetAuditHeadRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_audit_pb2.GetAuditHeadResponse, _abc.Awaitable[_audit_pb2.GetAuditHeadResponse]]:
-        """Returns the heads of both chains, with the node's signature of the head of CALLS."""
+        """Returns the heads of both chains, with the node's signature of the head of CALLS.
+
+        Action: `audit.query`.
+        Idempotency: read.
+        Consistency: the responding node's own files and ledger.
+        """
 
     @_abc_1.abstractmethod
     def ListAnchors(
@@ -96,7 +169,12 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _audit_pb2.ListAnchorsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_audit_pb2.ListAnchorsResponse, _abc.Awaitable[_audit_pb2.ListAnchorsResponse]]:
-        """Lists the anchors and audit keys in the ledger."""
+        """Lists the anchors and audit keys in the ledger.
+
+        Action: `audit.query`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
 
     @_abc_1.abstractmethod
     def AnchorAudit(
@@ -104,6 +182,12 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _audit_pb2.AnchorAuditRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_audit_pb2.AnchorAuditResponse, _abc.Awaitable[_audit_pb2.AnchorAuditResponse]]:
-        """Makes the responding node anchor its chain now, without waiting for the next regular anchor."""
+        """Makes the responding node anchor its chain now, without waiting for the next regular anchor.
+
+        Action: `audit.anchor`.
+        Idempotency: `request_id`.
+        Consistency: a committed write of the responding node's head.
+        Errors: AUDIT_KEY_UNKNOWN, AUDIT_BROKEN.
+        """
 
 def add_AuditServiceServicer_to_server(servicer: AuditServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -120,16 +120,16 @@ class Member(_message.Message):
     acting_role: Global___MemberRole.ValueType
     """Its current role in the responding node's log; unspecified for a member that has not been added yet."""
     joined: _builtins.bool
-    """Whether it has joined: the cluster knows its public keys, to which root envelopes are sealed."""
+    """Whether it has joined: the cluster knows its public keys, to which root envelopes are encrypted."""
     holds_root: _builtins.bool
     added_by: _builtins.str
-    """Principal that added it; empty for a founding member."""
+    """Principal that added it; empty for a member that bootstrapped the cluster."""
     behind: _builtins.int
     """Only from a leader: number of committed log entries that this member lacks."""
     trouble: _builtins.str
     """Only from a leader: why the pending change of this member has not been made yet."""
     qkd_sealed: _builtins.bool
-    """Whether all Raft traffic between it and the responding node is sealed under QKD keys, inside TLS;
+    """Whether all Raft traffic between it and the responding node is encrypted under QKD keys, inside TLS;
     absent for the responding node itself.
     """
     @_builtins.property
@@ -205,7 +205,7 @@ class RootEpoch(_message.Message):
     def activate_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
     def relays(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """KMEs that relayed a QKD key which sealed a root envelope, and so saw that key in clear; sorted. Contains only
+        """KMEs that relayed a QKD key which encrypted a root envelope, and so saw that key in clear; sorted. Contains only
         relays that the KMEs report.
         """
 
@@ -402,9 +402,9 @@ class EpochUse(_message.Message):
     session_count: _builtins.int
     """Number of sessions bound to it that have not ended."""
     recoverable: _builtins.bool
-    """Whether its root is sealed to the current recovery key."""
+    """Whether its root is encrypted to the current recovery key."""
     sae_key_count: _builtins.int
-    """Number of SAE keys sealed under it that have not been collected."""
+    """Number of SAE keys wrapped under it that have not been collected."""
     qber: _builtins.float
     @_builtins.property
     def relays(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -679,7 +679,7 @@ class RecoverableRoot(_message.Message):
     SEALED_FIELD_NUMBER: _builtins.int
     epoch: _builtins.int
     sealed: _builtins.bytes
-    """The sealed root (see qkms.crypto.hybrid_encryption)."""
+    """The encrypted root (see qkms.crypto.hybrid_encryption)."""
     def __init__(
         self,
         *,
@@ -729,7 +729,7 @@ class GetRecoveryResponse(_message.Message):
     def roots(self) -> _containers.RepeatedCompositeFieldContainer[Global___RecoverableRoot]: ...
     @_builtins.property
     def node_key(self) -> Global___HybridPublicKey:
-        """Seal roots for the responding node to this key; absent while the node is sealed."""
+        """Encrypt roots for the responding node to this key; absent while the node is sealed."""
 
     def __init__(
         self,
@@ -807,7 +807,7 @@ class OpenRecoveryRequest(_message.Message):
     set_id: _builtins.str
     @_builtins.property
     def roots(self) -> _containers.RepeatedCompositeFieldContainer[Global___RecoverableRoot]:
-        """The roots, each sealed to the node's key (`GetRecoveryResponse.node_key`)."""
+        """The roots, each encrypted to the node's key (`GetRecoveryResponse.node_key`)."""
 
     def __init__(
         self,
@@ -901,7 +901,7 @@ class BackupHeader(_message.Message):
     key_count: _builtins.int
     recovery_set_id: _builtins.str
     sealed_file_key: _builtins.bytes
-    """The file key (32 bytes), sealed to the backup key (see qkms.crypto.hybrid_encryption)."""
+    """The file key (32 bytes), encrypted to the backup key (see qkms.crypto.hybrid_encryption)."""
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -1023,7 +1023,7 @@ class RestoreBackupRequest(_message.Message):
     restore_id: _builtins.str
     """A UUID, the same for all parts of one restore."""
     sealed_file_key: _builtins.bytes
-    """Only in the first part: the file key, sealed to the node's key (`GetRecoveryResponse.node_key`)."""
+    """Only in the first part: the file key, encrypted to the node's key (`GetRecoveryResponse.node_key`)."""
     offset: _builtins.int
     """The position of `data` in the file."""
     data: _builtins.bytes

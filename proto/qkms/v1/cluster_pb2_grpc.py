@@ -111,6 +111,10 @@ class ClusterServiceServicer:
 
     def GetStatus(self, request, context):
         """Returns the status of the responding node. Available even without a quorum (STALE_OK).
+
+        Action: `cluster.status`.
+        Idempotency: read.
+        Consistency: the node's own view, even without a quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -121,6 +125,12 @@ class ClusterServiceServicer:
         activated after a quorum has confirmed it: poll GetStatus or watch ROOT_ACTIVATED.
         If QKD keys are lacking and root.on_exhaustion is "refuse", returns
         FAILED_PRECONDITION / STORE_EXHAUSTED, and no epoch is created for this request.
+
+        Action: `root.rotate`.
+        Idempotency: `request_id` with `expected_epoch`.
+        Consistency: a committed write; with `root.on_exhaustion = "refuse"`, up to 1.5 s later, after the leader's
+        response.
+        Errors: EPOCH_CONFLICT, STORE_EXHAUSTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -128,35 +138,59 @@ class ClusterServiceServicer:
 
     def Seal(self, request, context):
         """Wipes roots and keys from the memory of the responding node, which stays sealed,
-        also across restarts, until Unseal. Repeating it changes nothing.
+        also across restarts, until Unseal.
+
+        Action: `seal.seal`.
+        Idempotency: a retry changes nothing.
+        Consistency: the responding node alone.
+        Errors: LAST_HOLDER.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Unseal(self, request, context):
-        """Opens the root store of the responding node. Repeating it changes nothing.
+        """Unseals the responding node: decrypts its root store.
+
+        Action: `seal.unseal`.
+        Idempotency: a retry changes nothing.
+        Consistency: the responding node alone.
+        Errors: UNSEAL_REJECTED, SEAL_UNUSABLE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetRecovery(self, request, context):
-        """Returns the public recovery key of the cluster and the roots sealed to it. STALE_OK.
+        """Returns the public recovery key of the cluster and the roots encrypted to it. STALE_OK.
+
+        Action: `recovery.get`.
+        Idempotency: read.
+        Consistency: the node's own view.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetRecovery(self, request, context):
-        """Sets the public recovery key, to which the roots of all epochs are sealed from then on.
+        """Sets the public recovery key, to which the roots of all epochs are encrypted from then on.
+
+        Action: `recovery.set`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: RECOVERY_CONFLICT.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def OpenRecovery(self, request, context):
-        """Gives the responding node the roots that the recovery key opened. Repeating it changes nothing.
+        """Gives the responding node the roots that the recovery key decrypted.
+
+        Action: `recovery.open`.
+        Idempotency: a retry changes nothing.
+        Consistency: the responding node and its ledger.
+        Errors: RECOVERY_REJECTED, EPOCH_NOT_FOUND, SEALED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -165,6 +199,11 @@ class ClusterServiceServicer:
     def Backup(self, request, context):
         """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
         backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
+
+        Action: `backup.save`.
+        Idempotency: read.
+        Consistency: LINEARIZABLE, or it fails before the first byte.
+        Errors: SEALED, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -172,7 +211,12 @@ class ClusterServiceServicer:
 
     def RestoreBackup(self, request, context):
         """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
-        order. The backup takes effect with the last one. Repeating a part changes nothing.
+        order. The backup takes effect with the last one. Retrying a part changes nothing.
+
+        Action: `backup.restore`.
+        Idempotency: `restore_id` with the offset of the part.
+        Consistency: a committed write.
+        Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -181,6 +225,10 @@ class ClusterServiceServicer:
     def ListMembers(self, request, context):
         """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
         each member is behind, and why a pending change has not been made. The default consistency is BOUNDED.
+
+        Action: `cluster.members`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by 5 s.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -188,7 +236,12 @@ class ClusterServiceServicer:
 
     def AddMember(self, request, context):
         """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
-        to the Raft configuration; see its progress with ListMembers. Repeating the call only replaces the token.
+        to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
+
+        Action: `cluster.add`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: MEMBER_EXISTS, MEMBER_LIMIT, NOT_FOUNDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -196,6 +249,11 @@ class ClusterServiceServicer:
 
     def PromoteMember(self, request, context):
         """Records that a learner, which must have joined, should vote. It becomes a voter once it has caught up.
+
+        Action: `cluster.promote`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: MEMBER_NOT_FOUND, MEMBER_NOT_READY, MEMBER_LIMIT, NOT_FOUNDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -203,6 +261,11 @@ class ClusterServiceServicer:
 
     def RemoveMember(self, request, context):
         """Records that a member should be removed. A leader hands over first; a new root epoch follows.
+
+        Action: `cluster.remove`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: MEMBER_NOT_FOUND, LAST_VOTER, NOT_FOUNDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -210,6 +273,11 @@ class ClusterServiceServicer:
 
     def TransferLeadership(self, request, context):
         """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds.
+
+        Action: `cluster.transfer`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: MEMBER_NOT_FOUND, MEMBER_NOT_READY, LAST_VOTER, NOT_FOUNDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -32,93 +32,245 @@ class ClusterServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ClusterServiceAsyncStub: ...
     GetStatus: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.GetStatusResponse]
-    """Returns the status of the responding node. Available even without a quorum (STALE_OK)."""
+    """Returns the status of the responding node. Available even without a quorum (STALE_OK).
+
+    Action: `cluster.status`.
+    Idempotency: read.
+    Consistency: the node's own view, even without a quorum.
+    """
     RotateRoot: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RotateRootRequest, _cluster_pb2.RotateRootResponse]
     """Requests a new root epoch. Returns once the request is committed; the epoch is
     activated after a quorum has confirmed it: poll GetStatus or watch ROOT_ACTIVATED.
     If QKD keys are lacking and root.on_exhaustion is "refuse", returns
     FAILED_PRECONDITION / STORE_EXHAUSTED, and no epoch is created for this request.
+
+    Action: `root.rotate`.
+    Idempotency: `request_id` with `expected_epoch`.
+    Consistency: a committed write; with `root.on_exhaustion = "refuse"`, up to 1.5 s later, after the leader's
+      response.
+    Errors: EPOCH_CONFLICT, STORE_EXHAUSTED.
     """
     Seal: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SealRequest, _cluster_pb2.SealResponse]
     """Wipes roots and keys from the memory of the responding node, which stays sealed,
-    also across restarts, until Unseal. Repeating it changes nothing.
+    also across restarts, until Unseal.
+
+    Action: `seal.seal`.
+    Idempotency: a retry changes nothing.
+    Consistency: the responding node alone.
+    Errors: LAST_HOLDER.
     """
     Unseal: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UnsealRequest, _cluster_pb2.UnsealResponse]
-    """Opens the root store of the responding node. Repeating it changes nothing."""
+    """Unseals the responding node: decrypts its root store.
+
+    Action: `seal.unseal`.
+    Idempotency: a retry changes nothing.
+    Consistency: the responding node alone.
+    Errors: UNSEAL_REJECTED, SEAL_UNUSABLE.
+    """
     GetRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetRecoveryRequest, _cluster_pb2.GetRecoveryResponse]
-    """Returns the public recovery key of the cluster and the roots sealed to it. STALE_OK."""
+    """Returns the public recovery key of the cluster and the roots encrypted to it. STALE_OK.
+
+    Action: `recovery.get`.
+    Idempotency: read.
+    Consistency: the node's own view.
+    """
     SetRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetRecoveryRequest, _cluster_pb2.SetRecoveryResponse]
-    """Sets the public recovery key, to which the roots of all epochs are sealed from then on."""
+    """Sets the public recovery key, to which the roots of all epochs are encrypted from then on.
+
+    Action: `recovery.set`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: RECOVERY_CONFLICT.
+    """
     OpenRecovery: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.OpenRecoveryRequest, _cluster_pb2.OpenRecoveryResponse]
-    """Gives the responding node the roots that the recovery key opened. Repeating it changes nothing."""
+    """Gives the responding node the roots that the recovery key decrypted.
+
+    Action: `recovery.open`.
+    Idempotency: a retry changes nothing.
+    Consistency: the responding node and its ledger.
+    Errors: RECOVERY_REJECTED, EPOCH_NOT_FOUND, SEALED.
+    """
     Backup: _grpc.UnaryStreamMultiCallable[_cluster_pb2.BackupRequest, _cluster_pb2.BackupResponse]
     """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
     backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
+
+    Action: `backup.save`.
+    Idempotency: read.
+    Consistency: LINEARIZABLE, or it fails before the first byte.
+    Errors: SEALED, ROOT_NOT_READY.
     """
     RestoreBackup: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RestoreBackupRequest, _cluster_pb2.RestoreBackupResponse]
     """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
-    order. The backup takes effect with the last one. Repeating a part changes nothing.
+    order. The backup takes effect with the last one. Retrying a part changes nothing.
+
+    Action: `backup.restore`.
+    Idempotency: `restore_id` with the offset of the part.
+    Consistency: a committed write.
+    Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
     """
     ListMembers: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]
     """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
     each member is behind, and why a pending change has not been made. The default consistency is BOUNDED.
+
+    Action: `cluster.members`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by 5 s.
     """
     AddMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]
     """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
-    to the Raft configuration; see its progress with ListMembers. Repeating the call only replaces the token.
+    to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
+
+    Action: `cluster.add`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: MEMBER_EXISTS, MEMBER_LIMIT, NOT_FOUNDED.
     """
     PromoteMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PromoteMemberRequest, _cluster_pb2.PromoteMemberResponse]
-    """Records that a learner, which must have joined, should vote. It becomes a voter once it has caught up."""
+    """Records that a learner, which must have joined, should vote. It becomes a voter once it has caught up.
+
+    Action: `cluster.promote`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: MEMBER_NOT_FOUND, MEMBER_NOT_READY, MEMBER_LIMIT, NOT_FOUNDED.
+    """
     RemoveMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]
-    """Records that a member should be removed. A leader hands over first; a new root epoch follows."""
+    """Records that a member should be removed. A leader hands over first; a new root epoch follows.
+
+    Action: `cluster.remove`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: MEMBER_NOT_FOUND, LAST_VOTER, NOT_FOUNDED.
+    """
     TransferLeadership: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]
-    """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds."""
+    """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds.
+
+    Action: `cluster.transfer`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: MEMBER_NOT_FOUND, MEMBER_NOT_READY, LAST_VOTER, NOT_FOUNDED.
+    """
 
 @_typing.type_check_only
 class ClusterServiceAsyncStub(ClusterServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetStatus: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.GetStatusResponse]  # type: ignore[assignment]
-    """Returns the status of the responding node. Available even without a quorum (STALE_OK)."""
+    """Returns the status of the responding node. Available even without a quorum (STALE_OK).
+
+    Action: `cluster.status`.
+    Idempotency: read.
+    Consistency: the node's own view, even without a quorum.
+    """
     RotateRoot: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RotateRootRequest, _cluster_pb2.RotateRootResponse]  # type: ignore[assignment]
     """Requests a new root epoch. Returns once the request is committed; the epoch is
     activated after a quorum has confirmed it: poll GetStatus or watch ROOT_ACTIVATED.
     If QKD keys are lacking and root.on_exhaustion is "refuse", returns
     FAILED_PRECONDITION / STORE_EXHAUSTED, and no epoch is created for this request.
+
+    Action: `root.rotate`.
+    Idempotency: `request_id` with `expected_epoch`.
+    Consistency: a committed write; with `root.on_exhaustion = "refuse"`, up to 1.5 s later, after the leader's
+      response.
+    Errors: EPOCH_CONFLICT, STORE_EXHAUSTED.
     """
     Seal: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SealRequest, _cluster_pb2.SealResponse]  # type: ignore[assignment]
     """Wipes roots and keys from the memory of the responding node, which stays sealed,
-    also across restarts, until Unseal. Repeating it changes nothing.
+    also across restarts, until Unseal.
+
+    Action: `seal.seal`.
+    Idempotency: a retry changes nothing.
+    Consistency: the responding node alone.
+    Errors: LAST_HOLDER.
     """
     Unseal: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UnsealRequest, _cluster_pb2.UnsealResponse]  # type: ignore[assignment]
-    """Opens the root store of the responding node. Repeating it changes nothing."""
+    """Unseals the responding node: decrypts its root store.
+
+    Action: `seal.unseal`.
+    Idempotency: a retry changes nothing.
+    Consistency: the responding node alone.
+    Errors: UNSEAL_REJECTED, SEAL_UNUSABLE.
+    """
     GetRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetRecoveryRequest, _cluster_pb2.GetRecoveryResponse]  # type: ignore[assignment]
-    """Returns the public recovery key of the cluster and the roots sealed to it. STALE_OK."""
+    """Returns the public recovery key of the cluster and the roots encrypted to it. STALE_OK.
+
+    Action: `recovery.get`.
+    Idempotency: read.
+    Consistency: the node's own view.
+    """
     SetRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetRecoveryRequest, _cluster_pb2.SetRecoveryResponse]  # type: ignore[assignment]
-    """Sets the public recovery key, to which the roots of all epochs are sealed from then on."""
+    """Sets the public recovery key, to which the roots of all epochs are encrypted from then on.
+
+    Action: `recovery.set`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: RECOVERY_CONFLICT.
+    """
     OpenRecovery: _aio.UnaryUnaryMultiCallable[_cluster_pb2.OpenRecoveryRequest, _cluster_pb2.OpenRecoveryResponse]  # type: ignore[assignment]
-    """Gives the responding node the roots that the recovery key opened. Repeating it changes nothing."""
+    """Gives the responding node the roots that the recovery key decrypted.
+
+    Action: `recovery.open`.
+    Idempotency: a retry changes nothing.
+    Consistency: the responding node and its ledger.
+    Errors: RECOVERY_REJECTED, EPOCH_NOT_FOUND, SEALED.
+    """
     Backup: _aio.UnaryStreamMultiCallable[_cluster_pb2.BackupRequest, _cluster_pb2.BackupResponse]  # type: ignore[assignment]
     """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
     backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
+
+    Action: `backup.save`.
+    Idempotency: read.
+    Consistency: LINEARIZABLE, or it fails before the first byte.
+    Errors: SEALED, ROOT_NOT_READY.
     """
     RestoreBackup: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RestoreBackupRequest, _cluster_pb2.RestoreBackupResponse]  # type: ignore[assignment]
     """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
-    order. The backup takes effect with the last one. Repeating a part changes nothing.
+    order. The backup takes effect with the last one. Retrying a part changes nothing.
+
+    Action: `backup.restore`.
+    Idempotency: `restore_id` with the offset of the part.
+    Consistency: a committed write.
+    Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
     """
     ListMembers: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]  # type: ignore[assignment]
     """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
     each member is behind, and why a pending change has not been made. The default consistency is BOUNDED.
+
+    Action: `cluster.members`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by 5 s.
     """
     AddMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]  # type: ignore[assignment]
     """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
-    to the Raft configuration; see its progress with ListMembers. Repeating the call only replaces the token.
+    to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
+
+    Action: `cluster.add`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: MEMBER_EXISTS, MEMBER_LIMIT, NOT_FOUNDED.
     """
     PromoteMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PromoteMemberRequest, _cluster_pb2.PromoteMemberResponse]  # type: ignore[assignment]
-    """Records that a learner, which must have joined, should vote. It becomes a voter once it has caught up."""
+    """Records that a learner, which must have joined, should vote. It becomes a voter once it has caught up.
+
+    Action: `cluster.promote`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: MEMBER_NOT_FOUND, MEMBER_NOT_READY, MEMBER_LIMIT, NOT_FOUNDED.
+    """
     RemoveMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveMemberRequest, _cluster_pb2.RemoveMemberResponse]  # type: ignore[assignment]
-    """Records that a member should be removed. A leader hands over first; a new root epoch follows."""
+    """Records that a member should be removed. A leader hands over first; a new root epoch follows.
+
+    Action: `cluster.remove`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: MEMBER_NOT_FOUND, LAST_VOTER, NOT_FOUNDED.
+    """
     TransferLeadership: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TransferLeadershipRequest, _cluster_pb2.TransferLeadershipResponse]  # type: ignore[assignment]
-    """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds."""
+    """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds.
+
+    Action: `cluster.transfer`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: MEMBER_NOT_FOUND, MEMBER_NOT_READY, LAST_VOTER, NOT_FOUNDED.
+    """
 
 class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -127,7 +279,12 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.GetStatusRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetStatusResponse, _abc.Awaitable[_cluster_pb2.GetStatusResponse]]:
-        """Returns the status of the responding node. Available even without a quorum (STALE_OK)."""
+        """Returns the status of the responding node. Available even without a quorum (STALE_OK).
+
+        Action: `cluster.status`.
+        Idempotency: read.
+        Consistency: the node's own view, even without a quorum.
+        """
 
     @_abc_1.abstractmethod
     def RotateRoot(
@@ -139,6 +296,12 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         activated after a quorum has confirmed it: poll GetStatus or watch ROOT_ACTIVATED.
         If QKD keys are lacking and root.on_exhaustion is "refuse", returns
         FAILED_PRECONDITION / STORE_EXHAUSTED, and no epoch is created for this request.
+
+        Action: `root.rotate`.
+        Idempotency: `request_id` with `expected_epoch`.
+        Consistency: a committed write; with `root.on_exhaustion = "refuse"`, up to 1.5 s later, after the leader's
+          response.
+        Errors: EPOCH_CONFLICT, STORE_EXHAUSTED.
         """
 
     @_abc_1.abstractmethod
@@ -148,7 +311,12 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.SealResponse, _abc.Awaitable[_cluster_pb2.SealResponse]]:
         """Wipes roots and keys from the memory of the responding node, which stays sealed,
-        also across restarts, until Unseal. Repeating it changes nothing.
+        also across restarts, until Unseal.
+
+        Action: `seal.seal`.
+        Idempotency: a retry changes nothing.
+        Consistency: the responding node alone.
+        Errors: LAST_HOLDER.
         """
 
     @_abc_1.abstractmethod
@@ -157,7 +325,13 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.UnsealRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.UnsealResponse, _abc.Awaitable[_cluster_pb2.UnsealResponse]]:
-        """Opens the root store of the responding node. Repeating it changes nothing."""
+        """Unseals the responding node: decrypts its root store.
+
+        Action: `seal.unseal`.
+        Idempotency: a retry changes nothing.
+        Consistency: the responding node alone.
+        Errors: UNSEAL_REJECTED, SEAL_UNUSABLE.
+        """
 
     @_abc_1.abstractmethod
     def GetRecovery(
@@ -165,7 +339,12 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.GetRecoveryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetRecoveryResponse, _abc.Awaitable[_cluster_pb2.GetRecoveryResponse]]:
-        """Returns the public recovery key of the cluster and the roots sealed to it. STALE_OK."""
+        """Returns the public recovery key of the cluster and the roots encrypted to it. STALE_OK.
+
+        Action: `recovery.get`.
+        Idempotency: read.
+        Consistency: the node's own view.
+        """
 
     @_abc_1.abstractmethod
     def SetRecovery(
@@ -173,7 +352,13 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.SetRecoveryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.SetRecoveryResponse, _abc.Awaitable[_cluster_pb2.SetRecoveryResponse]]:
-        """Sets the public recovery key, to which the roots of all epochs are sealed from then on."""
+        """Sets the public recovery key, to which the roots of all epochs are encrypted from then on.
+
+        Action: `recovery.set`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: RECOVERY_CONFLICT.
+        """
 
     @_abc_1.abstractmethod
     def OpenRecovery(
@@ -181,7 +366,13 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.OpenRecoveryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.OpenRecoveryResponse, _abc.Awaitable[_cluster_pb2.OpenRecoveryResponse]]:
-        """Gives the responding node the roots that the recovery key opened. Repeating it changes nothing."""
+        """Gives the responding node the roots that the recovery key decrypted.
+
+        Action: `recovery.open`.
+        Idempotency: a retry changes nothing.
+        Consistency: the responding node and its ledger.
+        Errors: RECOVERY_REJECTED, EPOCH_NOT_FOUND, SEALED.
+        """
 
     @_abc_1.abstractmethod
     def Backup(
@@ -191,6 +382,11 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.BackupResponse], _abc.AsyncIterator[_cluster_pb2.BackupResponse]]:
         """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
         backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
+
+        Action: `backup.save`.
+        Idempotency: read.
+        Consistency: LINEARIZABLE, or it fails before the first byte.
+        Errors: SEALED, ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod
@@ -200,7 +396,12 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RestoreBackupResponse, _abc.Awaitable[_cluster_pb2.RestoreBackupResponse]]:
         """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
-        order. The backup takes effect with the last one. Repeating a part changes nothing.
+        order. The backup takes effect with the last one. Retrying a part changes nothing.
+
+        Action: `backup.restore`.
+        Idempotency: `restore_id` with the offset of the part.
+        Consistency: a committed write.
+        Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
         """
 
     @_abc_1.abstractmethod
@@ -211,6 +412,10 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.ListMembersResponse, _abc.Awaitable[_cluster_pb2.ListMembersResponse]]:
         """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
         each member is behind, and why a pending change has not been made. The default consistency is BOUNDED.
+
+        Action: `cluster.members`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by 5 s.
         """
 
     @_abc_1.abstractmethod
@@ -220,7 +425,12 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.AddMemberResponse, _abc.Awaitable[_cluster_pb2.AddMemberResponse]]:
         """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
-        to the Raft configuration; see its progress with ListMembers. Repeating the call only replaces the token.
+        to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
+
+        Action: `cluster.add`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: MEMBER_EXISTS, MEMBER_LIMIT, NOT_FOUNDED.
         """
 
     @_abc_1.abstractmethod
@@ -229,7 +439,13 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.PromoteMemberRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.PromoteMemberResponse, _abc.Awaitable[_cluster_pb2.PromoteMemberResponse]]:
-        """Records that a learner, which must have joined, should vote. It becomes a voter once it has caught up."""
+        """Records that a learner, which must have joined, should vote. It becomes a voter once it has caught up.
+
+        Action: `cluster.promote`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: MEMBER_NOT_FOUND, MEMBER_NOT_READY, MEMBER_LIMIT, NOT_FOUNDED.
+        """
 
     @_abc_1.abstractmethod
     def RemoveMember(
@@ -237,7 +453,13 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.RemoveMemberRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RemoveMemberResponse, _abc.Awaitable[_cluster_pb2.RemoveMemberResponse]]:
-        """Records that a member should be removed. A leader hands over first; a new root epoch follows."""
+        """Records that a member should be removed. A leader hands over first; a new root epoch follows.
+
+        Action: `cluster.remove`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: MEMBER_NOT_FOUND, LAST_VOTER, NOT_FOUNDED.
+        """
 
     @_abc_1.abstractmethod
     def TransferLeadership(
@@ -245,6 +467,12 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.TransferLeadershipRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.TransferLeadershipResponse, _abc.Awaitable[_cluster_pb2.TransferLeadershipResponse]]:
-        """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds."""
+        """Requests that another voter leads. The leader hands over when that voter is ready, or gives up after 30 seconds.
+
+        Action: `cluster.transfer`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: MEMBER_NOT_FOUND, MEMBER_NOT_READY, LAST_VOTER, NOT_FOUNDED.
+        """
 
 def add_ClusterServiceServicer_to_server(servicer: ClusterServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

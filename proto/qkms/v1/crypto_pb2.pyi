@@ -12,8 +12,12 @@ Ciphertexts of AES_256_GCM contain their version. Signatures, MACs, RSA-OAEP and
 KEM ciphertexts use their standard encoding, which has no field for it: store the
 version from the response with them, and send it back.
 
+Every method that uses a key version can also fail with KEY_DELETED, KEY_DISABLED,
+NO_PRIMARY_VERSION, VERSION_STAGED, VERSION_COMPROMISED or VERSION_TOO_OLD.
+
 Default consistency: BOUNDED by the key's max_staleness, so that a node that is
 cut off from the quorum stops using a revoked version within that time.
+
 Limits: 65536 bytes for plaintext, message, data and additional authenticated
 data; 131072 bytes for ciphertexts and signatures; 32 pairs in a context, with
 names and values of at most 256 UTF-8 bytes.
@@ -1032,7 +1036,7 @@ class SignRequest(_message.Message):
     encoding: Global___SignatureEncoding.ValueType
     version: _builtins.int
     """0 means the primary version. Any other number returns VERSION_CONFLICT unless it is the primary version, for
-    callers whose signed message names the version. Nodes of release c338fb7 ignore this field, so compare the
+    callers whose signed message names the version. Nodes of 0.1.0-preview ignore this field, so compare the
     version in the response.
     """
     @_builtins.property
@@ -1259,7 +1263,7 @@ class EncapsulateResponse(_message.Message):
     """
     shared_secret: _builtins.bytes
     """32 bytes. For X25519MLKEM768, it is derived from both secrets, both public keys
-    and both ciphertexts; see docs/internals/decisions/crypto-hybrid-kem.md.
+    and both ciphertexts; see docs/internals/decisions/cryptographic-formats.md.
     """
     version: _builtins.int
     grade: _common_pb2.Grade.ValueType

@@ -121,6 +121,12 @@ class CryptoServiceServicer:
 
     def Encrypt(self, request, context):
         """Encrypts with the key's primary version. AES_256_GCM, RSA_*_OAEP_SHA256.
+
+        Action: `crypto.encrypt`.
+        Idempotency: read; a new ciphertext each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, PLAINTEXT_TOO_LARGE,
+        ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -128,6 +134,12 @@ class CryptoServiceServicer:
 
     def Decrypt(self, request, context):
         """Decrypts. With AES_256_GCM, the ciphertext contains the version.
+
+        Action: `crypto.decrypt`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+        CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -137,6 +149,12 @@ class CryptoServiceServicer:
         """Re-encrypts a ciphertext with the primary version, without revealing its
         plaintext. If it uses the primary version already, it is verified and returned
         unchanged. AES_256_GCM.
+
+        Action: `crypto.rewrap`.
+        Idempotency: read; returns the same ciphertext if it is already under the primary version.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+        ROOT_NOT_READY, CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -144,6 +162,11 @@ class CryptoServiceServicer:
 
     def GenerateDataKey(self, request, context):
         """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). AES_256_GCM.
+
+        Action: `crypto.data_key`.
+        Idempotency: read; a new key each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -151,14 +174,26 @@ class CryptoServiceServicer:
 
     def DeriveKey(self, request, context):
         """Derives a key from a version for a context; the same inputs give the same bytes. AES_256_GCM.
+
+        Action: `crypto.derive`.
+        Idempotency: read; the same key each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+        ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LeaseKey(self, request, context):
-        """Lends the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
+        """Leases to the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
         without further calls. Renews the lease of a key that the caller holds. AES_256_GCM.
+
+        Action: `crypto.lease`, `crypto.encrypt`, `crypto.decrypt`.
+        Idempotency: read; the same key each time.
+        Consistency: BOUNDED by half of the key's max_staleness.
+        Errors: LEASE_REFUSED, KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED,
+        ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -166,6 +201,12 @@ class CryptoServiceServicer:
 
     def Mac(self, request, context):
         """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*.
+
+        Action: `crypto.mac`.
+        Idempotency: read; the same MAC each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, VERSION_DISABLED, VERSION_DESTROYED,
+        ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -173,6 +214,12 @@ class CryptoServiceServicer:
 
     def VerifyMac(self, request, context):
         """Verifies a MAC, in constant time.
+
+        Action: `crypto.verify_mac`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+        ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -180,6 +227,12 @@ class CryptoServiceServicer:
 
     def Sign(self, request, context):
         """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, ML_DSA_*, SLH_DSA_*.
+
+        Action: `crypto.sign`.
+        Idempotency: read; a new signature each time with most algorithms.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, VERSION_DISABLED, VERSION_DESTROYED,
+        ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -187,6 +240,12 @@ class CryptoServiceServicer:
 
     def Verify(self, request, context):
         """Verifies a signature.
+
+        Action: `crypto.verify`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+        ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -194,6 +253,12 @@ class CryptoServiceServicer:
 
     def GetPublicKey(self, request, context):
         """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere.
+
+        Action: `crypto.public_key`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+        ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -201,6 +266,11 @@ class CryptoServiceServicer:
 
     def Encapsulate(self, request, context):
         """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768.
+
+        Action: `crypto.encapsulate`.
+        Idempotency: read; a new secret each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -209,6 +279,12 @@ class CryptoServiceServicer:
     def Decapsulate(self, request, context):
         """Returns the shared secret of a ciphertext. A ciphertext for another key gives a
         different secret, not an error (FIPS 203, implicit rejection).
+
+        Action: `crypto.decapsulate`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+        ROOT_NOT_READY, CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -216,6 +292,10 @@ class CryptoServiceServicer:
 
     def RandomBytes(self, request, context):
         """Returns random bytes from the generator of the node's operating system.
+
+        Action: `crypto.random`.
+        Idempotency: read; new bytes each time.
+        Consistency: the node's own generator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -224,6 +304,11 @@ class CryptoServiceServicer:
     def Batch(self, request, context):
         """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
         separate call, and fails independently. Answers are in the order of the calls.
+
+        Action: none; each call in it requires its own action.
+        Idempotency: read; as for each call.
+        Consistency: as for each call.
+        Errors: BATCH_FULL, DEADLINE_EXCEEDED and the errors of the method, for each call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -234,6 +319,11 @@ class CryptoServiceServicer:
         call fails, its answer contains the status, and the stream continues. After the caller's half-close,
         the stream ends once every call is answered. A node handles up to 64 calls of a stream concurrently
         and reads no more until one completes. A message over 512 KiB or an invalid one ends the stream.
+
+        Action: none; each call on it requires its own action.
+        Idempotency: read; as for each call.
+        Consistency: as for each call.
+        Errors: DEADLINE_EXCEEDED and the errors of the method, for each call; SHUTTING_DOWN.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -12,8 +12,12 @@ Ciphertexts of AES_256_GCM contain their version. Signatures, MACs, RSA-OAEP and
 KEM ciphertexts use their standard encoding, which has no field for it: store the
 version from the response with them, and send it back.
 
+Every method that uses a key version can also fail with KEY_DELETED, KEY_DISABLED,
+NO_PRIMARY_VERSION, VERSION_STAGED, VERSION_COMPROMISED or VERSION_TOO_OLD.
+
 Default consistency: BOUNDED by the key's max_staleness, so that a node that is
 cut off from the quorum stops using a revoked version within that time.
+
 Limits: 65536 bytes for plaintext, message, data and additional authenticated
 data; 131072 bytes for ciphertexts and signatures; 32 pairs in a context, with
 names and values of at most 256 UTF-8 bytes.
@@ -48,98 +52,300 @@ class CryptoServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> CryptoServiceAsyncStub: ...
     Encrypt: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.EncryptRequest, _crypto_pb2.EncryptResponse]
-    """Encrypts with the key's primary version. AES_256_GCM, RSA_*_OAEP_SHA256."""
+    """Encrypts with the key's primary version. AES_256_GCM, RSA_*_OAEP_SHA256.
+
+    Action: `crypto.encrypt`.
+    Idempotency: read; a new ciphertext each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, PLAINTEXT_TOO_LARGE,
+      ROOT_NOT_READY.
+    """
     Decrypt: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.DecryptRequest, _crypto_pb2.DecryptResponse]
-    """Decrypts. With AES_256_GCM, the ciphertext contains the version."""
+    """Decrypts. With AES_256_GCM, the ciphertext contains the version.
+
+    Action: `crypto.decrypt`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY.
+    """
     Rewrap: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.RewrapRequest, _crypto_pb2.RewrapResponse]
     """Re-encrypts a ciphertext with the primary version, without revealing its
     plaintext. If it uses the primary version already, it is verified and returned
     unchanged. AES_256_GCM.
+
+    Action: `crypto.rewrap`.
+    Idempotency: read; returns the same ciphertext if it is already under the primary version.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY, CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED.
     """
     GenerateDataKey: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.GenerateDataKeyRequest, _crypto_pb2.GenerateDataKeyResponse]
-    """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). AES_256_GCM."""
+    """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). AES_256_GCM.
+
+    Action: `crypto.data_key`.
+    Idempotency: read; a new key each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+    """
     DeriveKey: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.DeriveKeyRequest, _crypto_pb2.DeriveKeyResponse]
-    """Derives a key from a version for a context; the same inputs give the same bytes. AES_256_GCM."""
+    """Derives a key from a version for a context; the same inputs give the same bytes. AES_256_GCM.
+
+    Action: `crypto.derive`.
+    Idempotency: read; the same key each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
+    """
     LeaseKey: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.LeaseKeyRequest, _crypto_pb2.LeaseKeyResponse]
-    """Lends the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
+    """Leases to the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
     without further calls. Renews the lease of a key that the caller holds. AES_256_GCM.
+
+    Action: `crypto.lease`, `crypto.encrypt`, `crypto.decrypt`.
+    Idempotency: read; the same key each time.
+    Consistency: BOUNDED by half of the key's max_staleness.
+    Errors: LEASE_REFUSED, KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED,
+      ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
     """
     Mac: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.MacRequest, _crypto_pb2.MacResponse]
-    """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*."""
+    """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*.
+
+    Action: `crypto.mac`.
+    Idempotency: read; the same MAC each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, VERSION_DISABLED, VERSION_DESTROYED,
+      ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+    """
     VerifyMac: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.VerifyMacRequest, _crypto_pb2.VerifyMacResponse]
-    """Verifies a MAC, in constant time."""
+    """Verifies a MAC, in constant time.
+
+    Action: `crypto.verify_mac`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
+    """
     Sign: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.SignRequest, _crypto_pb2.SignResponse]
-    """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, ML_DSA_*, SLH_DSA_*."""
+    """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, ML_DSA_*, SLH_DSA_*.
+
+    Action: `crypto.sign`.
+    Idempotency: read; a new signature each time with most algorithms.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, VERSION_DISABLED, VERSION_DESTROYED,
+      ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+    """
     Verify: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.VerifyRequest, _crypto_pb2.VerifyResponse]
-    """Verifies a signature."""
+    """Verifies a signature.
+
+    Action: `crypto.verify`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
+    """
     GetPublicKey: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.GetPublicKeyRequest, _crypto_pb2.GetPublicKeyResponse]
-    """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere."""
+    """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere.
+
+    Action: `crypto.public_key`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
+    """
     Encapsulate: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.EncapsulateRequest, _crypto_pb2.EncapsulateResponse]
-    """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768."""
+    """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768.
+
+    Action: `crypto.encapsulate`.
+    Idempotency: read; a new secret each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+    """
     Decapsulate: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.DecapsulateRequest, _crypto_pb2.DecapsulateResponse]
     """Returns the shared secret of a ciphertext. A ciphertext for another key gives a
     different secret, not an error (FIPS 203, implicit rejection).
+
+    Action: `crypto.decapsulate`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY, CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED.
     """
     RandomBytes: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.RandomBytesRequest, _crypto_pb2.RandomBytesResponse]
-    """Returns random bytes from the generator of the node's operating system."""
+    """Returns random bytes from the generator of the node's operating system.
+
+    Action: `crypto.random`.
+    Idempotency: read; new bytes each time.
+    Consistency: the node's own generator.
+    """
     Batch: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.BatchRequest, _crypto_pb2.BatchResponse]
     """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
     separate call, and fails independently. Answers are in the order of the calls.
+
+    Action: none; each call in it requires its own action.
+    Idempotency: read; as for each call.
+    Consistency: as for each call.
+    Errors: BATCH_FULL, DEADLINE_EXCEEDED and the errors of the method, for each call.
     """
     Stream: _grpc.StreamStreamMultiCallable[_crypto_pb2.StreamRequest, _crypto_pb2.StreamResponse]
     """Handles any number of calls over one stream; answers are sent as they complete, in any order. If a
     call fails, its answer contains the status, and the stream continues. After the caller's half-close,
     the stream ends once every call is answered. A node handles up to 64 calls of a stream concurrently
     and reads no more until one completes. A message over 512 KiB or an invalid one ends the stream.
+
+    Action: none; each call on it requires its own action.
+    Idempotency: read; as for each call.
+    Consistency: as for each call.
+    Errors: DEADLINE_EXCEEDED and the errors of the method, for each call; SHUTTING_DOWN.
     """
 
 @_typing.type_check_only
 class CryptoServiceAsyncStub(CryptoServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Encrypt: _aio.UnaryUnaryMultiCallable[_crypto_pb2.EncryptRequest, _crypto_pb2.EncryptResponse]  # type: ignore[assignment]
-    """Encrypts with the key's primary version. AES_256_GCM, RSA_*_OAEP_SHA256."""
+    """Encrypts with the key's primary version. AES_256_GCM, RSA_*_OAEP_SHA256.
+
+    Action: `crypto.encrypt`.
+    Idempotency: read; a new ciphertext each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, PLAINTEXT_TOO_LARGE,
+      ROOT_NOT_READY.
+    """
     Decrypt: _aio.UnaryUnaryMultiCallable[_crypto_pb2.DecryptRequest, _crypto_pb2.DecryptResponse]  # type: ignore[assignment]
-    """Decrypts. With AES_256_GCM, the ciphertext contains the version."""
+    """Decrypts. With AES_256_GCM, the ciphertext contains the version.
+
+    Action: `crypto.decrypt`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY.
+    """
     Rewrap: _aio.UnaryUnaryMultiCallable[_crypto_pb2.RewrapRequest, _crypto_pb2.RewrapResponse]  # type: ignore[assignment]
     """Re-encrypts a ciphertext with the primary version, without revealing its
     plaintext. If it uses the primary version already, it is verified and returned
     unchanged. AES_256_GCM.
+
+    Action: `crypto.rewrap`.
+    Idempotency: read; returns the same ciphertext if it is already under the primary version.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY, CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED.
     """
     GenerateDataKey: _aio.UnaryUnaryMultiCallable[_crypto_pb2.GenerateDataKeyRequest, _crypto_pb2.GenerateDataKeyResponse]  # type: ignore[assignment]
-    """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). AES_256_GCM."""
+    """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). AES_256_GCM.
+
+    Action: `crypto.data_key`.
+    Idempotency: read; a new key each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+    """
     DeriveKey: _aio.UnaryUnaryMultiCallable[_crypto_pb2.DeriveKeyRequest, _crypto_pb2.DeriveKeyResponse]  # type: ignore[assignment]
-    """Derives a key from a version for a context; the same inputs give the same bytes. AES_256_GCM."""
+    """Derives a key from a version for a context; the same inputs give the same bytes. AES_256_GCM.
+
+    Action: `crypto.derive`.
+    Idempotency: read; the same key each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
+    """
     LeaseKey: _aio.UnaryUnaryMultiCallable[_crypto_pb2.LeaseKeyRequest, _crypto_pb2.LeaseKeyResponse]  # type: ignore[assignment]
-    """Lends the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
+    """Leases to the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
     without further calls. Renews the lease of a key that the caller holds. AES_256_GCM.
+
+    Action: `crypto.lease`, `crypto.encrypt`, `crypto.decrypt`.
+    Idempotency: read; the same key each time.
+    Consistency: BOUNDED by half of the key's max_staleness.
+    Errors: LEASE_REFUSED, KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED,
+      ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
     """
     Mac: _aio.UnaryUnaryMultiCallable[_crypto_pb2.MacRequest, _crypto_pb2.MacResponse]  # type: ignore[assignment]
-    """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*."""
+    """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*.
+
+    Action: `crypto.mac`.
+    Idempotency: read; the same MAC each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, VERSION_DISABLED, VERSION_DESTROYED,
+      ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+    """
     VerifyMac: _aio.UnaryUnaryMultiCallable[_crypto_pb2.VerifyMacRequest, _crypto_pb2.VerifyMacResponse]  # type: ignore[assignment]
-    """Verifies a MAC, in constant time."""
+    """Verifies a MAC, in constant time.
+
+    Action: `crypto.verify_mac`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
+    """
     Sign: _aio.UnaryUnaryMultiCallable[_crypto_pb2.SignRequest, _crypto_pb2.SignResponse]  # type: ignore[assignment]
-    """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, ML_DSA_*, SLH_DSA_*."""
+    """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, ML_DSA_*, SLH_DSA_*.
+
+    Action: `crypto.sign`.
+    Idempotency: read; a new signature each time with most algorithms.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, VERSION_DISABLED, VERSION_DESTROYED,
+      ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+    """
     Verify: _aio.UnaryUnaryMultiCallable[_crypto_pb2.VerifyRequest, _crypto_pb2.VerifyResponse]  # type: ignore[assignment]
-    """Verifies a signature."""
+    """Verifies a signature.
+
+    Action: `crypto.verify`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
+    """
     GetPublicKey: _aio.UnaryUnaryMultiCallable[_crypto_pb2.GetPublicKeyRequest, _crypto_pb2.GetPublicKeyResponse]  # type: ignore[assignment]
-    """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere."""
+    """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere.
+
+    Action: `crypto.public_key`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
+    """
     Encapsulate: _aio.UnaryUnaryMultiCallable[_crypto_pb2.EncapsulateRequest, _crypto_pb2.EncapsulateResponse]  # type: ignore[assignment]
-    """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768."""
+    """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768.
+
+    Action: `crypto.encapsulate`.
+    Idempotency: read; a new secret each time.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+    """
     Decapsulate: _aio.UnaryUnaryMultiCallable[_crypto_pb2.DecapsulateRequest, _crypto_pb2.DecapsulateResponse]  # type: ignore[assignment]
     """Returns the shared secret of a ciphertext. A ciphertext for another key gives a
     different secret, not an error (FIPS 203, implicit rejection).
+
+    Action: `crypto.decapsulate`.
+    Idempotency: read.
+    Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY, CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED.
     """
     RandomBytes: _aio.UnaryUnaryMultiCallable[_crypto_pb2.RandomBytesRequest, _crypto_pb2.RandomBytesResponse]  # type: ignore[assignment]
-    """Returns random bytes from the generator of the node's operating system."""
+    """Returns random bytes from the generator of the node's operating system.
+
+    Action: `crypto.random`.
+    Idempotency: read; new bytes each time.
+    Consistency: the node's own generator.
+    """
     Batch: _aio.UnaryUnaryMultiCallable[_crypto_pb2.BatchRequest, _crypto_pb2.BatchResponse]  # type: ignore[assignment]
     """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
     separate call, and fails independently. Answers are in the order of the calls.
+
+    Action: none; each call in it requires its own action.
+    Idempotency: read; as for each call.
+    Consistency: as for each call.
+    Errors: BATCH_FULL, DEADLINE_EXCEEDED and the errors of the method, for each call.
     """
     Stream: _aio.StreamStreamMultiCallable[_crypto_pb2.StreamRequest, _crypto_pb2.StreamResponse]  # type: ignore[assignment]
     """Handles any number of calls over one stream; answers are sent as they complete, in any order. If a
     call fails, its answer contains the status, and the stream continues. After the caller's half-close,
     the stream ends once every call is answered. A node handles up to 64 calls of a stream concurrently
     and reads no more until one completes. A message over 512 KiB or an invalid one ends the stream.
+
+    Action: none; each call on it requires its own action.
+    Idempotency: read; as for each call.
+    Consistency: as for each call.
+    Errors: DEADLINE_EXCEEDED and the errors of the method, for each call; SHUTTING_DOWN.
     """
 
 class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -149,7 +355,14 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.EncryptRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.EncryptResponse, _abc.Awaitable[_crypto_pb2.EncryptResponse]]:
-        """Encrypts with the key's primary version. AES_256_GCM, RSA_*_OAEP_SHA256."""
+        """Encrypts with the key's primary version. AES_256_GCM, RSA_*_OAEP_SHA256.
+
+        Action: `crypto.encrypt`.
+        Idempotency: read; a new ciphertext each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, PLAINTEXT_TOO_LARGE,
+          ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def Decrypt(
@@ -157,7 +370,14 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.DecryptRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.DecryptResponse, _abc.Awaitable[_crypto_pb2.DecryptResponse]]:
-        """Decrypts. With AES_256_GCM, the ciphertext contains the version."""
+        """Decrypts. With AES_256_GCM, the ciphertext contains the version.
+
+        Action: `crypto.decrypt`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+          CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def Rewrap(
@@ -168,6 +388,12 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         """Re-encrypts a ciphertext with the primary version, without revealing its
         plaintext. If it uses the primary version already, it is verified and returned
         unchanged. AES_256_GCM.
+
+        Action: `crypto.rewrap`.
+        Idempotency: read; returns the same ciphertext if it is already under the primary version.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+          ROOT_NOT_READY, CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED.
         """
 
     @_abc_1.abstractmethod
@@ -176,7 +402,13 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.GenerateDataKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.GenerateDataKeyResponse, _abc.Awaitable[_crypto_pb2.GenerateDataKeyResponse]]:
-        """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). AES_256_GCM."""
+        """Generates a data key of 32 bytes; returns it in clear and encrypted (for Decrypt). AES_256_GCM.
+
+        Action: `crypto.data_key`.
+        Idempotency: read; a new key each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def DeriveKey(
@@ -184,7 +416,14 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.DeriveKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.DeriveKeyResponse, _abc.Awaitable[_crypto_pb2.DeriveKeyResponse]]:
-        """Derives a key from a version for a context; the same inputs give the same bytes. AES_256_GCM."""
+        """Derives a key from a version for a context; the same inputs give the same bytes. AES_256_GCM.
+
+        Action: `crypto.derive`.
+        Idempotency: read; the same key each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+          ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def LeaseKey(
@@ -192,8 +431,14 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.LeaseKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.LeaseKeyResponse, _abc.Awaitable[_crypto_pb2.LeaseKeyResponse]]:
-        """Lends the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
+        """Leases to the caller the key that encrypts one context, in the format of Encrypt, so that it can encrypt and decrypt
         without further calls. Renews the lease of a key that the caller holds. AES_256_GCM.
+
+        Action: `crypto.lease`, `crypto.encrypt`, `crypto.decrypt`.
+        Idempotency: read; the same key each time.
+        Consistency: BOUNDED by half of the key's max_staleness.
+        Errors: LEASE_REFUSED, KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED,
+          ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod
@@ -202,7 +447,14 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.MacRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.MacResponse, _abc.Awaitable[_crypto_pb2.MacResponse]]:
-        """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*."""
+        """Computes a MAC: HMAC (RFC 2104) with its full output. HMAC_*.
+
+        Action: `crypto.mac`.
+        Idempotency: read; the same MAC each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, VERSION_DISABLED, VERSION_DESTROYED,
+          ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def VerifyMac(
@@ -210,7 +462,14 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.VerifyMacRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.VerifyMacResponse, _abc.Awaitable[_crypto_pb2.VerifyMacResponse]]:
-        """Verifies a MAC, in constant time."""
+        """Verifies a MAC, in constant time.
+
+        Action: `crypto.verify_mac`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+          ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def Sign(
@@ -218,7 +477,14 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.SignRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.SignResponse, _abc.Awaitable[_crypto_pb2.SignResponse]]:
-        """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, ML_DSA_*, SLH_DSA_*."""
+        """Signs a message. ED25519, ECDSA_*, RSA_*_PSS_SHA256, ML_DSA_*, SLH_DSA_*.
+
+        Action: `crypto.sign`.
+        Idempotency: read; a new signature each time with most algorithms.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, VERSION_DISABLED, VERSION_DESTROYED,
+          ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def Verify(
@@ -226,7 +492,14 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.VerifyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.VerifyResponse, _abc.Awaitable[_crypto_pb2.VerifyResponse]]:
-        """Verifies a signature."""
+        """Verifies a signature.
+
+        Action: `crypto.verify`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+          ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def GetPublicKey(
@@ -234,7 +507,14 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.GetPublicKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.GetPublicKeyResponse, _abc.Awaitable[_crypto_pb2.GetPublicKeyResponse]]:
-        """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere."""
+        """Returns the public key of a version, to verify, encrypt or encapsulate elsewhere.
+
+        Action: `crypto.public_key`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+          ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def Encapsulate(
@@ -242,7 +522,13 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.EncapsulateRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.EncapsulateResponse, _abc.Awaitable[_crypto_pb2.EncapsulateResponse]]:
-        """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768."""
+        """Generates a shared secret; returns it in clear and as a ciphertext for Decapsulate. ML_KEM_*, X25519MLKEM768.
+
+        Action: `crypto.encapsulate`.
+        Idempotency: read; a new secret each time.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE, ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def Decapsulate(
@@ -252,6 +538,12 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.DecapsulateResponse, _abc.Awaitable[_crypto_pb2.DecapsulateResponse]]:
         """Returns the shared secret of a ciphertext. A ciphertext for another key gives a
         different secret, not an error (FIPS 203, implicit rejection).
+
+        Action: `crypto.decapsulate`.
+        Idempotency: read.
+        Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
+          ROOT_NOT_READY, CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED.
         """
 
     @_abc_1.abstractmethod
@@ -260,7 +552,12 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _crypto_pb2.RandomBytesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_crypto_pb2.RandomBytesResponse, _abc.Awaitable[_crypto_pb2.RandomBytesResponse]]:
-        """Returns random bytes from the generator of the node's operating system."""
+        """Returns random bytes from the generator of the node's operating system.
+
+        Action: `crypto.random`.
+        Idempotency: read; new bytes each time.
+        Consistency: the node's own generator.
+        """
 
     @_abc_1.abstractmethod
     def Batch(
@@ -270,6 +567,11 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_crypto_pb2.BatchResponse, _abc.Awaitable[_crypto_pb2.BatchResponse]]:
         """Handles up to 256 calls in one message, concurrently. Each is authorised, counted and audited like a
         separate call, and fails independently. Answers are in the order of the calls.
+
+        Action: none; each call in it requires its own action.
+        Idempotency: read; as for each call.
+        Consistency: as for each call.
+        Errors: BATCH_FULL, DEADLINE_EXCEEDED and the errors of the method, for each call.
         """
 
     @_abc_1.abstractmethod
@@ -282,6 +584,11 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         call fails, its answer contains the status, and the stream continues. After the caller's half-close,
         the stream ends once every call is answered. A node handles up to 64 calls of a stream concurrently
         and reads no more until one completes. A message over 512 KiB or an invalid one ends the stream.
+
+        Action: none; each call on it requires its own action.
+        Idempotency: read; as for each call.
+        Consistency: as for each call.
+        Errors: DEADLINE_EXCEEDED and the errors of the method, for each call; SHUTTING_DOWN.
         """
 
 def add_CryptoServiceServicer_to_server(servicer: CryptoServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

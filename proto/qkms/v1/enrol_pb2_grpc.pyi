@@ -34,12 +34,23 @@ class EnrolServiceStub:
     Enrol: _grpc.UnaryUnaryMultiCallable[_enrol_pb2.EnrolRequest, _enrol_pb2.EnrolResponse]
     """Exchanges a one-time token and a certificate signing request for a certificate of the cluster's CA.
     The enrolment listener requires no client certificate; all other listeners do. The token can be used
-    only once; repeating the same request returns the same certificate.
+    only once; retrying the same request returns the same certificate.
+
+    Action: none; requires a one-time token.
+    Idempotency: `request_id`, and the token.
+    Consistency: a committed write.
+    Errors: JOIN_TOKEN_INVALID, JOIN_TOKEN_USED, JOIN_TOKEN_EXPIRED, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE,
+      MEMBER_NOT_FOUND.
     """
     RenewCertificate: _grpc.UnaryUnaryMultiCallable[_enrol_pb2.RenewCertificateRequest, _enrol_pb2.RenewCertificateResponse]
     """Issues a new certificate to the caller, for the same identity; the key may be new. Requires the caller's
-    current certificate, and a responding node that can sign (otherwise CA_NOT_HERE). Clients need no right for
-    it, but a rule can deny them the action certificates.renew. Release c338fb7 refuses them (NOT_A_MEMBER).
+    current certificate, and a responding node that can sign (otherwise CA_NOT_HERE). Clients need no permission for
+    it, but a rule can deny them the action certificates.renew. 0.1.0-preview refuses them (NOT_A_MEMBER).
+
+    Action: none, for the caller's own identity; a rule can deny clients `certificates.renew`.
+    Idempotency: read; a new certificate each time.
+    Consistency: BOUNDED by `limits.default_max_staleness_ms`.
+    Errors: NOT_A_MEMBER, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE, PERMISSION_DENIED.
     """
 
 @_typing.type_check_only
@@ -48,12 +59,23 @@ class EnrolServiceAsyncStub(EnrolServiceStub):
     Enrol: _aio.UnaryUnaryMultiCallable[_enrol_pb2.EnrolRequest, _enrol_pb2.EnrolResponse]  # type: ignore[assignment]
     """Exchanges a one-time token and a certificate signing request for a certificate of the cluster's CA.
     The enrolment listener requires no client certificate; all other listeners do. The token can be used
-    only once; repeating the same request returns the same certificate.
+    only once; retrying the same request returns the same certificate.
+
+    Action: none; requires a one-time token.
+    Idempotency: `request_id`, and the token.
+    Consistency: a committed write.
+    Errors: JOIN_TOKEN_INVALID, JOIN_TOKEN_USED, JOIN_TOKEN_EXPIRED, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE,
+      MEMBER_NOT_FOUND.
     """
     RenewCertificate: _aio.UnaryUnaryMultiCallable[_enrol_pb2.RenewCertificateRequest, _enrol_pb2.RenewCertificateResponse]  # type: ignore[assignment]
     """Issues a new certificate to the caller, for the same identity; the key may be new. Requires the caller's
-    current certificate, and a responding node that can sign (otherwise CA_NOT_HERE). Clients need no right for
-    it, but a rule can deny them the action certificates.renew. Release c338fb7 refuses them (NOT_A_MEMBER).
+    current certificate, and a responding node that can sign (otherwise CA_NOT_HERE). Clients need no permission for
+    it, but a rule can deny them the action certificates.renew. 0.1.0-preview refuses them (NOT_A_MEMBER).
+
+    Action: none, for the caller's own identity; a rule can deny clients `certificates.renew`.
+    Idempotency: read; a new certificate each time.
+    Consistency: BOUNDED by `limits.default_max_staleness_ms`.
+    Errors: NOT_A_MEMBER, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE, PERMISSION_DENIED.
     """
 
 class EnrolServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -65,7 +87,13 @@ class EnrolServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_enrol_pb2.EnrolResponse, _abc.Awaitable[_enrol_pb2.EnrolResponse]]:
         """Exchanges a one-time token and a certificate signing request for a certificate of the cluster's CA.
         The enrolment listener requires no client certificate; all other listeners do. The token can be used
-        only once; repeating the same request returns the same certificate.
+        only once; retrying the same request returns the same certificate.
+
+        Action: none; requires a one-time token.
+        Idempotency: `request_id`, and the token.
+        Consistency: a committed write.
+        Errors: JOIN_TOKEN_INVALID, JOIN_TOKEN_USED, JOIN_TOKEN_EXPIRED, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE,
+          MEMBER_NOT_FOUND.
         """
 
     @_abc_1.abstractmethod
@@ -75,8 +103,13 @@ class EnrolServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_enrol_pb2.RenewCertificateResponse, _abc.Awaitable[_enrol_pb2.RenewCertificateResponse]]:
         """Issues a new certificate to the caller, for the same identity; the key may be new. Requires the caller's
-        current certificate, and a responding node that can sign (otherwise CA_NOT_HERE). Clients need no right for
-        it, but a rule can deny them the action certificates.renew. Release c338fb7 refuses them (NOT_A_MEMBER).
+        current certificate, and a responding node that can sign (otherwise CA_NOT_HERE). Clients need no permission for
+        it, but a rule can deny them the action certificates.renew. 0.1.0-preview refuses them (NOT_A_MEMBER).
+
+        Action: none, for the caller's own identity; a rule can deny clients `certificates.renew`.
+        Idempotency: read; a new certificate each time.
+        Consistency: BOUNDED by `limits.default_max_staleness_ms`.
+        Errors: NOT_A_MEMBER, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE, PERMISSION_DENIED.
         """
 
 def add_EnrolServiceServicer_to_server(servicer: EnrolServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

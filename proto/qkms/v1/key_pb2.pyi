@@ -5,7 +5,8 @@ Keys and their versions: creation, rotation, states, events.
 
 Names: `keys/{key_id}` and `keys/{key_id}/versions/{n}`; a key_id has 1 to 63
 characters of [a-z0-9._-], and begins and ends with a letter or digit.
-Mutations carry a `request_id` (a UUID). Repeating a request with the same id returns
+
+Mutations carry a `request_id` (a UUID). Retrying a request with the same id returns
 the original response with `replayed = true`; using the id for another request returns
 INVALID_ARGUMENT / REQUEST_ID_REUSED. Ids are remembered for at least 24 hours.
 """
@@ -480,7 +481,7 @@ class Staging(_message.Message):
 
     @_builtins.property
     def confirmed(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """Voters that opened the version and matched its check value, each with the
+        """Voters that unwrapped the version and matched its check value, each with the
         revision that it had applied.
         """
 
@@ -488,7 +489,7 @@ class Staging(_message.Message):
     def validate_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
     def rejected(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """Voters that could not open the version after it had become active, each with the reason."""
+        """Voters that could not unwrap the version after it had become active, each with the reason."""
 
     def __init__(
         self,
@@ -649,7 +650,7 @@ class CreateKeyRequest(_message.Message):
 
     @_builtins.property
     def required_context(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Nodes of release c338fb7 ignore this field, so compare the key in the response."""
+        """Nodes of 0.1.0-preview ignore this field, so compare the key in the response."""
 
     def __init__(
         self,

@@ -151,26 +151,48 @@ class KeyServiceServicer:
 
     def CreateKey(self, request, context):
         """Creates a key with version 1 as its primary version, or without a version.
+
+        Action: `keys.create`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_EXISTS, ALGORITHM_UNSUITABLE, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED,
+        ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetKey(self, request, context):
-        """Default consistency: AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
+        """Returns a key's settings and state.
+
+        Action: `keys.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
+        Errors: KEY_NOT_FOUND.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListKeys(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists the keys that the caller may see, by name, one page at a time.
+
+        Action: `keys.list`, and for each key shown.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListVersions(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists the versions of a key in order, one page at a time.
+
+        Action: `keys.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: KEY_NOT_FOUND.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -178,6 +200,12 @@ class KeyServiceServicer:
     def UpdateKey(self, request, context):
         """Sets the fields named in `update_mask`. If an etag is sent and the key has changed
         since, returns ABORTED / ETAG_MISMATCH and changes nothing.
+
+        Action: `keys.update`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DELETED, ETAG_MISMATCH, ALGORITHM_UNSUITABLE, GRADE_TOO_LOW, RELAYS_REFUSED,
+        QBER_TOO_HIGH, MIN_VERSION_TOO_HIGH.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -185,19 +213,35 @@ class KeyServiceServicer:
 
     def DisableKey(self, request, context):
         """Blocks every use of a key until it is enabled again; its versions keep their states.
+
+        Action: `keys.disable`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DELETED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EnableKey(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Enables a disabled key.
+
+        Action: `keys.enable`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DELETED.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteKey(self, request, context):
         """Deletes a key whose versions are all DESTROYED. Its name is never reused.
+
+        Action: `keys.delete`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DELETED, ETAG_MISMATCH, DELETION_PROTECTED, KEY_HAS_VERSIONS.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -206,6 +250,12 @@ class KeyServiceServicer:
     def RotateKey(self, request, context):
         """Creates, validates and activates a new primary version in one step. The old
         primary version becomes DEACTIVATED: it can still decrypt, but no longer encrypt.
+
+        Action: `keys.rotate`.
+        Idempotency: `request_id` with `expected_primary_version`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED,
+        QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -213,7 +263,13 @@ class KeyServiceServicer:
 
     def StageVersion(self, request, context):
         """Creates a new version that is not used until it is activated. Each voter of the
-        cluster opens it independently and records the result.
+        cluster unwraps it independently and records the result.
+
+        Action: `keys.stage`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH,
+        QUOTA_EXCEEDED, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -221,9 +277,15 @@ class KeyServiceServicer:
 
     def ValidateVersion(self, request, context):
         """Marks a staged version as valid if its grade meets the key's requirement and a
-        quorum of the voters has opened it and matched its check value. Waits a few seconds
+        quorum of the voters has unwrapped it and matched its check value. Waits a few seconds
         for the voters, then returns FAILED_PRECONDITION / VERSION_NOT_VALIDATED with
         {confirmed, missing}.
+
+        Action: `keys.validate`.
+        Idempotency: `request_id`.
+        Consistency: a committed write, after a wait of up to 3 s for the evidence.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION, VERSION_NOT_VALIDATED, GRADE_TOO_LOW,
+        RELAYS_REFUSED, QBER_TOO_HIGH.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -233,6 +295,13 @@ class KeyServiceServicer:
         """Makes a validated version primary, with one compare-and-swap; the old primary
         version becomes DEACTIVATED. Until the key's max_staleness has passed since the
         staging, returns FAILED_PRECONDITION / ACTIVATION_TOO_EARLY with {wait_ms}.
+
+        Action: `keys.activate`.
+        Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
+        `already_active`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, ILLEGAL_TRANSITION, KEY_DISABLED,
+        VERSION_NOT_VALIDATED, ACTIVATION_TOO_EARLY, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -240,6 +309,11 @@ class KeyServiceServicer:
 
     def AbortVersion(self, request, context):
         """Aborts a staged version: it is DESTROYED at once, and its number is never reused.
+
+        Action: `keys.abort`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -248,6 +322,11 @@ class KeyServiceServicer:
     def CompromiseVersion(self, request, context):
         """Marks a version as compromised, permanently: it never protects data again, and
         decrypts only if the key has allow_compromised_decrypt.
+
+        Action: `keys.compromise`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -256,6 +335,11 @@ class KeyServiceServicer:
     def GetImportParameters(self, request, context):
         """Creates a one-time public key for wrapping the material of ImportVersion. Replaces
         the previous one; can be used once, until it expires.
+
+        Action: `keys.import`.
+        Idempotency: `request_id`; a new id replaces the earlier parameters.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DISABLED, RELAYS_REFUSED, QBER_TOO_HIGH, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -263,6 +347,12 @@ class KeyServiceServicer:
 
     def ImportVersion(self, request, context):
         """Stages imported material as a version of grade IMPORTED.
+
+        Action: `keys.import`.
+        Idempotency: `request_id` with the same `wrapped_material`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, IMPORT_NOT_FOUND, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING,
+        GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -270,7 +360,13 @@ class KeyServiceServicer:
 
     def ExportVersion(self, request, context):
         """Returns the material of a version of an exportable key, wrapped to the caller's
-        public key. Default consistency: LINEARIZABLE.
+        public key.
+
+        Action: `keys.export`.
+        Idempotency: read; wrapped again each time.
+        Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
+        Errors: KEY_NOT_FOUND, KEY_DISABLED, VERSION_NOT_FOUND, NOT_EXPORTABLE, WRAPPING_REJECTED, VERSION_STAGED,
+        VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -278,13 +374,24 @@ class KeyServiceServicer:
 
     def DisableVersion(self, request, context):
         """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
+
+        Action: `keys.disable`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EnableVersion(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Enables a suspended version.
+
+        Action: `keys.enable`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -292,6 +399,11 @@ class KeyServiceServicer:
     def DestroyVersion(self, request, context):
         """Schedules the destruction of a version after a grace period. An ACTIVE primary
         version cannot be destroyed: rotate the key first, or disable the version.
+
+        Action: `keys.destroy`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_IS_PRIMARY, DELETION_PROTECTED, ILLEGAL_TRANSITION.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -300,6 +412,11 @@ class KeyServiceServicer:
     def RestoreVersion(self, request, context):
         """Cancels a scheduled destruction; the version is then SUSPENDED, or COMPROMISED if
         it was before.
+
+        Action: `keys.restore`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -309,6 +426,11 @@ class KeyServiceServicer:
         """Streams events in order of revision, at least once across reconnects. Events contain
         metadata, never key bytes. If the resume_token is older than the stored history, returns
         OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
+
+        Action: `keys.watch`, and for each event shown.
+        Idempotency: read; at least once from a `resume_token`.
+        Consistency: the node's own ledger, in order of revision.
+        Errors: HISTORY_COMPACTED, SHUTTING_DOWN.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

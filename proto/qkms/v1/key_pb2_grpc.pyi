@@ -5,7 +5,8 @@ Keys and their versions: creation, rotation, states, events.
 
 Names: `keys/{key_id}` and `keys/{key_id}/versions/{n}`; a key_id has 1 to 63
 characters of [a-z0-9._-], and begins and ends with a letter or digit.
-Mutations carry a `request_id` (a UUID). Repeating a request with the same id returns
+
+Mutations carry a `request_id` (a UUID). Retrying a request with the same id returns
 the original response with `replayed = true`; using the id for another request returns
 INVALID_ARGUMENT / REQUEST_ID_REUSED. Ids are remembered for at least 24 hours.
 """
@@ -39,140 +40,406 @@ class KeyServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> KeyServiceAsyncStub: ...
     CreateKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.CreateKeyRequest, _key_pb2.CreateKeyResponse]
-    """Creates a key with version 1 as its primary version, or without a version."""
+    """Creates a key with version 1 as its primary version, or without a version.
+
+    Action: `keys.create`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_EXISTS, ALGORITHM_UNSUITABLE, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED,
+      ROOT_NOT_READY.
+    """
     GetKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.GetKeyRequest, _key_pb2.GetKeyResponse]
-    """Default consistency: AT_LEAST if a revision is sent, otherwise LINEARIZABLE."""
+    """Returns a key's settings and state.
+
+    Action: `keys.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
+    Errors: KEY_NOT_FOUND.
+    """
     ListKeys: _grpc.UnaryUnaryMultiCallable[_key_pb2.ListKeysRequest, _key_pb2.ListKeysResponse]
+    """Lists the keys that the caller may see, by name, one page at a time.
+
+    Action: `keys.list`, and for each key shown.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     ListVersions: _grpc.UnaryUnaryMultiCallable[_key_pb2.ListVersionsRequest, _key_pb2.ListVersionsResponse]
+    """Lists the versions of a key in order, one page at a time.
+
+    Action: `keys.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: KEY_NOT_FOUND.
+    """
     UpdateKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.UpdateKeyRequest, _key_pb2.UpdateKeyResponse]
     """Sets the fields named in `update_mask`. If an etag is sent and the key has changed
     since, returns ABORTED / ETAG_MISMATCH and changes nothing.
+
+    Action: `keys.update`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DELETED, ETAG_MISMATCH, ALGORITHM_UNSUITABLE, GRADE_TOO_LOW, RELAYS_REFUSED,
+      QBER_TOO_HIGH, MIN_VERSION_TOO_HIGH.
     """
     DisableKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.DisableKeyRequest, _key_pb2.DisableKeyResponse]
-    """Blocks every use of a key until it is enabled again; its versions keep their states."""
+    """Blocks every use of a key until it is enabled again; its versions keep their states.
+
+    Action: `keys.disable`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DELETED.
+    """
     EnableKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.EnableKeyRequest, _key_pb2.EnableKeyResponse]
+    """Enables a disabled key.
+
+    Action: `keys.enable`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DELETED.
+    """
     DeleteKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.DeleteKeyRequest, _key_pb2.DeleteKeyResponse]
-    """Deletes a key whose versions are all DESTROYED. Its name is never reused."""
+    """Deletes a key whose versions are all DESTROYED. Its name is never reused.
+
+    Action: `keys.delete`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DELETED, ETAG_MISMATCH, DELETION_PROTECTED, KEY_HAS_VERSIONS.
+    """
     RotateKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.RotateKeyRequest, _key_pb2.RotateKeyResponse]
     """Creates, validates and activates a new primary version in one step. The old
     primary version becomes DEACTIVATED: it can still decrypt, but no longer encrypt.
+
+    Action: `keys.rotate`.
+    Idempotency: `request_id` with `expected_primary_version`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED,
+      QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
     """
     StageVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.StageVersionRequest, _key_pb2.StageVersionResponse]
     """Creates a new version that is not used until it is activated. Each voter of the
-    cluster opens it independently and records the result.
+    cluster unwraps it independently and records the result.
+
+    Action: `keys.stage`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH,
+      QUOTA_EXCEEDED, ROOT_NOT_READY.
     """
     ValidateVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.ValidateVersionRequest, _key_pb2.ValidateVersionResponse]
     """Marks a staged version as valid if its grade meets the key's requirement and a
-    quorum of the voters has opened it and matched its check value. Waits a few seconds
+    quorum of the voters has unwrapped it and matched its check value. Waits a few seconds
     for the voters, then returns FAILED_PRECONDITION / VERSION_NOT_VALIDATED with
     {confirmed, missing}.
+
+    Action: `keys.validate`.
+    Idempotency: `request_id`.
+    Consistency: a committed write, after a wait of up to 3 s for the evidence.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION, VERSION_NOT_VALIDATED, GRADE_TOO_LOW,
+      RELAYS_REFUSED, QBER_TOO_HIGH.
     """
     ActivateVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.ActivateVersionRequest, _key_pb2.ActivateVersionResponse]
     """Makes a validated version primary, with one compare-and-swap; the old primary
     version becomes DEACTIVATED. Until the key's max_staleness has passed since the
     staging, returns FAILED_PRECONDITION / ACTIVATION_TOO_EARLY with {wait_ms}.
+
+    Action: `keys.activate`.
+    Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
+      `already_active`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, ILLEGAL_TRANSITION, KEY_DISABLED,
+      VERSION_NOT_VALIDATED, ACTIVATION_TOO_EARLY, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH.
     """
     AbortVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.AbortVersionRequest, _key_pb2.AbortVersionResponse]
-    """Aborts a staged version: it is DESTROYED at once, and its number is never reused."""
+    """Aborts a staged version: it is DESTROYED at once, and its number is never reused.
+
+    Action: `keys.abort`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+    """
     CompromiseVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.CompromiseVersionRequest, _key_pb2.CompromiseVersionResponse]
     """Marks a version as compromised, permanently: it never protects data again, and
     decrypts only if the key has allow_compromised_decrypt.
+
+    Action: `keys.compromise`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
     """
     GetImportParameters: _grpc.UnaryUnaryMultiCallable[_key_pb2.GetImportParametersRequest, _key_pb2.GetImportParametersResponse]
     """Creates a one-time public key for wrapping the material of ImportVersion. Replaces
     the previous one; can be used once, until it expires.
+
+    Action: `keys.import`.
+    Idempotency: `request_id`; a new id replaces the earlier parameters.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DISABLED, RELAYS_REFUSED, QBER_TOO_HIGH, ROOT_NOT_READY.
     """
     ImportVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.ImportVersionRequest, _key_pb2.ImportVersionResponse]
-    """Stages imported material as a version of grade IMPORTED."""
+    """Stages imported material as a version of grade IMPORTED.
+
+    Action: `keys.import`.
+    Idempotency: `request_id` with the same `wrapped_material`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, IMPORT_NOT_FOUND, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING,
+      GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+    """
     ExportVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.ExportVersionRequest, _key_pb2.ExportVersionResponse]
     """Returns the material of a version of an exportable key, wrapped to the caller's
-    public key. Default consistency: LINEARIZABLE.
+    public key.
+
+    Action: `keys.export`.
+    Idempotency: read; wrapped again each time.
+    Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
+    Errors: KEY_NOT_FOUND, KEY_DISABLED, VERSION_NOT_FOUND, NOT_EXPORTABLE, WRAPPING_REJECTED, VERSION_STAGED,
+      VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ROOT_NOT_READY.
     """
     DisableVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.DisableVersionRequest, _key_pb2.DisableVersionResponse]
-    """Suspends a version: it neither encrypts nor decrypts until it is enabled again."""
+    """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
+
+    Action: `keys.disable`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+    """
     EnableVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.EnableVersionRequest, _key_pb2.EnableVersionResponse]
+    """Enables a suspended version.
+
+    Action: `keys.enable`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+    """
     DestroyVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.DestroyVersionRequest, _key_pb2.DestroyVersionResponse]
     """Schedules the destruction of a version after a grace period. An ACTIVE primary
     version cannot be destroyed: rotate the key first, or disable the version.
+
+    Action: `keys.destroy`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_IS_PRIMARY, DELETION_PROTECTED, ILLEGAL_TRANSITION.
     """
     RestoreVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.RestoreVersionRequest, _key_pb2.RestoreVersionResponse]
     """Cancels a scheduled destruction; the version is then SUSPENDED, or COMPROMISED if
     it was before.
+
+    Action: `keys.restore`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
     """
     WatchKeys: _grpc.UnaryStreamMultiCallable[_key_pb2.WatchKeysRequest, _key_pb2.WatchKeysResponse]
     """Streams events in order of revision, at least once across reconnects. Events contain
     metadata, never key bytes. If the resume_token is older than the stored history, returns
     OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
+
+    Action: `keys.watch`, and for each event shown.
+    Idempotency: read; at least once from a `resume_token`.
+    Consistency: the node's own ledger, in order of revision.
+    Errors: HISTORY_COMPACTED, SHUTTING_DOWN.
     """
 
 @_typing.type_check_only
 class KeyServiceAsyncStub(KeyServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     CreateKey: _aio.UnaryUnaryMultiCallable[_key_pb2.CreateKeyRequest, _key_pb2.CreateKeyResponse]  # type: ignore[assignment]
-    """Creates a key with version 1 as its primary version, or without a version."""
+    """Creates a key with version 1 as its primary version, or without a version.
+
+    Action: `keys.create`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_EXISTS, ALGORITHM_UNSUITABLE, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED,
+      ROOT_NOT_READY.
+    """
     GetKey: _aio.UnaryUnaryMultiCallable[_key_pb2.GetKeyRequest, _key_pb2.GetKeyResponse]  # type: ignore[assignment]
-    """Default consistency: AT_LEAST if a revision is sent, otherwise LINEARIZABLE."""
+    """Returns a key's settings and state.
+
+    Action: `keys.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
+    Errors: KEY_NOT_FOUND.
+    """
     ListKeys: _aio.UnaryUnaryMultiCallable[_key_pb2.ListKeysRequest, _key_pb2.ListKeysResponse]  # type: ignore[assignment]
+    """Lists the keys that the caller may see, by name, one page at a time.
+
+    Action: `keys.list`, and for each key shown.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     ListVersions: _aio.UnaryUnaryMultiCallable[_key_pb2.ListVersionsRequest, _key_pb2.ListVersionsResponse]  # type: ignore[assignment]
+    """Lists the versions of a key in order, one page at a time.
+
+    Action: `keys.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: KEY_NOT_FOUND.
+    """
     UpdateKey: _aio.UnaryUnaryMultiCallable[_key_pb2.UpdateKeyRequest, _key_pb2.UpdateKeyResponse]  # type: ignore[assignment]
     """Sets the fields named in `update_mask`. If an etag is sent and the key has changed
     since, returns ABORTED / ETAG_MISMATCH and changes nothing.
+
+    Action: `keys.update`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DELETED, ETAG_MISMATCH, ALGORITHM_UNSUITABLE, GRADE_TOO_LOW, RELAYS_REFUSED,
+      QBER_TOO_HIGH, MIN_VERSION_TOO_HIGH.
     """
     DisableKey: _aio.UnaryUnaryMultiCallable[_key_pb2.DisableKeyRequest, _key_pb2.DisableKeyResponse]  # type: ignore[assignment]
-    """Blocks every use of a key until it is enabled again; its versions keep their states."""
+    """Blocks every use of a key until it is enabled again; its versions keep their states.
+
+    Action: `keys.disable`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DELETED.
+    """
     EnableKey: _aio.UnaryUnaryMultiCallable[_key_pb2.EnableKeyRequest, _key_pb2.EnableKeyResponse]  # type: ignore[assignment]
+    """Enables a disabled key.
+
+    Action: `keys.enable`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DELETED.
+    """
     DeleteKey: _aio.UnaryUnaryMultiCallable[_key_pb2.DeleteKeyRequest, _key_pb2.DeleteKeyResponse]  # type: ignore[assignment]
-    """Deletes a key whose versions are all DESTROYED. Its name is never reused."""
+    """Deletes a key whose versions are all DESTROYED. Its name is never reused.
+
+    Action: `keys.delete`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DELETED, ETAG_MISMATCH, DELETION_PROTECTED, KEY_HAS_VERSIONS.
+    """
     RotateKey: _aio.UnaryUnaryMultiCallable[_key_pb2.RotateKeyRequest, _key_pb2.RotateKeyResponse]  # type: ignore[assignment]
     """Creates, validates and activates a new primary version in one step. The old
     primary version becomes DEACTIVATED: it can still decrypt, but no longer encrypt.
+
+    Action: `keys.rotate`.
+    Idempotency: `request_id` with `expected_primary_version`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED,
+      QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
     """
     StageVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.StageVersionRequest, _key_pb2.StageVersionResponse]  # type: ignore[assignment]
     """Creates a new version that is not used until it is activated. Each voter of the
-    cluster opens it independently and records the result.
+    cluster unwraps it independently and records the result.
+
+    Action: `keys.stage`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH,
+      QUOTA_EXCEEDED, ROOT_NOT_READY.
     """
     ValidateVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.ValidateVersionRequest, _key_pb2.ValidateVersionResponse]  # type: ignore[assignment]
     """Marks a staged version as valid if its grade meets the key's requirement and a
-    quorum of the voters has opened it and matched its check value. Waits a few seconds
+    quorum of the voters has unwrapped it and matched its check value. Waits a few seconds
     for the voters, then returns FAILED_PRECONDITION / VERSION_NOT_VALIDATED with
     {confirmed, missing}.
+
+    Action: `keys.validate`.
+    Idempotency: `request_id`.
+    Consistency: a committed write, after a wait of up to 3 s for the evidence.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION, VERSION_NOT_VALIDATED, GRADE_TOO_LOW,
+      RELAYS_REFUSED, QBER_TOO_HIGH.
     """
     ActivateVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.ActivateVersionRequest, _key_pb2.ActivateVersionResponse]  # type: ignore[assignment]
     """Makes a validated version primary, with one compare-and-swap; the old primary
     version becomes DEACTIVATED. Until the key's max_staleness has passed since the
     staging, returns FAILED_PRECONDITION / ACTIVATION_TOO_EARLY with {wait_ms}.
+
+    Action: `keys.activate`.
+    Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
+      `already_active`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, ILLEGAL_TRANSITION, KEY_DISABLED,
+      VERSION_NOT_VALIDATED, ACTIVATION_TOO_EARLY, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH.
     """
     AbortVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.AbortVersionRequest, _key_pb2.AbortVersionResponse]  # type: ignore[assignment]
-    """Aborts a staged version: it is DESTROYED at once, and its number is never reused."""
+    """Aborts a staged version: it is DESTROYED at once, and its number is never reused.
+
+    Action: `keys.abort`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+    """
     CompromiseVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.CompromiseVersionRequest, _key_pb2.CompromiseVersionResponse]  # type: ignore[assignment]
     """Marks a version as compromised, permanently: it never protects data again, and
     decrypts only if the key has allow_compromised_decrypt.
+
+    Action: `keys.compromise`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
     """
     GetImportParameters: _aio.UnaryUnaryMultiCallable[_key_pb2.GetImportParametersRequest, _key_pb2.GetImportParametersResponse]  # type: ignore[assignment]
     """Creates a one-time public key for wrapping the material of ImportVersion. Replaces
     the previous one; can be used once, until it expires.
+
+    Action: `keys.import`.
+    Idempotency: `request_id`; a new id replaces the earlier parameters.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, KEY_DISABLED, RELAYS_REFUSED, QBER_TOO_HIGH, ROOT_NOT_READY.
     """
     ImportVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.ImportVersionRequest, _key_pb2.ImportVersionResponse]  # type: ignore[assignment]
-    """Stages imported material as a version of grade IMPORTED."""
+    """Stages imported material as a version of grade IMPORTED.
+
+    Action: `keys.import`.
+    Idempotency: `request_id` with the same `wrapped_material`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, IMPORT_NOT_FOUND, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING,
+      GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+    """
     ExportVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.ExportVersionRequest, _key_pb2.ExportVersionResponse]  # type: ignore[assignment]
     """Returns the material of a version of an exportable key, wrapped to the caller's
-    public key. Default consistency: LINEARIZABLE.
+    public key.
+
+    Action: `keys.export`.
+    Idempotency: read; wrapped again each time.
+    Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
+    Errors: KEY_NOT_FOUND, KEY_DISABLED, VERSION_NOT_FOUND, NOT_EXPORTABLE, WRAPPING_REJECTED, VERSION_STAGED,
+      VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ROOT_NOT_READY.
     """
     DisableVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.DisableVersionRequest, _key_pb2.DisableVersionResponse]  # type: ignore[assignment]
-    """Suspends a version: it neither encrypts nor decrypts until it is enabled again."""
+    """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
+
+    Action: `keys.disable`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+    """
     EnableVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.EnableVersionRequest, _key_pb2.EnableVersionResponse]  # type: ignore[assignment]
+    """Enables a suspended version.
+
+    Action: `keys.enable`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+    """
     DestroyVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.DestroyVersionRequest, _key_pb2.DestroyVersionResponse]  # type: ignore[assignment]
     """Schedules the destruction of a version after a grace period. An ACTIVE primary
     version cannot be destroyed: rotate the key first, or disable the version.
+
+    Action: `keys.destroy`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_IS_PRIMARY, DELETION_PROTECTED, ILLEGAL_TRANSITION.
     """
     RestoreVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.RestoreVersionRequest, _key_pb2.RestoreVersionResponse]  # type: ignore[assignment]
     """Cancels a scheduled destruction; the version is then SUSPENDED, or COMPROMISED if
     it was before.
+
+    Action: `keys.restore`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
     """
     WatchKeys: _aio.UnaryStreamMultiCallable[_key_pb2.WatchKeysRequest, _key_pb2.WatchKeysResponse]  # type: ignore[assignment]
     """Streams events in order of revision, at least once across reconnects. Events contain
     metadata, never key bytes. If the resume_token is older than the stored history, returns
     OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
+
+    Action: `keys.watch`, and for each event shown.
+    Idempotency: read; at least once from a `resume_token`.
+    Consistency: the node's own ledger, in order of revision.
+    Errors: HISTORY_COMPACTED, SHUTTING_DOWN.
     """
 
 class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -182,7 +449,14 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _key_pb2.CreateKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.CreateKeyResponse, _abc.Awaitable[_key_pb2.CreateKeyResponse]]:
-        """Creates a key with version 1 as its primary version, or without a version."""
+        """Creates a key with version 1 as its primary version, or without a version.
+
+        Action: `keys.create`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_EXISTS, ALGORITHM_UNSUITABLE, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED,
+          ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def GetKey(
@@ -190,21 +464,40 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _key_pb2.GetKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.GetKeyResponse, _abc.Awaitable[_key_pb2.GetKeyResponse]]:
-        """Default consistency: AT_LEAST if a revision is sent, otherwise LINEARIZABLE."""
+        """Returns a key's settings and state.
+
+        Action: `keys.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
+        Errors: KEY_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def ListKeys(
         self,
         request: _key_pb2.ListKeysRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_key_pb2.ListKeysResponse, _abc.Awaitable[_key_pb2.ListKeysResponse]]: ...
+    ) -> _typing.Union[_key_pb2.ListKeysResponse, _abc.Awaitable[_key_pb2.ListKeysResponse]]:
+        """Lists the keys that the caller may see, by name, one page at a time.
+
+        Action: `keys.list`, and for each key shown.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
 
     @_abc_1.abstractmethod
     def ListVersions(
         self,
         request: _key_pb2.ListVersionsRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_key_pb2.ListVersionsResponse, _abc.Awaitable[_key_pb2.ListVersionsResponse]]: ...
+    ) -> _typing.Union[_key_pb2.ListVersionsResponse, _abc.Awaitable[_key_pb2.ListVersionsResponse]]:
+        """Lists the versions of a key in order, one page at a time.
+
+        Action: `keys.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: KEY_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def UpdateKey(
@@ -214,6 +507,12 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.UpdateKeyResponse, _abc.Awaitable[_key_pb2.UpdateKeyResponse]]:
         """Sets the fields named in `update_mask`. If an etag is sent and the key has changed
         since, returns ABORTED / ETAG_MISMATCH and changes nothing.
+
+        Action: `keys.update`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DELETED, ETAG_MISMATCH, ALGORITHM_UNSUITABLE, GRADE_TOO_LOW, RELAYS_REFUSED,
+          QBER_TOO_HIGH, MIN_VERSION_TOO_HIGH.
         """
 
     @_abc_1.abstractmethod
@@ -222,14 +521,27 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _key_pb2.DisableKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.DisableKeyResponse, _abc.Awaitable[_key_pb2.DisableKeyResponse]]:
-        """Blocks every use of a key until it is enabled again; its versions keep their states."""
+        """Blocks every use of a key until it is enabled again; its versions keep their states.
+
+        Action: `keys.disable`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DELETED.
+        """
 
     @_abc_1.abstractmethod
     def EnableKey(
         self,
         request: _key_pb2.EnableKeyRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_key_pb2.EnableKeyResponse, _abc.Awaitable[_key_pb2.EnableKeyResponse]]: ...
+    ) -> _typing.Union[_key_pb2.EnableKeyResponse, _abc.Awaitable[_key_pb2.EnableKeyResponse]]:
+        """Enables a disabled key.
+
+        Action: `keys.enable`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DELETED.
+        """
 
     @_abc_1.abstractmethod
     def DeleteKey(
@@ -237,7 +549,13 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _key_pb2.DeleteKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.DeleteKeyResponse, _abc.Awaitable[_key_pb2.DeleteKeyResponse]]:
-        """Deletes a key whose versions are all DESTROYED. Its name is never reused."""
+        """Deletes a key whose versions are all DESTROYED. Its name is never reused.
+
+        Action: `keys.delete`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DELETED, ETAG_MISMATCH, DELETION_PROTECTED, KEY_HAS_VERSIONS.
+        """
 
     @_abc_1.abstractmethod
     def RotateKey(
@@ -247,6 +565,12 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.RotateKeyResponse, _abc.Awaitable[_key_pb2.RotateKeyResponse]]:
         """Creates, validates and activates a new primary version in one step. The old
         primary version becomes DEACTIVATED: it can still decrypt, but no longer encrypt.
+
+        Action: `keys.rotate`.
+        Idempotency: `request_id` with `expected_primary_version`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_CONFLICT, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED,
+          QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod
@@ -256,7 +580,13 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.StageVersionResponse, _abc.Awaitable[_key_pb2.StageVersionResponse]]:
         """Creates a new version that is not used until it is activated. Each voter of the
-        cluster opens it independently and records the result.
+        cluster unwraps it independently and records the result.
+
+        Action: `keys.stage`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH,
+          QUOTA_EXCEEDED, ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod
@@ -266,9 +596,15 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.ValidateVersionResponse, _abc.Awaitable[_key_pb2.ValidateVersionResponse]]:
         """Marks a staged version as valid if its grade meets the key's requirement and a
-        quorum of the voters has opened it and matched its check value. Waits a few seconds
+        quorum of the voters has unwrapped it and matched its check value. Waits a few seconds
         for the voters, then returns FAILED_PRECONDITION / VERSION_NOT_VALIDATED with
         {confirmed, missing}.
+
+        Action: `keys.validate`.
+        Idempotency: `request_id`.
+        Consistency: a committed write, after a wait of up to 3 s for the evidence.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION, VERSION_NOT_VALIDATED, GRADE_TOO_LOW,
+          RELAYS_REFUSED, QBER_TOO_HIGH.
         """
 
     @_abc_1.abstractmethod
@@ -280,6 +616,13 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Makes a validated version primary, with one compare-and-swap; the old primary
         version becomes DEACTIVATED. Until the key's max_staleness has passed since the
         staging, returns FAILED_PRECONDITION / ACTIVATION_TOO_EARLY with {wait_ms}.
+
+        Action: `keys.activate`.
+        Idempotency: `request_id` with `expected_primary_version`; if the version is already primary, the response has
+          `already_active`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_CONFLICT, ILLEGAL_TRANSITION, KEY_DISABLED,
+          VERSION_NOT_VALIDATED, ACTIVATION_TOO_EARLY, GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH.
         """
 
     @_abc_1.abstractmethod
@@ -288,7 +631,13 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _key_pb2.AbortVersionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.AbortVersionResponse, _abc.Awaitable[_key_pb2.AbortVersionResponse]]:
-        """Aborts a staged version: it is DESTROYED at once, and its number is never reused."""
+        """Aborts a staged version: it is DESTROYED at once, and its number is never reused.
+
+        Action: `keys.abort`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+        """
 
     @_abc_1.abstractmethod
     def CompromiseVersion(
@@ -298,6 +647,11 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.CompromiseVersionResponse, _abc.Awaitable[_key_pb2.CompromiseVersionResponse]]:
         """Marks a version as compromised, permanently: it never protects data again, and
         decrypts only if the key has allow_compromised_decrypt.
+
+        Action: `keys.compromise`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
         """
 
     @_abc_1.abstractmethod
@@ -308,6 +662,11 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.GetImportParametersResponse, _abc.Awaitable[_key_pb2.GetImportParametersResponse]]:
         """Creates a one-time public key for wrapping the material of ImportVersion. Replaces
         the previous one; can be used once, until it expires.
+
+        Action: `keys.import`.
+        Idempotency: `request_id`; a new id replaces the earlier parameters.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, KEY_DISABLED, RELAYS_REFUSED, QBER_TOO_HIGH, ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod
@@ -316,7 +675,14 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _key_pb2.ImportVersionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.ImportVersionResponse, _abc.Awaitable[_key_pb2.ImportVersionResponse]]:
-        """Stages imported material as a version of grade IMPORTED."""
+        """Stages imported material as a version of grade IMPORTED.
+
+        Action: `keys.import`.
+        Idempotency: `request_id` with the same `wrapped_material`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, IMPORT_NOT_FOUND, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING,
+          GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def ExportVersion(
@@ -325,7 +691,13 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.ExportVersionResponse, _abc.Awaitable[_key_pb2.ExportVersionResponse]]:
         """Returns the material of a version of an exportable key, wrapped to the caller's
-        public key. Default consistency: LINEARIZABLE.
+        public key.
+
+        Action: `keys.export`.
+        Idempotency: read; wrapped again each time.
+        Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
+        Errors: KEY_NOT_FOUND, KEY_DISABLED, VERSION_NOT_FOUND, NOT_EXPORTABLE, WRAPPING_REJECTED, VERSION_STAGED,
+          VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod
@@ -334,14 +706,27 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _key_pb2.DisableVersionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_key_pb2.DisableVersionResponse, _abc.Awaitable[_key_pb2.DisableVersionResponse]]:
-        """Suspends a version: it neither encrypts nor decrypts until it is enabled again."""
+        """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
+
+        Action: `keys.disable`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+        """
 
     @_abc_1.abstractmethod
     def EnableVersion(
         self,
         request: _key_pb2.EnableVersionRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_key_pb2.EnableVersionResponse, _abc.Awaitable[_key_pb2.EnableVersionResponse]]: ...
+    ) -> _typing.Union[_key_pb2.EnableVersionResponse, _abc.Awaitable[_key_pb2.EnableVersionResponse]]:
+        """Enables a suspended version.
+
+        Action: `keys.enable`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
+        """
 
     @_abc_1.abstractmethod
     def DestroyVersion(
@@ -351,6 +736,11 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.DestroyVersionResponse, _abc.Awaitable[_key_pb2.DestroyVersionResponse]]:
         """Schedules the destruction of a version after a grace period. An ACTIVE primary
         version cannot be destroyed: rotate the key first, or disable the version.
+
+        Action: `keys.destroy`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_IS_PRIMARY, DELETION_PROTECTED, ILLEGAL_TRANSITION.
         """
 
     @_abc_1.abstractmethod
@@ -361,6 +751,11 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_key_pb2.RestoreVersionResponse, _abc.Awaitable[_key_pb2.RestoreVersionResponse]]:
         """Cancels a scheduled destruction; the version is then SUSPENDED, or COMPROMISED if
         it was before.
+
+        Action: `keys.restore`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, ILLEGAL_TRANSITION.
         """
 
     @_abc_1.abstractmethod
@@ -372,6 +767,11 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """Streams events in order of revision, at least once across reconnects. Events contain
         metadata, never key bytes. If the resume_token is older than the stored history, returns
         OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
+
+        Action: `keys.watch`, and for each event shown.
+        Idempotency: read; at least once from a `resume_token`.
+        Consistency: the node's own ledger, in order of revision.
+        Errors: HISTORY_COMPACTED, SHUTTING_DOWN.
         """
 
 def add_KeyServiceServicer_to_server(servicer: KeyServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -155,13 +155,24 @@ class PolicyServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def CreatePolicy(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Creates a policy: a named list of rules.
+
+        Action: `policies.create`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: POLICY_EXISTS, QUOTA_EXCEEDED.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdatePolicy(self, request, context):
         """Replaces description and rules.
+
+        Action: `policies.update`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: POLICY_NOT_FOUND, ETAG_MISMATCH.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -169,62 +180,117 @@ class PolicyServiceServicer:
 
     def DeletePolicy(self, request, context):
         """Refused with POLICY_IN_USE while a role refers to the policy.
+
+        Action: `policies.delete`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: POLICY_NOT_FOUND, ETAG_MISMATCH, POLICY_IN_USE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetPolicy(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Returns a policy.
+
+        Action: `policies.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: POLICY_NOT_FOUND.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListPolicies(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists the policies.
+
+        Action: `policies.list`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateRole(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Creates a role, which assigns policies to principals.
+
+        Action: `roles.create`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: ROLE_EXISTS, QUOTA_EXCEEDED, POLICY_NOT_FOUND.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateRole(self, request, context):
         """Replaces description, principals and policies.
+
+        Action: `roles.update`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: ROLE_NOT_FOUND, ETAG_MISMATCH, POLICY_NOT_FOUND.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteRole(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Deletes a role.
+
+        Action: `roles.delete`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: ROLE_NOT_FOUND, ETAG_MISMATCH.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetRole(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Returns a role.
+
+        Action: `roles.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: ROLE_NOT_FOUND.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRoles(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists the roles.
+
+        Action: `roles.list`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateTenant(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Creates a tenant with its quotas.
+
+        Action: `tenants.create`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: TENANT_EXISTS, QUOTA_EXCEEDED.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateTenant(self, request, context):
         """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota.
+
+        Action: `tenants.update`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: TENANT_NOT_FOUND, ETAG_MISMATCH.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -232,26 +298,47 @@ class PolicyServiceServicer:
 
     def DeleteTenant(self, request, context):
         """Removes the quotas; the tenant's keys stay.
+
+        Action: `tenants.delete`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: TENANT_NOT_FOUND, ETAG_MISMATCH.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetTenant(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Returns a tenant.
+
+        Action: `tenants.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: TENANT_NOT_FOUND.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTenants(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists the tenants.
+
+        Action: `tenants.list`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateGrant(self, request, context):
-        """Delegates rights that the caller has through rules, not through another grant. A
+        """Delegates permissions that the caller has through rules, not through another grant. A
         grant never allows more than its grantor may do at the time of use.
+
+        Action: `grants.create` on each key, and a rule that allows the granted actions.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: GRANT_EXISTS, QUOTA_EXCEEDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -259,6 +346,11 @@ class PolicyServiceServicer:
 
     def RevokeGrant(self, request, context):
         """Allowed for the grantor, the grantee, and principals with the action grants.revoke.
+
+        Action: none for grantor and grantee; `grants.revoke` for others.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: GRANT_NOT_FOUND.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -266,6 +358,10 @@ class PolicyServiceServicer:
 
     def ListGrants(self, request, context):
         """Lists the grants that the caller gave or received; all grants for principals with the action grants.list.
+
+        Action: none for the caller's own grants; `grants.list` for all.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -273,7 +369,12 @@ class PolicyServiceServicer:
 
     def CreateToken(self, request, context):
         """Creates an access token: a secret that stands for a principal at listeners for protocols without client
-        certificates. The caller draws it and sends only its hash, so nobody else ever has it.
+        certificates. The caller generates it and sends only its hash, so nobody else ever has it.
+
+        Action: `auth.login`, allowed unless denied, for the caller's own principal; `tokens.create` for others.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: TOKEN_EXISTS, QUOTA_EXCEEDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -281,25 +382,46 @@ class PolicyServiceServicer:
 
     def RenewToken(self, request, context):
         """Lets a token expire later, or earlier.
+
+        Action: `auth.renew`, allowed unless denied, for the token's principal; `tokens.create` for others.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: TOKEN_NOT_FOUND.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeToken(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Revokes an access token.
+
+        Action: none for the token's principal; `tokens.revoke` for others.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: TOKEN_NOT_FOUND.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTokens(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists the access tokens, without their secrets.
+
+        Action: `tokens.list`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExplainPolicy(self, request, context):
         """Explains which rule decides a call. Changes nothing, and does not count towards rate limits.
+        For northbound.draw and northbound.collect, `key` is `saePairs/{master}/{slave}`.
+
+        Action: `policies.explain`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -5,7 +5,7 @@ Access control: policies, roles, tenants, grants, access tokens. Calls are denie
 deny rules take precedence.
 
 A policy is a list of rules, which allow or deny actions on key name patterns. A role
-assigns policies to principals. A grant delegates rights to another principal for a
+assigns policies to principals. A grant delegates permissions to another principal for a
 limited time. A tenant owns the key_ids with the prefix `{tenant_id}.` and has quotas.
 Rules in the node's configuration always apply as well, and its `access.admin`
 principals may always call this service.
@@ -13,6 +13,8 @@ principals may always call this service.
 Patterns have one wildcard, `*`, which matches any number of characters. Ids have the
 format of a key_id. Mutations carry a `request_id`, as in KeyService. If an `etag` is
 sent and the record has changed since, the call returns ABORTED / ETAG_MISMATCH.
+A pattern that can match nothing is refused with INVALID_FIELD.
+
 Default consistency of reads: AT_LEAST if a revision is sent, otherwise LINEARIZABLE.
 """
 
@@ -45,85 +47,371 @@ class PolicyServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> PolicyServiceAsyncStub: ...
     CreatePolicy: _grpc.UnaryUnaryMultiCallable[_policy_pb2.CreatePolicyRequest, _policy_pb2.CreatePolicyResponse]
+    """Creates a policy: a named list of rules.
+
+    Action: `policies.create`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: POLICY_EXISTS, QUOTA_EXCEEDED.
+    """
     UpdatePolicy: _grpc.UnaryUnaryMultiCallable[_policy_pb2.UpdatePolicyRequest, _policy_pb2.UpdatePolicyResponse]
-    """Replaces description and rules."""
+    """Replaces description and rules.
+
+    Action: `policies.update`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: POLICY_NOT_FOUND, ETAG_MISMATCH.
+    """
     DeletePolicy: _grpc.UnaryUnaryMultiCallable[_policy_pb2.DeletePolicyRequest, _policy_pb2.DeletePolicyResponse]
-    """Refused with POLICY_IN_USE while a role refers to the policy."""
+    """Refused with POLICY_IN_USE while a role refers to the policy.
+
+    Action: `policies.delete`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: POLICY_NOT_FOUND, ETAG_MISMATCH, POLICY_IN_USE.
+    """
     GetPolicy: _grpc.UnaryUnaryMultiCallable[_policy_pb2.GetPolicyRequest, _policy_pb2.GetPolicyResponse]
+    """Returns a policy.
+
+    Action: `policies.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: POLICY_NOT_FOUND.
+    """
     ListPolicies: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListPoliciesRequest, _policy_pb2.ListPoliciesResponse]
+    """Lists the policies.
+
+    Action: `policies.list`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     CreateRole: _grpc.UnaryUnaryMultiCallable[_policy_pb2.CreateRoleRequest, _policy_pb2.CreateRoleResponse]
+    """Creates a role, which assigns policies to principals.
+
+    Action: `roles.create`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: ROLE_EXISTS, QUOTA_EXCEEDED, POLICY_NOT_FOUND.
+    """
     UpdateRole: _grpc.UnaryUnaryMultiCallable[_policy_pb2.UpdateRoleRequest, _policy_pb2.UpdateRoleResponse]
-    """Replaces description, principals and policies."""
+    """Replaces description, principals and policies.
+
+    Action: `roles.update`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: ROLE_NOT_FOUND, ETAG_MISMATCH, POLICY_NOT_FOUND.
+    """
     DeleteRole: _grpc.UnaryUnaryMultiCallable[_policy_pb2.DeleteRoleRequest, _policy_pb2.DeleteRoleResponse]
+    """Deletes a role.
+
+    Action: `roles.delete`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: ROLE_NOT_FOUND, ETAG_MISMATCH.
+    """
     GetRole: _grpc.UnaryUnaryMultiCallable[_policy_pb2.GetRoleRequest, _policy_pb2.GetRoleResponse]
+    """Returns a role.
+
+    Action: `roles.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: ROLE_NOT_FOUND.
+    """
     ListRoles: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListRolesRequest, _policy_pb2.ListRolesResponse]
+    """Lists the roles.
+
+    Action: `roles.list`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     CreateTenant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.CreateTenantRequest, _policy_pb2.CreateTenantResponse]
+    """Creates a tenant with its quotas.
+
+    Action: `tenants.create`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: TENANT_EXISTS, QUOTA_EXCEEDED.
+    """
     UpdateTenant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.UpdateTenantRequest, _policy_pb2.UpdateTenantResponse]
-    """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota."""
+    """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota.
+
+    Action: `tenants.update`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: TENANT_NOT_FOUND, ETAG_MISMATCH.
+    """
     DeleteTenant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.DeleteTenantRequest, _policy_pb2.DeleteTenantResponse]
-    """Removes the quotas; the tenant's keys stay."""
+    """Removes the quotas; the tenant's keys stay.
+
+    Action: `tenants.delete`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: TENANT_NOT_FOUND, ETAG_MISMATCH.
+    """
     GetTenant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.GetTenantRequest, _policy_pb2.GetTenantResponse]
+    """Returns a tenant.
+
+    Action: `tenants.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: TENANT_NOT_FOUND.
+    """
     ListTenants: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListTenantsRequest, _policy_pb2.ListTenantsResponse]
+    """Lists the tenants.
+
+    Action: `tenants.list`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     CreateGrant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.CreateGrantRequest, _policy_pb2.CreateGrantResponse]
-    """Delegates rights that the caller has through rules, not through another grant. A
+    """Delegates permissions that the caller has through rules, not through another grant. A
     grant never allows more than its grantor may do at the time of use.
+
+    Action: `grants.create` on each key, and a rule that allows the granted actions.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: GRANT_EXISTS, QUOTA_EXCEEDED.
     """
     RevokeGrant: _grpc.UnaryUnaryMultiCallable[_policy_pb2.RevokeGrantRequest, _policy_pb2.RevokeGrantResponse]
-    """Allowed for the grantor, the grantee, and principals with the action grants.revoke."""
+    """Allowed for the grantor, the grantee, and principals with the action grants.revoke.
+
+    Action: none for grantor and grantee; `grants.revoke` for others.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: GRANT_NOT_FOUND.
+    """
     ListGrants: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListGrantsRequest, _policy_pb2.ListGrantsResponse]
-    """Lists the grants that the caller gave or received; all grants for principals with the action grants.list."""
+    """Lists the grants that the caller gave or received; all grants for principals with the action grants.list.
+
+    Action: none for the caller's own grants; `grants.list` for all.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     CreateToken: _grpc.UnaryUnaryMultiCallable[_policy_pb2.CreateTokenRequest, _policy_pb2.CreateTokenResponse]
     """Creates an access token: a secret that stands for a principal at listeners for protocols without client
-    certificates. The caller draws it and sends only its hash, so nobody else ever has it.
+    certificates. The caller generates it and sends only its hash, so nobody else ever has it.
+
+    Action: `auth.login`, allowed unless denied, for the caller's own principal; `tokens.create` for others.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: TOKEN_EXISTS, QUOTA_EXCEEDED.
     """
     RenewToken: _grpc.UnaryUnaryMultiCallable[_policy_pb2.RenewTokenRequest, _policy_pb2.RenewTokenResponse]
-    """Lets a token expire later, or earlier."""
+    """Lets a token expire later, or earlier.
+
+    Action: `auth.renew`, allowed unless denied, for the token's principal; `tokens.create` for others.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: TOKEN_NOT_FOUND.
+    """
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_policy_pb2.RevokeTokenRequest, _policy_pb2.RevokeTokenResponse]
+    """Revokes an access token.
+
+    Action: none for the token's principal; `tokens.revoke` for others.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: TOKEN_NOT_FOUND.
+    """
     ListTokens: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ListTokensRequest, _policy_pb2.ListTokensResponse]
+    """Lists the access tokens, without their secrets.
+
+    Action: `tokens.list`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     ExplainPolicy: _grpc.UnaryUnaryMultiCallable[_policy_pb2.ExplainPolicyRequest, _policy_pb2.ExplainPolicyResponse]
-    """Explains which rule decides a call. Changes nothing, and does not count towards rate limits."""
+    """Explains which rule decides a call. Changes nothing, and does not count towards rate limits.
+    For northbound.draw and northbound.collect, `key` is `saePairs/{master}/{slave}`.
+
+    Action: `policies.explain`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
 
 @_typing.type_check_only
 class PolicyServiceAsyncStub(PolicyServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     CreatePolicy: _aio.UnaryUnaryMultiCallable[_policy_pb2.CreatePolicyRequest, _policy_pb2.CreatePolicyResponse]  # type: ignore[assignment]
+    """Creates a policy: a named list of rules.
+
+    Action: `policies.create`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: POLICY_EXISTS, QUOTA_EXCEEDED.
+    """
     UpdatePolicy: _aio.UnaryUnaryMultiCallable[_policy_pb2.UpdatePolicyRequest, _policy_pb2.UpdatePolicyResponse]  # type: ignore[assignment]
-    """Replaces description and rules."""
+    """Replaces description and rules.
+
+    Action: `policies.update`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: POLICY_NOT_FOUND, ETAG_MISMATCH.
+    """
     DeletePolicy: _aio.UnaryUnaryMultiCallable[_policy_pb2.DeletePolicyRequest, _policy_pb2.DeletePolicyResponse]  # type: ignore[assignment]
-    """Refused with POLICY_IN_USE while a role refers to the policy."""
+    """Refused with POLICY_IN_USE while a role refers to the policy.
+
+    Action: `policies.delete`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: POLICY_NOT_FOUND, ETAG_MISMATCH, POLICY_IN_USE.
+    """
     GetPolicy: _aio.UnaryUnaryMultiCallable[_policy_pb2.GetPolicyRequest, _policy_pb2.GetPolicyResponse]  # type: ignore[assignment]
+    """Returns a policy.
+
+    Action: `policies.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: POLICY_NOT_FOUND.
+    """
     ListPolicies: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListPoliciesRequest, _policy_pb2.ListPoliciesResponse]  # type: ignore[assignment]
+    """Lists the policies.
+
+    Action: `policies.list`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     CreateRole: _aio.UnaryUnaryMultiCallable[_policy_pb2.CreateRoleRequest, _policy_pb2.CreateRoleResponse]  # type: ignore[assignment]
+    """Creates a role, which assigns policies to principals.
+
+    Action: `roles.create`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: ROLE_EXISTS, QUOTA_EXCEEDED, POLICY_NOT_FOUND.
+    """
     UpdateRole: _aio.UnaryUnaryMultiCallable[_policy_pb2.UpdateRoleRequest, _policy_pb2.UpdateRoleResponse]  # type: ignore[assignment]
-    """Replaces description, principals and policies."""
+    """Replaces description, principals and policies.
+
+    Action: `roles.update`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: ROLE_NOT_FOUND, ETAG_MISMATCH, POLICY_NOT_FOUND.
+    """
     DeleteRole: _aio.UnaryUnaryMultiCallable[_policy_pb2.DeleteRoleRequest, _policy_pb2.DeleteRoleResponse]  # type: ignore[assignment]
+    """Deletes a role.
+
+    Action: `roles.delete`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: ROLE_NOT_FOUND, ETAG_MISMATCH.
+    """
     GetRole: _aio.UnaryUnaryMultiCallable[_policy_pb2.GetRoleRequest, _policy_pb2.GetRoleResponse]  # type: ignore[assignment]
+    """Returns a role.
+
+    Action: `roles.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: ROLE_NOT_FOUND.
+    """
     ListRoles: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListRolesRequest, _policy_pb2.ListRolesResponse]  # type: ignore[assignment]
+    """Lists the roles.
+
+    Action: `roles.list`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     CreateTenant: _aio.UnaryUnaryMultiCallable[_policy_pb2.CreateTenantRequest, _policy_pb2.CreateTenantResponse]  # type: ignore[assignment]
+    """Creates a tenant with its quotas.
+
+    Action: `tenants.create`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: TENANT_EXISTS, QUOTA_EXCEEDED.
+    """
     UpdateTenant: _aio.UnaryUnaryMultiCallable[_policy_pb2.UpdateTenantRequest, _policy_pb2.UpdateTenantResponse]  # type: ignore[assignment]
-    """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota."""
+    """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota.
+
+    Action: `tenants.update`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: TENANT_NOT_FOUND, ETAG_MISMATCH.
+    """
     DeleteTenant: _aio.UnaryUnaryMultiCallable[_policy_pb2.DeleteTenantRequest, _policy_pb2.DeleteTenantResponse]  # type: ignore[assignment]
-    """Removes the quotas; the tenant's keys stay."""
+    """Removes the quotas; the tenant's keys stay.
+
+    Action: `tenants.delete`.
+    Idempotency: `request_id`, `etag`.
+    Consistency: a committed write.
+    Errors: TENANT_NOT_FOUND, ETAG_MISMATCH.
+    """
     GetTenant: _aio.UnaryUnaryMultiCallable[_policy_pb2.GetTenantRequest, _policy_pb2.GetTenantResponse]  # type: ignore[assignment]
+    """Returns a tenant.
+
+    Action: `tenants.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: TENANT_NOT_FOUND.
+    """
     ListTenants: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListTenantsRequest, _policy_pb2.ListTenantsResponse]  # type: ignore[assignment]
+    """Lists the tenants.
+
+    Action: `tenants.list`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     CreateGrant: _aio.UnaryUnaryMultiCallable[_policy_pb2.CreateGrantRequest, _policy_pb2.CreateGrantResponse]  # type: ignore[assignment]
-    """Delegates rights that the caller has through rules, not through another grant. A
+    """Delegates permissions that the caller has through rules, not through another grant. A
     grant never allows more than its grantor may do at the time of use.
+
+    Action: `grants.create` on each key, and a rule that allows the granted actions.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: GRANT_EXISTS, QUOTA_EXCEEDED.
     """
     RevokeGrant: _aio.UnaryUnaryMultiCallable[_policy_pb2.RevokeGrantRequest, _policy_pb2.RevokeGrantResponse]  # type: ignore[assignment]
-    """Allowed for the grantor, the grantee, and principals with the action grants.revoke."""
+    """Allowed for the grantor, the grantee, and principals with the action grants.revoke.
+
+    Action: none for grantor and grantee; `grants.revoke` for others.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: GRANT_NOT_FOUND.
+    """
     ListGrants: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListGrantsRequest, _policy_pb2.ListGrantsResponse]  # type: ignore[assignment]
-    """Lists the grants that the caller gave or received; all grants for principals with the action grants.list."""
+    """Lists the grants that the caller gave or received; all grants for principals with the action grants.list.
+
+    Action: none for the caller's own grants; `grants.list` for all.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     CreateToken: _aio.UnaryUnaryMultiCallable[_policy_pb2.CreateTokenRequest, _policy_pb2.CreateTokenResponse]  # type: ignore[assignment]
     """Creates an access token: a secret that stands for a principal at listeners for protocols without client
-    certificates. The caller draws it and sends only its hash, so nobody else ever has it.
+    certificates. The caller generates it and sends only its hash, so nobody else ever has it.
+
+    Action: `auth.login`, allowed unless denied, for the caller's own principal; `tokens.create` for others.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: TOKEN_EXISTS, QUOTA_EXCEEDED.
     """
     RenewToken: _aio.UnaryUnaryMultiCallable[_policy_pb2.RenewTokenRequest, _policy_pb2.RenewTokenResponse]  # type: ignore[assignment]
-    """Lets a token expire later, or earlier."""
+    """Lets a token expire later, or earlier.
+
+    Action: `auth.renew`, allowed unless denied, for the token's principal; `tokens.create` for others.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: TOKEN_NOT_FOUND.
+    """
     RevokeToken: _aio.UnaryUnaryMultiCallable[_policy_pb2.RevokeTokenRequest, _policy_pb2.RevokeTokenResponse]  # type: ignore[assignment]
+    """Revokes an access token.
+
+    Action: none for the token's principal; `tokens.revoke` for others.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: TOKEN_NOT_FOUND.
+    """
     ListTokens: _aio.UnaryUnaryMultiCallable[_policy_pb2.ListTokensRequest, _policy_pb2.ListTokensResponse]  # type: ignore[assignment]
+    """Lists the access tokens, without their secrets.
+
+    Action: `tokens.list`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
     ExplainPolicy: _aio.UnaryUnaryMultiCallable[_policy_pb2.ExplainPolicyRequest, _policy_pb2.ExplainPolicyResponse]  # type: ignore[assignment]
-    """Explains which rule decides a call. Changes nothing, and does not count towards rate limits."""
+    """Explains which rule decides a call. Changes nothing, and does not count towards rate limits.
+    For northbound.draw and northbound.collect, `key` is `saePairs/{master}/{slave}`.
+
+    Action: `policies.explain`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    """
 
 class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -131,7 +419,14 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _policy_pb2.CreatePolicyRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.CreatePolicyResponse, _abc.Awaitable[_policy_pb2.CreatePolicyResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.CreatePolicyResponse, _abc.Awaitable[_policy_pb2.CreatePolicyResponse]]:
+        """Creates a policy: a named list of rules.
+
+        Action: `policies.create`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: POLICY_EXISTS, QUOTA_EXCEEDED.
+        """
 
     @_abc_1.abstractmethod
     def UpdatePolicy(
@@ -139,7 +434,13 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.UpdatePolicyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.UpdatePolicyResponse, _abc.Awaitable[_policy_pb2.UpdatePolicyResponse]]:
-        """Replaces description and rules."""
+        """Replaces description and rules.
+
+        Action: `policies.update`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: POLICY_NOT_FOUND, ETAG_MISMATCH.
+        """
 
     @_abc_1.abstractmethod
     def DeletePolicy(
@@ -147,28 +448,54 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.DeletePolicyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.DeletePolicyResponse, _abc.Awaitable[_policy_pb2.DeletePolicyResponse]]:
-        """Refused with POLICY_IN_USE while a role refers to the policy."""
+        """Refused with POLICY_IN_USE while a role refers to the policy.
+
+        Action: `policies.delete`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: POLICY_NOT_FOUND, ETAG_MISMATCH, POLICY_IN_USE.
+        """
 
     @_abc_1.abstractmethod
     def GetPolicy(
         self,
         request: _policy_pb2.GetPolicyRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.GetPolicyResponse, _abc.Awaitable[_policy_pb2.GetPolicyResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.GetPolicyResponse, _abc.Awaitable[_policy_pb2.GetPolicyResponse]]:
+        """Returns a policy.
+
+        Action: `policies.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: POLICY_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def ListPolicies(
         self,
         request: _policy_pb2.ListPoliciesRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.ListPoliciesResponse, _abc.Awaitable[_policy_pb2.ListPoliciesResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.ListPoliciesResponse, _abc.Awaitable[_policy_pb2.ListPoliciesResponse]]:
+        """Lists the policies.
+
+        Action: `policies.list`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
 
     @_abc_1.abstractmethod
     def CreateRole(
         self,
         request: _policy_pb2.CreateRoleRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.CreateRoleResponse, _abc.Awaitable[_policy_pb2.CreateRoleResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.CreateRoleResponse, _abc.Awaitable[_policy_pb2.CreateRoleResponse]]:
+        """Creates a role, which assigns policies to principals.
+
+        Action: `roles.create`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: ROLE_EXISTS, QUOTA_EXCEEDED, POLICY_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def UpdateRole(
@@ -176,35 +503,68 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.UpdateRoleRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.UpdateRoleResponse, _abc.Awaitable[_policy_pb2.UpdateRoleResponse]]:
-        """Replaces description, principals and policies."""
+        """Replaces description, principals and policies.
+
+        Action: `roles.update`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: ROLE_NOT_FOUND, ETAG_MISMATCH, POLICY_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def DeleteRole(
         self,
         request: _policy_pb2.DeleteRoleRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.DeleteRoleResponse, _abc.Awaitable[_policy_pb2.DeleteRoleResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.DeleteRoleResponse, _abc.Awaitable[_policy_pb2.DeleteRoleResponse]]:
+        """Deletes a role.
+
+        Action: `roles.delete`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: ROLE_NOT_FOUND, ETAG_MISMATCH.
+        """
 
     @_abc_1.abstractmethod
     def GetRole(
         self,
         request: _policy_pb2.GetRoleRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.GetRoleResponse, _abc.Awaitable[_policy_pb2.GetRoleResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.GetRoleResponse, _abc.Awaitable[_policy_pb2.GetRoleResponse]]:
+        """Returns a role.
+
+        Action: `roles.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: ROLE_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def ListRoles(
         self,
         request: _policy_pb2.ListRolesRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.ListRolesResponse, _abc.Awaitable[_policy_pb2.ListRolesResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.ListRolesResponse, _abc.Awaitable[_policy_pb2.ListRolesResponse]]:
+        """Lists the roles.
+
+        Action: `roles.list`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
 
     @_abc_1.abstractmethod
     def CreateTenant(
         self,
         request: _policy_pb2.CreateTenantRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.CreateTenantResponse, _abc.Awaitable[_policy_pb2.CreateTenantResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.CreateTenantResponse, _abc.Awaitable[_policy_pb2.CreateTenantResponse]]:
+        """Creates a tenant with its quotas.
+
+        Action: `tenants.create`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: TENANT_EXISTS, QUOTA_EXCEEDED.
+        """
 
     @_abc_1.abstractmethod
     def UpdateTenant(
@@ -212,7 +572,13 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.UpdateTenantRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.UpdateTenantResponse, _abc.Awaitable[_policy_pb2.UpdateTenantResponse]]:
-        """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota."""
+        """Replaces description, principals and quotas. Deletes nothing if usage exceeds a new quota.
+
+        Action: `tenants.update`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: TENANT_NOT_FOUND, ETAG_MISMATCH.
+        """
 
     @_abc_1.abstractmethod
     def DeleteTenant(
@@ -220,21 +586,40 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.DeleteTenantRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.DeleteTenantResponse, _abc.Awaitable[_policy_pb2.DeleteTenantResponse]]:
-        """Removes the quotas; the tenant's keys stay."""
+        """Removes the quotas; the tenant's keys stay.
+
+        Action: `tenants.delete`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: TENANT_NOT_FOUND, ETAG_MISMATCH.
+        """
 
     @_abc_1.abstractmethod
     def GetTenant(
         self,
         request: _policy_pb2.GetTenantRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.GetTenantResponse, _abc.Awaitable[_policy_pb2.GetTenantResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.GetTenantResponse, _abc.Awaitable[_policy_pb2.GetTenantResponse]]:
+        """Returns a tenant.
+
+        Action: `tenants.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: TENANT_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def ListTenants(
         self,
         request: _policy_pb2.ListTenantsRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.ListTenantsResponse, _abc.Awaitable[_policy_pb2.ListTenantsResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.ListTenantsResponse, _abc.Awaitable[_policy_pb2.ListTenantsResponse]]:
+        """Lists the tenants.
+
+        Action: `tenants.list`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
 
     @_abc_1.abstractmethod
     def CreateGrant(
@@ -242,8 +627,13 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.CreateGrantRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.CreateGrantResponse, _abc.Awaitable[_policy_pb2.CreateGrantResponse]]:
-        """Delegates rights that the caller has through rules, not through another grant. A
+        """Delegates permissions that the caller has through rules, not through another grant. A
         grant never allows more than its grantor may do at the time of use.
+
+        Action: `grants.create` on each key, and a rule that allows the granted actions.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: GRANT_EXISTS, QUOTA_EXCEEDED.
         """
 
     @_abc_1.abstractmethod
@@ -252,7 +642,13 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.RevokeGrantRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.RevokeGrantResponse, _abc.Awaitable[_policy_pb2.RevokeGrantResponse]]:
-        """Allowed for the grantor, the grantee, and principals with the action grants.revoke."""
+        """Allowed for the grantor, the grantee, and principals with the action grants.revoke.
+
+        Action: none for grantor and grantee; `grants.revoke` for others.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: GRANT_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def ListGrants(
@@ -260,7 +656,12 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.ListGrantsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.ListGrantsResponse, _abc.Awaitable[_policy_pb2.ListGrantsResponse]]:
-        """Lists the grants that the caller gave or received; all grants for principals with the action grants.list."""
+        """Lists the grants that the caller gave or received; all grants for principals with the action grants.list.
+
+        Action: none for the caller's own grants; `grants.list` for all.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
 
     @_abc_1.abstractmethod
     def CreateToken(
@@ -269,7 +670,12 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.CreateTokenResponse, _abc.Awaitable[_policy_pb2.CreateTokenResponse]]:
         """Creates an access token: a secret that stands for a principal at listeners for protocols without client
-        certificates. The caller draws it and sends only its hash, so nobody else ever has it.
+        certificates. The caller generates it and sends only its hash, so nobody else ever has it.
+
+        Action: `auth.login`, allowed unless denied, for the caller's own principal; `tokens.create` for others.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: TOKEN_EXISTS, QUOTA_EXCEEDED.
         """
 
     @_abc_1.abstractmethod
@@ -278,21 +684,40 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.RenewTokenRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.RenewTokenResponse, _abc.Awaitable[_policy_pb2.RenewTokenResponse]]:
-        """Lets a token expire later, or earlier."""
+        """Lets a token expire later, or earlier.
+
+        Action: `auth.renew`, allowed unless denied, for the token's principal; `tokens.create` for others.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: TOKEN_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def RevokeToken(
         self,
         request: _policy_pb2.RevokeTokenRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.RevokeTokenResponse, _abc.Awaitable[_policy_pb2.RevokeTokenResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.RevokeTokenResponse, _abc.Awaitable[_policy_pb2.RevokeTokenResponse]]:
+        """Revokes an access token.
+
+        Action: none for the token's principal; `tokens.revoke` for others.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: TOKEN_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def ListTokens(
         self,
         request: _policy_pb2.ListTokensRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_policy_pb2.ListTokensResponse, _abc.Awaitable[_policy_pb2.ListTokensResponse]]: ...
+    ) -> _typing.Union[_policy_pb2.ListTokensResponse, _abc.Awaitable[_policy_pb2.ListTokensResponse]]:
+        """Lists the access tokens, without their secrets.
+
+        Action: `tokens.list`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
 
     @_abc_1.abstractmethod
     def ExplainPolicy(
@@ -300,6 +725,12 @@ class PolicyServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _policy_pb2.ExplainPolicyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_policy_pb2.ExplainPolicyResponse, _abc.Awaitable[_policy_pb2.ExplainPolicyResponse]]:
-        """Explains which rule decides a call. Changes nothing, and does not count towards rate limits."""
+        """Explains which rule decides a call. Changes nothing, and does not count towards rate limits.
+        For northbound.draw and northbound.collect, `key` is `saePairs/{master}/{slave}`.
+
+        Action: `policies.explain`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
 
 def add_PolicyServiceServicer_to_server(servicer: PolicyServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

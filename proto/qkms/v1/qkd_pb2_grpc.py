@@ -55,13 +55,22 @@ class QkdServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def ListLinks(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists the QKD links of the responding node, each with its latest sample.
+
+        Action: `links.list`.
+        Idempotency: read.
+        Consistency: the node's own view.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListLinkAlarms(self, request, context):
         """The active alarms of the responding node's links, or the history of all alarms.
+
+        Action: `links.list`.
+        Idempotency: read.
+        Consistency: the node's own view.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -69,6 +78,11 @@ class QkdServiceServicer:
 
     def ListLinkSamples(self, request, context):
         """Samples of one link: all samples of the last minutes, and one per minute of the last day.
+
+        Action: `links.list`.
+        Idempotency: read.
+        Consistency: the node's own view.
+        Errors: LINK_NOT_FOUND.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

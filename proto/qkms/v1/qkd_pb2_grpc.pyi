@@ -32,19 +32,53 @@ class QkdServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> QkdServiceAsyncStub: ...
     ListLinks: _grpc.UnaryUnaryMultiCallable[_qkd_pb2.ListLinksRequest, _qkd_pb2.ListLinksResponse]
+    """Lists the QKD links of the responding node, each with its latest sample.
+
+    Action: `links.list`.
+    Idempotency: read.
+    Consistency: the node's own view.
+    """
     ListLinkAlarms: _grpc.UnaryUnaryMultiCallable[_qkd_pb2.ListLinkAlarmsRequest, _qkd_pb2.ListLinkAlarmsResponse]
-    """The active alarms of the responding node's links, or the history of all alarms."""
+    """The active alarms of the responding node's links, or the history of all alarms.
+
+    Action: `links.list`.
+    Idempotency: read.
+    Consistency: the node's own view.
+    """
     ListLinkSamples: _grpc.UnaryUnaryMultiCallable[_qkd_pb2.ListLinkSamplesRequest, _qkd_pb2.ListLinkSamplesResponse]
-    """Samples of one link: all samples of the last minutes, and one per minute of the last day."""
+    """Samples of one link: all samples of the last minutes, and one per minute of the last day.
+
+    Action: `links.list`.
+    Idempotency: read.
+    Consistency: the node's own view.
+    Errors: LINK_NOT_FOUND.
+    """
 
 @_typing.type_check_only
 class QkdServiceAsyncStub(QkdServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     ListLinks: _aio.UnaryUnaryMultiCallable[_qkd_pb2.ListLinksRequest, _qkd_pb2.ListLinksResponse]  # type: ignore[assignment]
+    """Lists the QKD links of the responding node, each with its latest sample.
+
+    Action: `links.list`.
+    Idempotency: read.
+    Consistency: the node's own view.
+    """
     ListLinkAlarms: _aio.UnaryUnaryMultiCallable[_qkd_pb2.ListLinkAlarmsRequest, _qkd_pb2.ListLinkAlarmsResponse]  # type: ignore[assignment]
-    """The active alarms of the responding node's links, or the history of all alarms."""
+    """The active alarms of the responding node's links, or the history of all alarms.
+
+    Action: `links.list`.
+    Idempotency: read.
+    Consistency: the node's own view.
+    """
     ListLinkSamples: _aio.UnaryUnaryMultiCallable[_qkd_pb2.ListLinkSamplesRequest, _qkd_pb2.ListLinkSamplesResponse]  # type: ignore[assignment]
-    """Samples of one link: all samples of the last minutes, and one per minute of the last day."""
+    """Samples of one link: all samples of the last minutes, and one per minute of the last day.
+
+    Action: `links.list`.
+    Idempotency: read.
+    Consistency: the node's own view.
+    Errors: LINK_NOT_FOUND.
+    """
 
 class QkdServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -52,7 +86,13 @@ class QkdServiceServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _qkd_pb2.ListLinksRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_qkd_pb2.ListLinksResponse, _abc.Awaitable[_qkd_pb2.ListLinksResponse]]: ...
+    ) -> _typing.Union[_qkd_pb2.ListLinksResponse, _abc.Awaitable[_qkd_pb2.ListLinksResponse]]:
+        """Lists the QKD links of the responding node, each with its latest sample.
+
+        Action: `links.list`.
+        Idempotency: read.
+        Consistency: the node's own view.
+        """
 
     @_abc_1.abstractmethod
     def ListLinkAlarms(
@@ -60,7 +100,12 @@ class QkdServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _qkd_pb2.ListLinkAlarmsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_qkd_pb2.ListLinkAlarmsResponse, _abc.Awaitable[_qkd_pb2.ListLinkAlarmsResponse]]:
-        """The active alarms of the responding node's links, or the history of all alarms."""
+        """The active alarms of the responding node's links, or the history of all alarms.
+
+        Action: `links.list`.
+        Idempotency: read.
+        Consistency: the node's own view.
+        """
 
     @_abc_1.abstractmethod
     def ListLinkSamples(
@@ -68,6 +113,12 @@ class QkdServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _qkd_pb2.ListLinkSamplesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_qkd_pb2.ListLinkSamplesResponse, _abc.Awaitable[_qkd_pb2.ListLinkSamplesResponse]]:
-        """Samples of one link: all samples of the last minutes, and one per minute of the last day."""
+        """Samples of one link: all samples of the last minutes, and one per minute of the last day.
+
+        Action: `links.list`.
+        Idempotency: read.
+        Consistency: the node's own view.
+        Errors: LINK_NOT_FOUND.
+        """
 
 def add_QkdServiceServicer_to_server(servicer: QkdServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -342,7 +342,7 @@ class ConfirmSessionRequest(_message.Message):
     tag: _builtins.bytes
     """An HMAC-SHA-256 tag of 32 bytes. If the peer's nonce announces that it supports
     proofs, a proof follows; both have at most 16384 bytes together. Nodes of release
-    c338fb7 accept only the tag.
+    0.1.0-preview accept only the tag.
     """
     def __init__(
         self,

@@ -66,6 +66,11 @@ class SessionServiceServicer:
 
     def OpenSession(self, request, context):
         """Offers a session. Idempotent by session_id as well as by request_id.
+
+        Action: `sessions.open`.
+        Idempotency: `request_id`, and `session_id`.
+        Consistency: a committed write.
+        Errors: SESSION_EXISTS, GRADE_TOO_LOW, QUOTA_EXCEEDED, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -74,6 +79,12 @@ class SessionServiceServicer:
     def JoinSession(self, request, context):
         """Only for the two participants. With an answer, the responder joins. Without one, returns the
         offer, the answer and, once the session is answered, the caller's pre-shared key.
+
+        Action: `sessions.join`.
+        Idempotency: with an answer: `request_id`; without: read.
+        Consistency: the caller's choice, within `limits.default_max_staleness_ms`; default LINEARIZABLE. With an
+        answer: a committed write.
+        Errors: SESSION_NOT_FOUND, SESSION_STATE, ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -81,6 +92,11 @@ class SessionServiceServicer:
 
     def ConfirmSession(self, request, context):
         """Records a participant's confirmation tag.
+
+        Action: `sessions.join`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: SESSION_NOT_FOUND, SESSION_STATE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -88,6 +104,11 @@ class SessionServiceServicer:
 
     def CloseSession(self, request, context):
         """Ends a session. Either participant may call this.
+
+        Action: `sessions.join`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: SESSION_NOT_FOUND.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -95,6 +116,11 @@ class SessionServiceServicer:
 
     def GetSession(self, request, context):
         """Returns the public state, without the pre-shared key.
+
+        Action: `sessions.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: SESSION_NOT_FOUND.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

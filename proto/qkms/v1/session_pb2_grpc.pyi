@@ -44,33 +44,93 @@ class SessionServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> SessionServiceAsyncStub: ...
     OpenSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.OpenSessionRequest, _session_pb2.OpenSessionResponse]
-    """Offers a session. Idempotent by session_id as well as by request_id."""
+    """Offers a session. Idempotent by session_id as well as by request_id.
+
+    Action: `sessions.open`.
+    Idempotency: `request_id`, and `session_id`.
+    Consistency: a committed write.
+    Errors: SESSION_EXISTS, GRADE_TOO_LOW, QUOTA_EXCEEDED, ROOT_NOT_READY.
+    """
     JoinSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.JoinSessionRequest, _session_pb2.JoinSessionResponse]
     """Only for the two participants. With an answer, the responder joins. Without one, returns the
     offer, the answer and, once the session is answered, the caller's pre-shared key.
+
+    Action: `sessions.join`.
+    Idempotency: with an answer: `request_id`; without: read.
+    Consistency: the caller's choice, within `limits.default_max_staleness_ms`; default LINEARIZABLE. With an
+      answer: a committed write.
+    Errors: SESSION_NOT_FOUND, SESSION_STATE, ROOT_NOT_READY.
     """
     ConfirmSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.ConfirmSessionRequest, _session_pb2.ConfirmSessionResponse]
-    """Records a participant's confirmation tag."""
+    """Records a participant's confirmation tag.
+
+    Action: `sessions.join`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: SESSION_NOT_FOUND, SESSION_STATE.
+    """
     CloseSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.CloseSessionRequest, _session_pb2.CloseSessionResponse]
-    """Ends a session. Either participant may call this."""
+    """Ends a session. Either participant may call this.
+
+    Action: `sessions.join`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: SESSION_NOT_FOUND.
+    """
     GetSession: _grpc.UnaryUnaryMultiCallable[_session_pb2.GetSessionRequest, _session_pb2.GetSessionResponse]
-    """Returns the public state, without the pre-shared key."""
+    """Returns the public state, without the pre-shared key.
+
+    Action: `sessions.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: SESSION_NOT_FOUND.
+    """
 
 @_typing.type_check_only
 class SessionServiceAsyncStub(SessionServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     OpenSession: _aio.UnaryUnaryMultiCallable[_session_pb2.OpenSessionRequest, _session_pb2.OpenSessionResponse]  # type: ignore[assignment]
-    """Offers a session. Idempotent by session_id as well as by request_id."""
+    """Offers a session. Idempotent by session_id as well as by request_id.
+
+    Action: `sessions.open`.
+    Idempotency: `request_id`, and `session_id`.
+    Consistency: a committed write.
+    Errors: SESSION_EXISTS, GRADE_TOO_LOW, QUOTA_EXCEEDED, ROOT_NOT_READY.
+    """
     JoinSession: _aio.UnaryUnaryMultiCallable[_session_pb2.JoinSessionRequest, _session_pb2.JoinSessionResponse]  # type: ignore[assignment]
     """Only for the two participants. With an answer, the responder joins. Without one, returns the
     offer, the answer and, once the session is answered, the caller's pre-shared key.
+
+    Action: `sessions.join`.
+    Idempotency: with an answer: `request_id`; without: read.
+    Consistency: the caller's choice, within `limits.default_max_staleness_ms`; default LINEARIZABLE. With an
+      answer: a committed write.
+    Errors: SESSION_NOT_FOUND, SESSION_STATE, ROOT_NOT_READY.
     """
     ConfirmSession: _aio.UnaryUnaryMultiCallable[_session_pb2.ConfirmSessionRequest, _session_pb2.ConfirmSessionResponse]  # type: ignore[assignment]
-    """Records a participant's confirmation tag."""
+    """Records a participant's confirmation tag.
+
+    Action: `sessions.join`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: SESSION_NOT_FOUND, SESSION_STATE.
+    """
     CloseSession: _aio.UnaryUnaryMultiCallable[_session_pb2.CloseSessionRequest, _session_pb2.CloseSessionResponse]  # type: ignore[assignment]
-    """Ends a session. Either participant may call this."""
+    """Ends a session. Either participant may call this.
+
+    Action: `sessions.join`.
+    Idempotency: `request_id`.
+    Consistency: a committed write.
+    Errors: SESSION_NOT_FOUND.
+    """
     GetSession: _aio.UnaryUnaryMultiCallable[_session_pb2.GetSessionRequest, _session_pb2.GetSessionResponse]  # type: ignore[assignment]
-    """Returns the public state, without the pre-shared key."""
+    """Returns the public state, without the pre-shared key.
+
+    Action: `sessions.get`.
+    Idempotency: read.
+    Consistency: the caller's choice; default LINEARIZABLE.
+    Errors: SESSION_NOT_FOUND.
+    """
 
 class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -79,7 +139,13 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _session_pb2.OpenSessionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_session_pb2.OpenSessionResponse, _abc.Awaitable[_session_pb2.OpenSessionResponse]]:
-        """Offers a session. Idempotent by session_id as well as by request_id."""
+        """Offers a session. Idempotent by session_id as well as by request_id.
+
+        Action: `sessions.open`.
+        Idempotency: `request_id`, and `session_id`.
+        Consistency: a committed write.
+        Errors: SESSION_EXISTS, GRADE_TOO_LOW, QUOTA_EXCEEDED, ROOT_NOT_READY.
+        """
 
     @_abc_1.abstractmethod
     def JoinSession(
@@ -89,6 +155,12 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_session_pb2.JoinSessionResponse, _abc.Awaitable[_session_pb2.JoinSessionResponse]]:
         """Only for the two participants. With an answer, the responder joins. Without one, returns the
         offer, the answer and, once the session is answered, the caller's pre-shared key.
+
+        Action: `sessions.join`.
+        Idempotency: with an answer: `request_id`; without: read.
+        Consistency: the caller's choice, within `limits.default_max_staleness_ms`; default LINEARIZABLE. With an
+          answer: a committed write.
+        Errors: SESSION_NOT_FOUND, SESSION_STATE, ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod
@@ -97,7 +169,13 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _session_pb2.ConfirmSessionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_session_pb2.ConfirmSessionResponse, _abc.Awaitable[_session_pb2.ConfirmSessionResponse]]:
-        """Records a participant's confirmation tag."""
+        """Records a participant's confirmation tag.
+
+        Action: `sessions.join`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: SESSION_NOT_FOUND, SESSION_STATE.
+        """
 
     @_abc_1.abstractmethod
     def CloseSession(
@@ -105,7 +183,13 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _session_pb2.CloseSessionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_session_pb2.CloseSessionResponse, _abc.Awaitable[_session_pb2.CloseSessionResponse]]:
-        """Ends a session. Either participant may call this."""
+        """Ends a session. Either participant may call this.
+
+        Action: `sessions.join`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: SESSION_NOT_FOUND.
+        """
 
     @_abc_1.abstractmethod
     def GetSession(
@@ -113,6 +197,12 @@ class SessionServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _session_pb2.GetSessionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_session_pb2.GetSessionResponse, _abc.Awaitable[_session_pb2.GetSessionResponse]]:
-        """Returns the public state, without the pre-shared key."""
+        """Returns the public state, without the pre-shared key.
+
+        Action: `sessions.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: SESSION_NOT_FOUND.
+        """
 
 def add_SessionServiceServicer_to_server(servicer: SessionServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
