@@ -27,7 +27,7 @@ export UV_PYTHON_DOWNLOADS := never
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: help demo up unit test test-all test-tools lint coverage chaos soak fuzz bench-consensus bench-snapshots \
+.PHONY: help demo up unit test test-all test-tools lint docs reference coverage chaos soak fuzz bench-consensus bench-snapshots \
 	bench-api bench-services bench-keys bench-pulses pictures stubs sync-client check-stubs dist packages wireguard toxiproxy h2spec others compiler softhsm tunnels
 
 help: ## show the targets
@@ -51,11 +51,18 @@ test-all: test ## run `test`, then the slow tests: faults, QKD links and tunnels
 
 test-tools: packages wireguard toxiproxy h2spec others ## install tools for some tests: Debian packages (as root) and others
 
-lint: .venv/.synced check-stubs ## run ruff, mypy --strict and the check of import layers
+lint: .venv/.synced check-stubs docs ## run ruff, mypy --strict, and the checks of imports, generated files and links
 	$(RUN) ruff check .
 	$(RUN) ruff format --check .
 	$(RUN) mypy $(SOURCE)
 	$(RUN) lint-imports
+	$(RUN) python -m scripts.reference --check
+
+docs: .venv/.synced ## build the manual as a searchable offline site, site/index.html; fails on a broken link
+	NO_MKDOCS_2_WARNING=1 $(RUN) mkdocs build
+
+reference: .venv/.synced ## generate docs/reference from the code
+	$(RUN) python -m scripts.reference
 
 pictures: .venv/.synced ## draw the pictures in docs/pictures again
 	$(RUN) python scripts/draw_architecture.py

@@ -171,8 +171,8 @@ def test_a_rule_allows_only_what_it_names() -> None:
 
 
 def actions_of_the_api() -> list[str]:
-    text = (Path(__file__).parents[4] / "docs" / "develop/grpc.md").read_text()
-    return sorted(set(re.findall(r"`([a-z]+\.[a-z_]+)`", text)))
+    text = (Path(__file__).parents[4] / "docs" / "reference/actions.md").read_text()
+    return re.findall(r"^\| `([a-z]+\.[a-z_]+)`", text, re.MULTILINE)
 
 
 @settings(max_examples=20)
