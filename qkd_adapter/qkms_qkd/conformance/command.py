@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, get_args
 
@@ -20,13 +20,14 @@ from qkms_qkd.http.tls import TlsFiles, TlsFilesError
 
 TABLES: dict[str, Sequence[Case]] = {"skip": SKIP_CASES, "etsi014": ETSI014_CASES}
 _IDENTITY_FORMS = "dns:NAME, ip:ADDRESS, cn:NAME, a URI, or sha256:FINGERPRINT"
+_Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
-def _pem_option(name: str, content: str, *, required: bool = False) -> Any:
+def _pem_option(name: str, content: str, *, required: bool = False) -> _Decorator:
     return click.option(name, type=DiskPath(), metavar="FILE", required=required, help=f"PEM file of {content}.")
 
 
-def _identity_option(name: str, kme: str) -> Any:
+def _identity_option(name: str, kme: str) -> _Decorator:
     text = f"Name in the certificate of {kme}, if not the host of its URL: {_IDENTITY_FORMS}."
     return click.option(name, type=normal_identity, metavar="NAME", help=text)
 
