@@ -27,6 +27,7 @@ from rich.console import Console
 from documented_commands import (
     CLICK,
     DOCUMENTS,
+    GROUPS,
     ROOT,
     Block,
     elsewhere,
@@ -229,6 +230,19 @@ def started(words: Sequence[str], data: bytes) -> tuple[int, bytes, str]:
     if Path(program).name in CLICK:
         done = CliRunner().invoke(CLICK[Path(program).name], arguments, input=data)
         return done.exit_code, done.stdout_bytes, done.stderr + (repr(done.exception) if done.exception else "")
+    if program in ("qkms-node", "qkms-kme"):
+        out = io.StringIO()
+        with (
+            contextlib.redirect_stdout(out),
+            contextlib.redirect_stderr(out),
+            pytest.MonkeyPatch.context() as patch,
+        ):
+            patch.setattr(sys, "argv", list(words))
+            try:
+                code = GROUPS[program]() or 0
+            except SystemExit as end:
+                code = int(end.code or 0)
+        return code, out.getvalue().encode(), ""
     if program not in OTHERS:
         return 1, b"", f"{program} is in neither OTHERS nor ONLY_PARSED"
     ran = subprocess.run(words, input=data, capture_output=True, timeout=patient(60), check=False)
