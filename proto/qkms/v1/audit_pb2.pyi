@@ -38,13 +38,17 @@ class _AuditChainEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AuditChain
     DESCRIPTOR: _descriptor.EnumDescriptor
     AUDIT_CHAIN_UNSPECIFIED: _AuditChain.ValueType  # 0
     MUTATIONS: _AuditChain.ValueType  # 1
+    """The changes of the ledger; the same on every node."""
     CALLS: _AuditChain.ValueType  # 2
+    """The calls that the responding node handled."""
 
 class AuditChain(_AuditChain, metaclass=_AuditChainEnumTypeWrapper): ...
 
 AUDIT_CHAIN_UNSPECIFIED: AuditChain.ValueType  # 0
 MUTATIONS: AuditChain.ValueType  # 1
+"""The changes of the ledger; the same on every node."""
 CALLS: AuditChain.ValueType  # 2
+"""The calls that the responding node handled."""
 Global___AuditChain: _TypeAlias = AuditChain  # noqa: Y015
 
 @_typing.final
@@ -60,6 +64,7 @@ class AuditDecision(_message.Message):
     """key_id; empty if the decision was not about a key."""
     allowed: _builtins.bool
     rule: _builtins.str
+    """The rule or grant that decided."""
     def __init__(
         self,
         *,
@@ -100,11 +105,13 @@ class AuditRecord(_message.Message):
     TLS_GROUP_FIELD_NUMBER: _builtins.int
     SUBJECT_FIELD_NUMBER: _builtins.int
     number: _builtins.int
+    """Position in the chain, from 1."""
     principal: _builtins.str
     method: _builtins.str
     """`CryptoService/Encrypt` in CALLS, the ledger's command in MUTATIONS."""
     resource: _builtins.str
     code: _builtins.str
+    """OK, or the error code."""
     request_id: _builtins.str
     revision: _builtins.int
     """Only in MUTATIONS."""
@@ -121,6 +128,7 @@ class AuditRecord(_message.Message):
     encrypted: _builtins.int
     """How often the caller has used a leased key since its last report, by its own account."""
     decrypted: _builtins.int
+    """As `encrypted`."""
     listener: _builtins.str
     """The following are only in CALLS, and empty in records and responses of 0.1.0.
     The listener that received the call: rpc, crypto, enrol, vault, xks, kmip, etsi014, skip or metrics.
@@ -138,7 +146,9 @@ class AuditRecord(_message.Message):
         """Only in CALLS."""
 
     @_builtins.property
-    def context_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def context_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names in the encryption context, without their values."""
+
     def __init__(
         self,
         *,
@@ -182,10 +192,13 @@ class AuditFilter(_message.Message):
     START_TIME_FIELD_NUMBER: _builtins.int
     END_TIME_FIELD_NUMBER: _builtins.int
     principal: _builtins.str
-    """Patterns, which may contain `*`; empty matches any value."""
+    """A pattern, which may contain `*`; empty matches any value."""
     method: _builtins.str
+    """A pattern, as `principal`."""
     resource: _builtins.str
+    """A pattern, as `principal`."""
     code: _builtins.str
+    """A pattern, as `principal`."""
     request_id: _builtins.str
     @_builtins.property
     def start_time(self) -> _timestamp_pb2.Timestamp:
@@ -346,8 +359,11 @@ class Anchor(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     key_id: _builtins.str
+    """The AuditKey that signed."""
     length: _builtins.int
+    """As in ChainHead, for the node's chain of calls."""
     head: _builtins.bytes
+    """As in ChainHead, for the node's chain of calls."""
     ed25519_signature: _builtins.bytes
     """64 bytes and 3309 bytes; both sign the same message."""
     mldsa65_signature: _builtins.bytes
@@ -404,11 +420,13 @@ class ChainVerdict(_message.Message):
     chain: Global___AuditChain.ValueType
     intact: _builtins.bool
     records: _builtins.int
-    """Numbers of verified records and anchors."""
+    """Number of verified records."""
     anchors: _builtins.int
+    """Number of verified anchors."""
     broken_record: _builtins.int
-    """The first broken record and what is wrong with it; 0 and empty if the chain is intact."""
+    """The first broken record; 0 if the chain is intact."""
     problem: _builtins.str
+    """What is wrong with `broken_record`."""
     def __init__(
         self,
         *,

@@ -32,6 +32,7 @@ class _MemberRoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MemberRole
     LEARNER: _MemberRole.ValueType  # 1
     """Receives the log and the root and serves requests, but does not vote: a read replica."""
     VOTER: _MemberRole.ValueType  # 2
+    """Counts towards the quorum, and can lead."""
 
 class MemberRole(_MemberRole, metaclass=_MemberRoleEnumTypeWrapper): ...
 
@@ -39,6 +40,7 @@ MEMBER_ROLE_UNSPECIFIED: MemberRole.ValueType  # 0
 LEARNER: MemberRole.ValueType  # 1
 """Receives the log and the root and serves requests, but does not vote: a read replica."""
 VOTER: MemberRole.ValueType  # 2
+"""Counts towards the quorum, and can lead."""
 Global___MemberRole: _TypeAlias = MemberRole  # noqa: Y015
 
 class _Role:
@@ -68,7 +70,9 @@ class _EpochStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EpochState
     DESCRIPTOR: _descriptor.EnumDescriptor
     EPOCH_STATE_UNSPECIFIED: _EpochState.ValueType  # 0
     STAGED: _EpochState.ValueType  # 1
+    """Waits for the confirmation of a quorum."""
     EPOCH_ACTIVE: _EpochState.ValueType  # 2
+    """Wraps new key versions."""
     RETIRED: _EpochState.ValueType  # 3
     """Superseded; kept as long as key versions are wrapped under it."""
     ABORTED: _EpochState.ValueType  # 4
@@ -80,7 +84,9 @@ class EpochState(_EpochState, metaclass=_EpochStateEnumTypeWrapper): ...
 
 EPOCH_STATE_UNSPECIFIED: EpochState.ValueType  # 0
 STAGED: EpochState.ValueType  # 1
+"""Waits for the confirmation of a quorum."""
 EPOCH_ACTIVE: EpochState.ValueType  # 2
+"""Wraps new key versions."""
 RETIRED: EpochState.ValueType  # 3
 """Superseded; kept as long as key versions are wrapped under it."""
 ABORTED: EpochState.ValueType  # 4
@@ -113,8 +119,9 @@ class Member(_message.Message):
     connected: _builtins.bool
     """Whether the responding node has a Raft connection to it (true for itself)."""
     raft_address: _builtins.str
-    """host:port of its Raft listener, and its SAE id at the KMEs."""
+    """host:port of its Raft listener."""
     sae_id: _builtins.str
+    """Its SAE id at the KMEs."""
     role: Global___MemberRole.ValueType
     """Its intended role; unspecified for a member that is being removed."""
     acting_role: Global___MemberRole.ValueType
@@ -194,7 +201,9 @@ class RootEpoch(_message.Message):
     each key was distilled; 1 if a KME does not report it, 0 without QKD keys.
     """
     @_builtins.property
-    def qkd_key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def qkd_key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Ids of the QKD keys mixed into the root."""
+
     @_builtins.property
     def confirmed_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of the nodes that opened their root envelope and checked the commitment."""
@@ -265,9 +274,13 @@ class NodeStatus(_message.Message):
     cluster_id: _builtins.str
     role: Global___Role.ValueType
     term: _builtins.int
+    """Current Raft term."""
     commit_index: _builtins.int
+    """Highest log index known to be committed."""
     applied_index: _builtins.int
+    """Highest log index applied to the ledger."""
     revision: _builtins.int
+    """Revision of the ledger at this node."""
     state_digest: _builtins.bytes
     """SHA-256 of the ledger state at `revision`; equal on all nodes at the same revision."""
     seeding: _builtins.str
@@ -299,10 +312,12 @@ class NodeStatus(_message.Message):
     def start_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
     def certificate_expire_time(self) -> _timestamp_pb2.Timestamp:
-        """When this node's certificate expires, and warnings for its operator."""
+        """When this node's certificate expires."""
 
     @_builtins.property
-    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Problems that the node's operator should look into."""
+
     @_builtins.property
     def seal(self) -> Global___SealStatus: ...
     @_builtins.property
@@ -406,6 +421,7 @@ class EpochUse(_message.Message):
     sae_key_count: _builtins.int
     """Number of SAE keys wrapped under it that have not been collected."""
     qber: _builtins.float
+    """As in RootEpoch."""
     @_builtins.property
     def relays(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """As in RootEpoch."""
@@ -592,7 +608,7 @@ class UnsealResponse(_message.Message):
     SEAL_FIELD_NUMBER: _builtins.int
     CHANGED_FIELD_NUMBER: _builtins.int
     changed: _builtins.bool
-    """False if the node was open already."""
+    """False if the node was unsealed already."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property
@@ -648,8 +664,9 @@ class RecoveryKey(_message.Message):
     set_id: _builtins.str
     """Identifies the set of shares that opens the key; 8 bytes in hexadecimal."""
     threshold: _builtins.int
-    """Number of shares required to open it, and number of shares created."""
+    """Number of shares required to open it."""
     share_count: _builtins.int
+    """Number of shares created."""
     @_builtins.property
     def public_key(self) -> Global___HybridPublicKey: ...
     @_builtins.property
@@ -1138,8 +1155,9 @@ class AddMemberRequest(_message.Message):
     request_id: _builtins.str
     node_id: _builtins.str
     raft_address: _builtins.str
-    """host:port of its Raft listener (for peers) and of its gRPC listener (for clients)."""
+    """host:port of its Raft listener, for peers."""
     rpc_address: _builtins.str
+    """host:port of its gRPC listener, for clients."""
     sae_id: _builtins.str
     """Its SAE id at the KMEs; the default is its node id."""
     token_hash: _builtins.bytes

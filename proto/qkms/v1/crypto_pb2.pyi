@@ -335,6 +335,7 @@ class StreamResponse(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     ANSWER_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    """The id of the request."""
     @_builtins.property
     def answer(self) -> Global___CryptoAnswer: ...
     def __init__(
@@ -385,6 +386,7 @@ class EncryptRequest(_message.Message):
     plaintext: _builtins.bytes
     """RSA-OAEP takes at most 318 bytes (3072 bits) or 446 bytes (4096 bits)."""
     additional_authenticated_data: _builtins.bytes
+    """Authenticated, but not encrypted; the same bytes are required to decrypt."""
     @_builtins.property
     def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Bound to the ciphertext; the same pairs are required to decrypt. Not secret.
@@ -420,6 +422,7 @@ class EncryptResponse(_message.Message):
     GRADE_FIELD_NUMBER: _builtins.int
     ciphertext: _builtins.bytes
     version: _builtins.int
+    """The key version that was used."""
     grade: _common_pb2.Grade.ValueType
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
@@ -470,14 +473,18 @@ class DecryptRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     ciphertext: _builtins.bytes
     additional_authenticated_data: _builtins.bytes
+    """The same as for the encryption."""
     version: _builtins.int
     """RSA-OAEP: required; the version whose public key was used to encrypt.
     AES_256_GCM: 0, or the version that the ciphertext must use.
     """
     @_builtins.property
-    def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The same as for the encryption."""
+
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -507,6 +514,7 @@ class DecryptResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     plaintext: _builtins.bytes
     version: _builtins.int
+    """The key version that was used."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     def __init__(
@@ -554,10 +562,14 @@ class RewrapRequest(_message.Message):
     ADDITIONAL_AUTHENTICATED_DATA_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     ciphertext: _builtins.bytes
     additional_authenticated_data: _builtins.bytes
+    """The same as for the encryption."""
     @_builtins.property
-    def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The same as for the encryption."""
+
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -640,10 +652,13 @@ class GenerateDataKeyRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     WITHOUT_PLAINTEXT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     without_plaintext: _builtins.bool
     """Omit the plaintext from the response."""
     @_builtins.property
-    def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """As in EncryptRequest."""
+
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -672,8 +687,11 @@ class GenerateDataKeyResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     GRADE_FIELD_NUMBER: _builtins.int
     plaintext: _builtins.bytes
+    """The data key in clear; empty with `without_plaintext`."""
     ciphertext: _builtins.bytes
+    """The encrypted data key, for Decrypt."""
     version: _builtins.int
+    """The key version that was used."""
     grade: _common_pb2.Grade.ValueType
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
@@ -724,6 +742,7 @@ class DeriveKeyRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     LENGTH_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     version: _builtins.int
     """0 means the primary version; the response says which one was used."""
     length: _builtins.int
@@ -761,6 +780,7 @@ class DeriveKeyResponse(_message.Message):
     GRADE_FIELD_NUMBER: _builtins.int
     derived_key: _builtins.bytes
     version: _builtins.int
+    """The key version that was used."""
     grade: _common_pb2.Grade.ValueType
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
@@ -820,12 +840,15 @@ class LeaseKeyRequest(_message.Message):
     encrypted: _builtins.int
     """Number of uses since the caller's last report, for the audit log."""
     decrypted: _builtins.int
+    """As `encrypted`."""
     check_value: _builtins.bytes
     """With `held`: the check value that came with the key. LEASE_REFUSED if the version now has different material,
     as after a restore. Without it, a cluster that was restored from a backup renews with a lifetime of 0.
     """
     @_builtins.property
-    def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The encryption context that the leased key is for."""
+
     def __init__(
         self,
         *,
@@ -859,6 +882,7 @@ class LeaseKeyResponse(_message.Message):
     key: _builtins.bytes
     """32 bytes; empty if the caller has it already."""
     version: _builtins.int
+    """The key version that was used."""
     primary_version: _builtins.int
     """Encrypt with this version; if it differs from `version`, use the leased key only to decrypt. 0 if the
     leased version must not encrypt, because it is compromised or the context lacks a required pair.
@@ -902,6 +926,7 @@ class MacRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     data: _builtins.bytes
     version: _builtins.int
     """As in SignRequest."""
@@ -934,6 +959,7 @@ class MacResponse(_message.Message):
     mac: _builtins.bytes
     """32 bytes (HMAC_SHA256) or 64 bytes (HMAC_SHA512)."""
     version: _builtins.int
+    """The key version that was used."""
     grade: _common_pb2.Grade.ValueType
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
@@ -963,6 +989,7 @@ class VerifyMacRequest(_message.Message):
     MAC_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     version: _builtins.int
     """Required; the version from the response of Mac."""
     data: _builtins.bytes
@@ -995,6 +1022,7 @@ class VerifyMacResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     valid: _builtins.bool
     version: _builtins.int
+    """The key version that was used."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     def __init__(
@@ -1024,6 +1052,7 @@ class SignRequest(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     message: _builtins.bytes
     digest: _builtins.bytes
     """A hash computed by the caller, for messages of any length: SHA-256 of the message
@@ -1105,12 +1134,16 @@ class VerifyRequest(_message.Message):
     SIGNATURE_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     version: _builtins.int
     """Required; the version from the response of Sign."""
     message: _builtins.bytes
     digest: _builtins.bytes
+    """As in SignRequest."""
     context: _builtins.bytes
+    """As in SignRequest."""
     encoding: Global___SignatureEncoding.ValueType
+    """As in SignRequest."""
     signature: _builtins.bytes
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
@@ -1146,6 +1179,7 @@ class VerifyResponse(_message.Message):
     valid: _builtins.bool
     """Also false if the signature is malformed."""
     version: _builtins.int
+    """The key version that was used."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     def __init__(
@@ -1171,6 +1205,7 @@ class GetPublicKeyRequest(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     version: _builtins.int
     """0 means the primary version; the response says which one it is."""
     @_builtins.property
@@ -1204,6 +1239,7 @@ class GetPublicKeyResponse(_message.Message):
     format: Global___PublicKeyFormat.ValueType
     algorithm: _key_pb2.KeyAlgorithm.ValueType
     version: _builtins.int
+    """The key version that was used."""
     grade: _common_pb2.Grade.ValueType
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
@@ -1232,6 +1268,7 @@ class EncapsulateRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -1266,6 +1303,7 @@ class EncapsulateResponse(_message.Message):
     and both ciphertexts; see docs/internals/decisions/cryptographic-formats.md.
     """
     version: _builtins.int
+    """The key version that was used."""
     grade: _common_pb2.Grade.ValueType
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
@@ -1295,6 +1333,7 @@ class DecapsulateRequest(_message.Message):
     CIPHERTEXT_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     version: _builtins.int
     """Required; the version from the response of Encapsulate or GetPublicKey."""
     ciphertext: _builtins.bytes
@@ -1325,6 +1364,7 @@ class DecapsulateResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     shared_secret: _builtins.bytes
     version: _builtins.int
+    """The key version that was used."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     def __init__(

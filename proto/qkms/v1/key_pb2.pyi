@@ -220,15 +220,17 @@ class _KeyEventTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KeyEvent
     MEMBER_CHANGED: _KeyEventType.ValueType  # 20
     """A member was added, promoted or removed (`name` is members/{node_id})."""
     LINK_ALARM_RAISED: _KeyEventType.ValueType  # 30
-    """An alarm of a QKD link that affects the protection of keys was raised or changed its severity, or
-    was cleared (`name` is links/{node_id}/{peer_node_id}/alarms/{kind}).
+    """An alarm of a QKD link that affects the protection of keys was raised or changed its severity
+    (`name` is links/{node_id}/{peer_node_id}/alarms/{kind}).
     """
     LINK_ALARM_CLEARED: _KeyEventType.ValueType  # 31
+    """Such an alarm was cleared."""
     QKD_FELL_BACK: _KeyEventType.ValueType  # 32
     """The root epoch activated at this revision has no QKD, although it is preferred or the previous epoch
-    had it; or the root epoch has QKD again.
+    had it.
     """
     QKD_RESUMED: _KeyEventType.ValueType  # 33
+    """The root epoch has QKD again."""
     ROOT_REFUSED: _KeyEventType.ValueType  # 34
     """No new root epoch could replace this one for lack of QKD keys, so it stays active (rootEpochs/0 if
     there is none). Sent once per request, and once each time the cluster itself needs a new epoch.
@@ -254,15 +256,17 @@ KEY_DELETED: KeyEventType.ValueType  # 6
 MEMBER_CHANGED: KeyEventType.ValueType  # 20
 """A member was added, promoted or removed (`name` is members/{node_id})."""
 LINK_ALARM_RAISED: KeyEventType.ValueType  # 30
-"""An alarm of a QKD link that affects the protection of keys was raised or changed its severity, or
-was cleared (`name` is links/{node_id}/{peer_node_id}/alarms/{kind}).
+"""An alarm of a QKD link that affects the protection of keys was raised or changed its severity
+(`name` is links/{node_id}/{peer_node_id}/alarms/{kind}).
 """
 LINK_ALARM_CLEARED: KeyEventType.ValueType  # 31
+"""Such an alarm was cleared."""
 QKD_FELL_BACK: KeyEventType.ValueType  # 32
 """The root epoch activated at this revision has no QKD, although it is preferred or the previous epoch
-had it; or the root epoch has QKD again.
+had it.
 """
 QKD_RESUMED: KeyEventType.ValueType  # 33
+"""The root epoch has QKD again."""
 ROOT_REFUSED: KeyEventType.ValueType  # 34
 """No new root epoch could replace this one for lack of QKD keys, so it stays active (rootEpochs/0 if
 there is none). Sent once per request, and once each time the cluster itself needs a new epoch.
@@ -326,6 +330,7 @@ class Key(_message.Message):
     """keys/{key_id}"""
     algorithm: Global___KeyAlgorithm.ValueType
     primary_version: _builtins.int
+    """The version that encrypts and signs; 0 if there is none yet."""
     version_count: _builtins.int
     """Number of versions created so far; the newest version has this number."""
     required_grade: _common_pb2.Grade.ValueType
@@ -362,7 +367,9 @@ class Key(_message.Message):
         """The maximum staleness of a node that encrypts or decrypts with this key."""
 
     @_builtins.property
-    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Names and values of the caller's choice, by which ListKeys can filter."""
+
     @_builtins.property
     def rotation_period(self) -> _duration_pb2.Duration:
         """Absent if the key is not rotated automatically."""
@@ -625,32 +632,43 @@ class CreateKeyRequest(_message.Message):
     ALLOW_LEASES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     key_id: _builtins.str
+    """The key's name without `keys/`."""
     algorithm: Global___KeyAlgorithm.ValueType
     required_grade: _common_pb2.Grade.ValueType
+    """As in Key."""
     exportable: _builtins.bool
+    """As in Key."""
     deletion_protection: _builtins.bool
+    """As in Key."""
     allow_compromised_decrypt: _builtins.bool
+    """As in Key."""
     skip_initial_version: _builtins.bool
     """Create the key without a version; stage or import the first one, and activate it
     with expected_primary_version 0.
     """
     prefer_qkd: _builtins.bool
+    """As in Key."""
     refuse_relays: _builtins.bool
+    """As in Key."""
     max_qber: _builtins.float
+    """As in Key."""
     allow_leases: _builtins.bool
+    """As in Key."""
     @_builtins.property
     def max_staleness(self) -> _duration_pb2.Duration:
         """0 means that every use requires a quorum. Absent for the cluster's default."""
 
     @_builtins.property
-    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """As in Key."""
+
     @_builtins.property
     def rotation_period(self) -> _duration_pb2.Duration:
         """1 second to 10 years."""
 
     @_builtins.property
     def required_context(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Nodes of 0.1.0-preview ignore this field, so compare the key in the response."""
+        """As in Key. Nodes of 0.1.0-preview ignore this field, so compare the key in the response."""
 
     def __init__(
         self,
@@ -714,6 +732,7 @@ class GetKeyRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """keys/{key_id}"""
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -939,6 +958,7 @@ class RotateKeyRequest(_message.Message):
     EXPECTED_PRIMARY_VERSION_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """keys/{key_id}"""
     expected_primary_version: _builtins.int
     """The current primary version, as known to the caller. If it differs, returns ABORTED /
     VERSION_CONFLICT with metadata {expected, actual}, and changes nothing.
@@ -1047,6 +1067,7 @@ class EnableVersionRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """keys/{key_id}/versions/{n}"""
     def __init__(
         self,
         *,
@@ -1097,6 +1118,7 @@ class DestroyVersionRequest(_message.Message):
     GRACE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """keys/{key_id}/versions/{n}"""
     @_builtins.property
     def grace(self) -> _duration_pb2.Duration:
         """Absent for the cluster's default (24 hours). With 0, the version is destroyed at once and cannot be restored."""
@@ -1151,6 +1173,7 @@ class RestoreVersionRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """keys/{key_id}/versions/{n}"""
     def __init__(
         self,
         *,
@@ -1261,6 +1284,7 @@ class DisableKeyRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """keys/{key_id}"""
     def __init__(
         self,
         *,
@@ -1310,6 +1334,7 @@ class EnableKeyRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """keys/{key_id}"""
     def __init__(
         self,
         *,
@@ -1360,6 +1385,7 @@ class DeleteKeyRequest(_message.Message):
     ETAG_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """keys/{key_id}"""
     etag: _builtins.str
     """Empty to delete the key regardless of later changes."""
     def __init__(
@@ -1958,6 +1984,7 @@ class WatchKeysResponse(_message.Message):
     EVENTS_FIELD_NUMBER: _builtins.int
     RESUME_TOKEN_FIELD_NUMBER: _builtins.int
     resume_token: _builtins.str
+    """Send it in a new request to continue after these events."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property

@@ -248,11 +248,15 @@ class Tenant(_message.Message):
     max_keys: _builtins.int
     """Quotas; 0 means no limit. Versions count until they are destroyed, sessions while they are open."""
     max_versions: _builtins.int
+    """A quota, as `max_keys`."""
     max_sessions: _builtins.int
+    """A quota, as `max_keys`."""
     keys: _builtins.int
     """Current usage, at the revision of the response; only in GetTenant and ListTenants."""
     versions: _builtins.int
+    """Current usage, as `keys`."""
     sessions: _builtins.int
+    """Current usage, as `keys`."""
     etag: _builtins.str
     revision: _builtins.int
     @_builtins.property
@@ -304,7 +308,9 @@ class Grant(_message.Message):
     name: _builtins.str
     """grants/{grant_id}, a UUID"""
     grantor: _builtins.str
+    """The principal that delegates."""
     grantee: _builtins.str
+    """The principal that receives the permissions."""
     revision: _builtins.int
     @_builtins.property
     def actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -315,7 +321,9 @@ class Grant(_message.Message):
         """keys/{key_id}, without wildcards."""
 
     @_builtins.property
-    def context_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def context_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in Rule."""
+
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -357,6 +365,7 @@ class AccessToken(_message.Message):
     name: _builtins.str
     """tokens/{token_id}; the id is the first half of the token's SHA-256, in hexadecimal."""
     principal: _builtins.str
+    """The principal that the token stands for."""
     issuer: _builtins.str
     """Who created it."""
     revision: _builtins.int
@@ -409,6 +418,7 @@ class CreatePolicyRequest(_message.Message):
     RULES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     policy_id: _builtins.str
+    """The policy's name without `policies/`."""
     description: _builtins.str
     @_builtins.property
     def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Rule]:
@@ -468,6 +478,7 @@ class UpdatePolicyRequest(_message.Message):
     RULES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """policies/{policy_id}"""
     etag: _builtins.str
     description: _builtins.str
     @_builtins.property
@@ -525,6 +536,7 @@ class DeletePolicyRequest(_message.Message):
     ETAG_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """policies/{policy_id}"""
     etag: _builtins.str
     def __init__(
         self,
@@ -571,6 +583,7 @@ class GetPolicyRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """policies/{policy_id}"""
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -676,11 +689,16 @@ class CreateRoleRequest(_message.Message):
     POLICIES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     role_id: _builtins.str
+    """The role's name without `roles/`."""
     description: _builtins.str
     @_builtins.property
-    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in AccessRole."""
+
     @_builtins.property
-    def policies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def policies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in AccessRole."""
+
     def __init__(
         self,
         *,
@@ -737,12 +755,17 @@ class UpdateRoleRequest(_message.Message):
     POLICIES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """roles/{role_id}"""
     etag: _builtins.str
     description: _builtins.str
     @_builtins.property
-    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in AccessRole."""
+
     @_builtins.property
-    def policies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def policies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in AccessRole."""
+
     def __init__(
         self,
         *,
@@ -797,6 +820,7 @@ class DeleteRoleRequest(_message.Message):
     ETAG_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """roles/{role_id}"""
     etag: _builtins.str
     def __init__(
         self,
@@ -843,6 +867,7 @@ class GetRoleRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """roles/{role_id}"""
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -949,12 +974,18 @@ class CreateTenantRequest(_message.Message):
     MAX_SESSIONS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     tenant_id: _builtins.str
+    """The tenant's name without `tenants/`."""
     description: _builtins.str
     max_keys: _builtins.int
+    """As in Tenant."""
     max_versions: _builtins.int
+    """As in Tenant."""
     max_sessions: _builtins.int
+    """As in Tenant."""
     @_builtins.property
-    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in Tenant."""
+
     def __init__(
         self,
         *,
@@ -1015,13 +1046,19 @@ class UpdateTenantRequest(_message.Message):
     MAX_SESSIONS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """tenants/{tenant_id}"""
     etag: _builtins.str
     description: _builtins.str
     max_keys: _builtins.int
+    """As in Tenant."""
     max_versions: _builtins.int
+    """As in Tenant."""
     max_sessions: _builtins.int
+    """As in Tenant."""
     @_builtins.property
-    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in Tenant."""
+
     def __init__(
         self,
         *,
@@ -1078,6 +1115,7 @@ class DeleteTenantRequest(_message.Message):
     ETAG_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """tenants/{tenant_id}"""
     etag: _builtins.str
     def __init__(
         self,
@@ -1124,6 +1162,7 @@ class GetTenantRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """tenants/{tenant_id}"""
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -1232,6 +1271,7 @@ class CreateGrantRequest(_message.Message):
     grant_id: _builtins.str
     """A UUID chosen by the caller."""
     grantee: _builtins.str
+    """The principal that receives the permissions."""
     @_builtins.property
     def actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 32 actions of keys.* and crypto.*, without wildcards."""
@@ -1241,7 +1281,9 @@ class CreateGrantRequest(_message.Message):
         """1 to 32 names keys/{key_id}."""
 
     @_builtins.property
-    def context_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def context_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in Rule."""
+
     @_builtins.property
     def ttl(self) -> _duration_pb2.Duration:
         """Required; 1 second to 30 days."""
@@ -1300,6 +1342,7 @@ class RevokeGrantRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """grants/{grant_id}"""
     def __init__(
         self,
         *,
@@ -1403,6 +1446,7 @@ class CreateTokenRequest(_message.Message):
     token_hash: _builtins.bytes
     """SHA-256 of the token: at least 32 random bytes, as text."""
     principal: _builtins.str
+    """The principal that the token stands for."""
     @_builtins.property
     def ttl(self) -> _duration_pb2.Duration:
         """Required; 1 second to 30 days."""
@@ -1466,6 +1510,7 @@ class RenewTokenRequest(_message.Message):
     TTL_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """tokens/{token_id}"""
     @_builtins.property
     def ttl(self) -> _duration_pb2.Duration:
         """Counted from now; 1 second to 30 days. Capped at the token's own ttl, which is also the default, and at
@@ -1522,6 +1567,7 @@ class RevokeTokenRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """tokens/{token_id}"""
     def __init__(
         self,
         *,
@@ -1698,6 +1744,7 @@ class ExplainPolicyResponse(_message.Message):
     rule: _builtins.str
     """The rule that decided; empty if no rule matches, so the call is denied."""
     reason: _builtins.str
+    """The decision, as text."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property

@@ -128,18 +128,24 @@ class Link(_message.Message):
     KMES_FIELD_NUMBER: _builtins.int
     PREFETCHED_KEY_COUNT_FIELD_NUMBER: _builtins.int
     peer_node_id: _builtins.str
-    """The peer node and the two ETSI GS QKD 014 ids of the link."""
+    """The node at the other end."""
     local_sae_id: _builtins.str
+    """This node's SAE id."""
     peer_sae_id: _builtins.str
+    """The peer's SAE id."""
     source_kme_id: _builtins.str
+    """The KME at this node."""
     target_kme_id: _builtins.str
+    """The KME at the peer."""
     state: Global___LinkState.ValueType
     qber: _builtins.float
     """Quantum bit error rate, 0 to 1."""
     skr: _builtins.float
     """Secret key rate in bit/s."""
     stored_key_count: _builtins.int
+    """Keys in the link's store."""
     max_key_count: _builtins.int
+    """Capacity of the store, in keys."""
     key_size: _builtins.int
     """Key length in bits."""
     error: _builtins.str
@@ -156,7 +162,9 @@ class Link(_message.Message):
     prefetched_key_count: _builtins.int
     """Keys that the node has prefetched."""
     @_builtins.property
-    def observe_time(self) -> _timestamp_pb2.Timestamp: ...
+    def observe_time(self) -> _timestamp_pb2.Timestamp:
+        """When the link was last sampled."""
+
     @_builtins.property
     def expected_exhaustion_time(self) -> _timestamp_pb2.Timestamp:
         """When the store will be empty if it keeps shrinking at this rate; absent while it does not shrink."""
@@ -255,8 +263,11 @@ class LinkKme(_message.Message):
     error: _builtins.str
     """Why keys cannot be drawn from it now."""
     qber: _builtins.float
+    """As in Link."""
     stored_key_count: _builtins.int
+    """Keys in the link's store."""
     prefetched_key_count: _builtins.int
+    """As in Link."""
     def __init__(
         self,
         *,
@@ -340,9 +351,13 @@ class LinkSample(_message.Message):
     error_code: _builtins.str
     """The stable code of the error if the KME returned no status."""
     qber: _builtins.float
+    """As in Link."""
     skr: _builtins.float
+    """As in Link."""
     stored_key_count: _builtins.int
+    """Keys in the link's store."""
     max_key_count: _builtins.int
+    """Capacity of the store, in keys."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp: ...
     def __init__(

@@ -42,8 +42,11 @@ class _SessionStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SessionS
     DESCRIPTOR: _descriptor.EnumDescriptor
     SESSION_STATE_UNSPECIFIED: _SessionState.ValueType  # 0
     OFFERED: _SessionState.ValueType  # 1
+    """The initiator has opened the session."""
     ANSWERED: _SessionState.ValueType  # 2
+    """The responder has joined."""
     CONFIRMED: _SessionState.ValueType  # 3
+    """Both have confirmed."""
     CLOSED: _SessionState.ValueType  # 4
     EXPIRED: _SessionState.ValueType  # 5
 
@@ -51,8 +54,11 @@ class SessionState(_SessionState, metaclass=_SessionStateEnumTypeWrapper): ...
 
 SESSION_STATE_UNSPECIFIED: SessionState.ValueType  # 0
 OFFERED: SessionState.ValueType  # 1
+"""The initiator has opened the session."""
 ANSWERED: SessionState.ValueType  # 2
+"""The responder has joined."""
 CONFIRMED: SessionState.ValueType  # 3
+"""Both have confirmed."""
 CLOSED: SessionState.ValueType  # 4
 EXPIRED: SessionState.ValueType  # 5
 Global___SessionState: _TypeAlias = SessionState  # noqa: Y015
@@ -112,7 +118,9 @@ class SessionAnswer(_message.Message):
     mlkem_ciphertext: _builtins.bytes
     """FIPS 203 ciphertext, 1088 bytes."""
     x25519_public_key: _builtins.bytes
+    """As in SessionOffer."""
     nonce: _builtins.bytes
+    """As in SessionOffer."""
     def __init__(
         self,
         *,
@@ -151,13 +159,15 @@ class Session(_message.Message):
     state: Global___SessionState.ValueType
     suite: Global___SessionSuite.ValueType
     initiator: _builtins.str
-    """Principals, as named in their certificates."""
+    """The principal that opened the session."""
     responder: _builtins.str
+    """The principal that may join."""
     grade: _common_pb2.Grade.ValueType
     root_epoch: _builtins.int
     initiator_tag: _builtins.bytes
-    """The tag that each has confirmed with, if any: see ConfirmSessionRequest."""
+    """The tag that the initiator has confirmed with, if any: see ConfirmSessionRequest."""
     responder_tag: _builtins.bytes
+    """As `initiator_tag`."""
     @_builtins.property
     def qkd_key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of the QKD keys of the root epoch, sorted; bound into the transcript."""
@@ -213,6 +223,7 @@ class OpenSessionRequest(_message.Message):
     reserved for one initiator and refused to others.
     """
     responder: _builtins.str
+    """The principal that may join."""
     suite: Global___SessionSuite.ValueType
     required_grade: _common_pb2.Grade.ValueType
     """The request is refused if the active root epoch has a lower grade."""
@@ -279,6 +290,7 @@ class JoinSessionRequest(_message.Message):
     request_id: _builtins.str
     """Required with an answer."""
     name: _builtins.str
+    """sessions/{session_id}"""
     @_builtins.property
     def answer(self) -> Global___SessionAnswer: ...
     @_builtins.property
@@ -339,9 +351,10 @@ class ConfirmSessionRequest(_message.Message):
     TAG_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """sessions/{session_id}"""
     tag: _builtins.bytes
     """An HMAC-SHA-256 tag of 32 bytes. If the peer's nonce announces that it supports
-    proofs, a proof follows; both have at most 16384 bytes together. Nodes of release
+    proofs, a proof follows; both have at most 16384 bytes together. Nodes of
     0.1.0-preview accept only the tag.
     """
     def __init__(
@@ -394,6 +407,7 @@ class CloseSessionRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
+    """sessions/{session_id}"""
     def __init__(
         self,
         *,
@@ -442,6 +456,7 @@ class GetSessionRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """sessions/{session_id}"""
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
