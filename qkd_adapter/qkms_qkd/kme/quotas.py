@@ -9,10 +9,12 @@ Pair = frozenset[str]
 
 
 class QuotaSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[[quotas]]: how many stored keys (`keys.size_bits` each) two SAEs may get from any one link per minute."""
+    """[[quotas]]: a rate limit for one pair of SAEs."""
 
     saes: tuple[str, str]
+    """IDs of the two SAEs, in either role."""
     keys_per_minute: int
+    """Maximum number of stored keys (`keys.size_bits` each) that the pair gets from any one link per minute."""
 
 
 def quota_problems(quotas: Sequence[QuotaSection]) -> Iterator[tuple[str, str]]:

@@ -26,16 +26,22 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}\Z")
 
 
 class KmeSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[kme]: identity, the two listeners (host:port), data directory, who may inject faults."""
+    """[kme]: identity, listeners and key store of this KME."""
 
     id: str
+    """KME ID: 1 to 128 letters, digits and `._:@/-`, with a letter or digit first."""
     listen: str
+    """Address (host:port) of the listener for SAEs: ETSI GS QKD 014 and the admin API."""
     link_listen: str
+    """Address (host:port) of the listener for peer KMEs."""
     data_dir: str
+    """Folder of the key store and its wrapping key; created if missing. Relative to this file."""
     sae_identity: SaeIdentity = "cn"
+    """Field of a client certificate that holds the SAE ID."""
     admins: list[str] = []
+    """Principals (URI SAN, else CN) that may use the admin API to read link states and inject faults."""
     trust_domain: str = DEFAULT_TRUST_DOMAIN
-    """Of the peers' certificates. Empty means that of this KME's own certificate."""
+    """SPIFFE trust domain of the peer KMEs' certificates. If empty, that of this KME's own certificate."""
 
     def folder(self) -> Path:
         """`data_dir` as a path."""
@@ -43,11 +49,15 @@ class KmeSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 
 class TlsSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[tls]: PEM paths. One certificate serves both listeners and the connections to other KMEs."""
+    """[tls]: PEM files, relative to this file. One certificate serves all listeners and the connections to peer
+    KMEs."""
 
     ca: str
+    """CA certificates that SAEs, administrators and peer KMEs must chain to."""
     certificate: str
+    """Certificate of the KME, with its chain. Peers expect the URI SAN `spiffe://TRUST_DOMAIN/kme/ID`."""
     private_key: str
+    """Private key of the certificate."""
 
     def files(self) -> TlsFiles:
         """The paths as TlsFiles."""
@@ -55,50 +65,65 @@ class TlsSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 
 class KeysSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[keys]: sizes in bits. `max_stored` is per link; uncollected keys are deleted after `max_uncollected_s`."""
+    """[keys]: key sizes and limits of the key store."""
 
     size_bits: int = 256
+    """Size of stored keys and default size of delivered keys: a multiple of 8, the same at both ends of a link."""
     min_size_bits: int = 64
+    """Minimum key size that an SAE may request: a multiple of 8."""
     max_size_bits: int = 1024
+    """Maximum key size that an SAE may request: a multiple of 8, at most 65536."""
     max_stored: int = 1000
+    """Maximum number of stored keys per link, from 1 to 100000."""
     max_per_request: int = 128
+    """Maximum number of keys per request, from 1 to 1024."""
     max_qber: float = MAX_QBER
+    """Blocks with a higher QBER are discarded. A fraction, at most 0.11."""
     max_uncollected_s: float = 86_400.0
+    """Seconds after which a drawn key is deleted if its slave SAE has not collected it."""
 
 
 class SkipSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[skip]: the listener (host:port) for SAEs that use SKIP; without this section there is no SKIP."""
+    """[skip]: the SKIP listener."""
 
     listen: str
+    """Address (host:port) of the listener for SAEs that use SKIP."""
 
 
 class SaeSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """[[saes]]: an SAE of the network and the KME that serves it."""
 
     id: str
+    """SAE ID, as it appears in the certificate field that `kme.sae_identity` selects."""
     kme: str
+    """ID of the KME that serves this SAE."""
 
 
 LinkModel = Literal["rates", "pulses", "given"]
 
 
 class LinkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[[links]]: a quantum link of this KME. The KME with the smaller id runs its model.
-
-    `model`: keys by closed-form rates, distilled from simulated pulses (`pulse_production`), or at the rate and
-    QBER that `secret_bps` and `qber` give. `peer_identity` is the URI SAN of the peer's certificate, by default
-    spiffe://<kme.trust_domain>/kme/<peer>.
-    """
+    """[[links]]: a QKD link to a peer KME. The KME with the smaller ID runs the model of the link."""
 
     peer: str
+    """ID of the KME at the other end."""
     peer_address: str
+    """Address (host:port) of the peer's `link_listen`."""
     length_km: float
+    """Length of the fibre, which determines the loss."""
     pulse_rate_hz: float
+    """Pulses that the source sends per second."""
     block_s: float = 0.2
+    """Duration of one block of key distillation, from 0.01 to 60 seconds."""
     model: LinkModel = "rates"
+    """`rates`: random keys at the closed-form decoy-state rate. `pulses`: keys distilled from simulated pulses,
+    which needs long blocks. `given`: random keys at the rate `secret_bps`."""
     secret_bps: float = 0.0
+    """Secret key rate without faults, in bits per second. Only for the model `given`."""
     qber: float = 0.0
+    """QBER without faults, as a fraction below 0.11. Only for the model `given`."""
     peer_identity: str = ""
+    """URI SAN of the peer's certificate. If empty, `spiffe://TRUST_DOMAIN/kme/PEER`."""
 
     def identity(self, trust_domain: str) -> str:
         """The URI SAN that the peer's certificate must carry."""
@@ -106,16 +131,24 @@ class LinkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The whole file."""
+    """The configuration file of one KME (`qkms-kme serve --config`)."""
 
     kme: KmeSection
+    """Identity, listeners and key store."""
     tls: TlsSection
+    """Certificates."""
     keys: KeysSection = KeysSection()
+    """Key sizes and limits of the key store."""
     skip: SkipSection | None = None
+    """The SKIP listener. Without this section the KME does not serve SKIP."""
     saes: list[SaeSection] = []
+    """Every SAE of the network, including those of other KMEs."""
     links: list[LinkSection] = []
+    """The QKD links of this KME."""
     network: NetworkSection | None = None
+    """Trusted relaying. Without this section, keys come only from this KME's own links."""
     quotas: list[QuotaSection] = []
+    """Rate limits for pairs of SAEs. Pairs that compete for a link also share its keys equally."""
 
     def kme_of(self, sae: str) -> str | None:
         """The KME that serves this SAE; None for an SAE unknown to the network."""

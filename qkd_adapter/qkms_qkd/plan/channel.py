@@ -10,14 +10,14 @@ LIGHT_KM_PER_S = 2.0e5
 
 
 class Beam(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[devices.NAME.beam]: telescopes, for links through air or from a satellite."""
+    """[devices.NAME.beam]: telescopes, for free-space and satellite links."""
 
     divergence_urad: float = 10.0
     """Full angle at which the beam spreads."""
     aperture_m: float = 1.0
     """Diameter of the receiving telescope."""
     other_db: float = 6.0
-    """Air, turbulence and pointing."""
+    """Loss by atmosphere, turbulence and pointing."""
 
     def loss_db(self, km: float) -> float:
         """Loss over this distance: the telescope catches its share of the beam's area."""

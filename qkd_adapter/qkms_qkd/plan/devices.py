@@ -28,7 +28,7 @@ class Performance:
 
 class _Device(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, tag_field="kind"):
     fibre_db_per_km: float = FIBRE_DB_PER_KM
-    """Loss of fibres whose loss is not given."""
+    """Attenuation of the fibre, for links without a measured loss."""
 
     def loss_db(self, km: float) -> float:
         """Loss over this distance."""
@@ -43,12 +43,17 @@ class Bb84(_Device, frozen=True, kw_only=True, tag="bb84"):
     """Decoy-state BB84 between two sites, over fibre or with telescopes."""
 
     pulse_rate_hz: float = 1.0e9
+    """Pulses that a source sends per second."""
     detector_efficiency: float = 0.2
+    """Probability that a photon at the receiver is detected."""
     dark_counts: float = 1.0e-6
-    """Per pulse and detector."""
+    """Probability of a dark count per pulse and detector."""
     misalignment: float = 0.01
+    """Probability that a detected photon gives the wrong bit."""
     reconciliation: float = 1.16
+    """Bits that error correction discloses, as a multiple of the Shannon limit."""
     beam: Beam | None = None
+    """Telescopes, for a free-space or satellite link. Without them the link is a fibre."""
 
     def loss_db(self, km: float) -> float:
         """Loss over this distance."""
@@ -68,15 +73,20 @@ class Bb84(_Device, frozen=True, kw_only=True, tag="bb84"):
 
 
 class Mdi(_Device, frozen=True, kw_only=True, tag="mdi"):
-    """Both sites send to a station halfway that measures. It need not be trusted."""
+    """Measurement-device-independent QKD: both sites send to an untrusted measuring station halfway."""
 
     pulse_rate_hz: float = 1.0e9
+    """Pulses that a source sends per second."""
     detector_efficiency: float = 0.6
+    """Probability that a photon at the receiver is detected."""
     dark_counts: float = 1.0e-7
+    """Probability of a dark count per pulse and detector."""
     misalignment: float = 0.01
+    """Probability that a detected photon gives the wrong bit."""
     reconciliation: float = 1.16
+    """Bits that error correction discloses, as a multiple of the Shannon limit."""
     intensity: float = 0.3
-    """Photons per pulse."""
+    """Mean number of photons per pulse."""
 
     def performance(self, km: float, loss_db: float, repeaters: int) -> Performance:
         """Key rate over a link of this length and loss."""
@@ -97,15 +107,22 @@ class Mdi(_Device, frozen=True, kw_only=True, tag="mdi"):
 
 
 class TwinField(_Device, frozen=True, kw_only=True, tag="twin-field"):
-    """Both sites send to a station halfway, where single photons interfere. It need not be trusted."""
+    """Twin-field QKD: both sites send to an untrusted station halfway, where single photons interfere."""
 
     pulse_rate_hz: float = 1.0e9
+    """Pulses that a source sends per second."""
     detector_efficiency: float = 0.3
+    """Probability that a photon at the receiver is detected."""
     dark_counts: float = 1.0e-8
+    """Probability of a dark count per pulse and detector."""
     misalignment: float = 0.03
+    """Probability that a detected photon gives the wrong bit."""
     reconciliation: float = 1.15
+    """Bits that error correction discloses, as a multiple of the Shannon limit."""
     intensity: float = 0.4
+    """Mean number of photons per pulse."""
     phase_slices: int = 16
+    """Number of slices into which the random phase is divided."""
 
     def performance(self, km: float, loss_db: float, repeaters: int) -> Performance:
         """Key rate over a link of this length and loss: that of BB84 over half of it, in one phase slice."""
@@ -133,14 +150,17 @@ class Repeater(_Device, frozen=True, kw_only=True, tag="repeater"):
     coupling: float = 0.5
     """Probability that a memory's photon enters the fibre and is detected, without the fibre's loss."""
     modes: int = 100
-    """Attempts at the same time."""
+    """Number of multiplexed modes: simultaneous attempts to entangle two neighbours."""
     fidelity: float = 0.98
-    """Of a new pair between neighbours."""
+    """Fidelity of a new entangled pair between neighbours."""
     swap_success: float = 0.5
+    """Probability that entanglement swapping succeeds."""
     swap_quality: float = 0.99
+    """Factor by which each swap reduces the purity of a pair."""
     memory_s: float = 1.0
-    """Time after which a memory has lost its state to 1/e."""
+    """Coherence time (1/e) of a quantum memory."""
     reconciliation: float = 1.16
+    """Bits that error correction discloses, as a multiple of the Shannon limit."""
 
     def performance(self, km: float, loss_db: float, repeaters: int) -> Performance:
         """Key rate over a link of this length and loss, with this number of stations in between."""

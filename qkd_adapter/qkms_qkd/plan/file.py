@@ -27,53 +27,72 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}\Z")
 
 
 class SiteSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[[sites]]: a place with a KME. `at` is its position on the drawing, in km east and north."""
+    """[[sites]]: a location with a KME."""
 
     id: str
+    """Name of the site: 1 to 64 letters, digits and `._-`."""
     at: tuple[float, float] | None = None
+    """Position in the drawing, in km east and north. Used only if every site has one."""
 
 
 class LinkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[[links]]: a pair of devices, and what lies between them."""
+    """[[links]]: a pair of QKD devices and the channel between them."""
 
     sites: tuple[str, str]
+    """The two ends."""
     km: float
+    """Length of the link."""
     device: str = "bb84"
+    """A built-in device, or the name of a section `[devices.NAME]`."""
     db: float | None = None
-    """Measured loss; by default it follows from the length."""
+    """Measured loss of the whole link. By default it follows from the length."""
     repeaters: int = 0
+    """Number of repeater stations: 1, 3, 7, 15, 31 or 63. Only for devices of the kind `repeater`."""
     hours_per_day: float = 24.0
-    """Less for links through air, and for satellites."""
+    """Operating time. Less than 24 for free-space and satellite links."""
     stored_keys: int = 1000
+    """Number of keys that each end can store, which bridge a failure of the link."""
 
 
 class ClusterSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[cluster]: the sites of its nodes, and how often they need new keys."""
+    """[cluster]: the key demand of a qkms cluster."""
 
     sites: list[str]
+    """The sites of its nodes."""
     root_epochs_per_day: float = 1.0
+    """New root epochs per day; each takes one key between any two nodes."""
     link_keys_per_day: float = 24.0
-    """Keys that seal the traffic between two nodes: `raft.link_rekey_ms`."""
+    """New keys per day for the traffic between any two nodes (see `raft.link_rekey_ms`)."""
 
 
 class ConsumerSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """[[consumers]]: encryptors or tunnels that draw keys from the KMEs of two sites."""
 
     name: str
+    """Name in the report."""
     sites: tuple[str, str]
+    """The two ends."""
     keys_per_minute: float
+    """Demand of each consumer."""
     number: int = 1
+    """Number of such consumers."""
 
 
 class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The whole file."""
+    """The input file of `qkms-kme plan`."""
 
     sites: list[SiteSection]
+    """The sites of the network."""
     links: list[LinkSection]
+    """The QKD links between the sites."""
     devices: dict[str, Device] = {}
+    """Custom devices by name. Each has a `kind`: `bb84`, `mdi`, `twin-field` or `repeater`."""
     cluster: ClusterSection | None = None
+    """The key demand of a qkms cluster."""
     consumers: list[ConsumerSection] = []
+    """The key demand of encryptors and tunnels."""
     key_bits: int = 256
+    """Size of one key, from 8 to 65536."""
 
     def device(self, name: str) -> Device:
         """The device of this name. Raises KeyError."""

@@ -26,52 +26,77 @@ from qkms_qkd.kme.toml_files import SettingsError, decoded_toml
 
 
 class SiteSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[[sites]]: a KME, its listeners (host:port) and the SAEs it serves."""
+    """[[sites]]: a KME and the SAEs that it serves."""
 
     id: str
+    """KME ID; replaces `{site}` in paths."""
     listen: str
+    """Address (host:port) of the listener for SAEs: ETSI GS QKD 014 and the admin API."""
     link_listen: str
+    """Address (host:port) of the listener for peer KMEs."""
     skip_listen: str | None = None
+    """Address (host:port) of the listener for SAEs that use SKIP. Without it the KME does not serve SKIP."""
     saes: list[str] = []
+    """IDs of the SAEs that this KME serves."""
 
 
 class SpanSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[[links]]: a quantum link between two sites; the other fields are those of a KME's own file."""
+    """[[links]]: a QKD link between two sites."""
 
     sites: tuple[str, str]
+    """IDs of the two ends."""
     length_km: float
+    """Length of the fibre, which determines the loss."""
     pulse_rate_hz: float
+    """Pulses that the source sends per second."""
     block_s: float = 0.2
+    """Duration of one block of key distillation, from 0.01 to 60 seconds."""
     model: LinkModel = "rates"
+    """`rates`: random keys at the closed-form decoy-state rate. `pulses`: keys distilled from simulated pulses,
+    which needs long blocks. `given`: random keys at the rate `secret_bps`."""
     secret_bps: float = 0.0
+    """Secret key rate without faults, in bits per second. Only for the model `given`."""
     qber: float = 0.0
+    """QBER without faults, as a fraction below 0.11. Only for the model `given`."""
 
 
 class RelayingSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[relaying]: as in a KME's [network]."""
+    """[relaying]: the rules for trusted relaying at every site."""
 
     disjoint_routes: int = 1
+    """Number of routes without a common relay that each relayed key takes, from 1 to 8. The key is the XOR of one
+    share per route, so as many relays must collude to learn it."""
     max_relays: int = 4
+    """Maximum number of trusted relays on one route, from 1 to 16."""
     max_additional: int = 8
+    """Maximum number of slave SAEs besides the first (`additional_slave_SAE_IDs`), from 0 to 64."""
 
 
 class NetworkFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The whole file. Without [relaying], keys use single links only.
-
-    `plan`: a file of `qkms-kme plan`, whose links are simulated with their planned rates.
-    """
+    """The configuration file of a network (`qkms-kme serve --network`). Paths are relative to the file."""
 
     data_dir: str
+    """Folder of each KME's key store. Must contain `{site}` if there are several sites."""
     tls: TlsSection
+    """Certificates. `{site}` in a path stands for the site's ID."""
     sites: list[SiteSection]
+    """The KMEs of the network; at least one."""
     links: list[SpanSection] = []
+    """The QKD links between the sites."""
     plan: str | None = None
+    """A file of `qkms-kme plan`. Its links between these sites are added, with their planned key rates."""
     admins: list[str] = []
+    """Principals (URI SAN, else CN) that may use the admin API to read link states and inject faults."""
     trust_domain: str = ""
+    """SPIFFE trust domain of the KMEs' certificates. If empty, that of each KME's own certificate."""
     sae_identity: SaeIdentity = "cn"
+    """Field of a client certificate that holds the SAE ID."""
     keys: KeysSection = KeysSection()
+    """Key sizes and limits of every key store."""
     relaying: RelayingSection | None = None
+    """Trusted relaying. Without this section, keys come only from direct links."""
     quotas: list[QuotaSection] = []
+    """Rate limits for pairs of SAEs, applied at every site."""
 
     def names(self) -> list[str]:
         """The sites in the order of the file."""

@@ -10,17 +10,17 @@ MAX_ADDITIONAL = 64
 
 
 class NetworkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """[network]: without it, keys are drawn only over this KME's own links.
-
-    `links` lists the links between other sites as pairs of KME ids; this KME's own links are known. A relayed key
-    is the XOR of `disjoint_routes` parts, each sent over its own route, so that as many relays must conspire to
-    learn it. `max_relays` limits a route, `max_additional` the slave SAEs besides the first.
-    """
+    """[network]: the links between other KMEs, and the rules for trusted relaying."""
 
     links: list[tuple[str, str]] = []
+    """The links between other KMEs, as pairs of KME IDs. This KME's own links need not be listed."""
     disjoint_routes: int = 1
+    """Number of routes without a common relay that each relayed key takes, from 1 to 8. The key is the XOR of one
+    share per route, so as many relays must collude to learn it."""
     max_relays: int = 4
+    """Maximum number of trusted relays on one route, from 1 to 16."""
     max_additional: int = 8
+    """Maximum number of slave SAEs besides the first (`additional_slave_SAE_IDs`), from 0 to 64."""
 
 
 def network_problems(network: NetworkSection, own_id: str, peers: Collection[str]) -> Iterator[tuple[str, str]]:
