@@ -13,6 +13,7 @@ from tests.unit.qkms_client.conftest import write_profile
 
 from local_node import local_node
 from qkms.pki.development import DevelopmentPki, Identity
+from qkms_client import Client
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.ports import free_ports
@@ -98,3 +99,26 @@ async def test_a_node_is_not_added_while_nobody_could_sign_its_certificate(tmp_p
         add = ["cluster", "add", "node-5", *where, "--profile", str(profile)]
         refused = await asyncio.to_thread(CliRunner().invoke, main, add)
     assert (refused.exit_code, "no node can sign a certificate for node-5" in refused.output) == (2, True)
+
+
+ADD = ("--raft-address", "127.0.0.1:5", "--rpc-address", "127.0.0.1:6", "--server", "127.0.0.1:7")
+
+
+def test_add_shows_the_token_if_the_admission_times_out(qkms: Line) -> None:
+    late = qkms("add", "node-6", *ADD, "--timeout", str(patient(1)), "--json")
+    qkms("remove", "node-6")
+    assert late.exit_code == 4
+    assert json.loads(late.stdout)["token"].startswith("node-6.")
+
+
+def test_add_shows_the_token_if_the_wait_is_interrupted(qkms: Line, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Client, "list_members", interrupt)
+        interrupted = qkms("add", "node-7", *ADD)
+    qkms("remove", "node-7")
+    assert interrupted.exit_code == 9
+    assert "The token: node-7." in interrupted.stdout
+    assert "the token above is valid" in interrupted.stderr

@@ -17,6 +17,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain, print_json
 from qkms_client.profile import Profile
 from qkms_client.types import Grade, MemberRole, NodeStatus
+from qkms_client.types.invitation import Invitation
 
 
 @click.command()
@@ -50,11 +51,13 @@ def add(
 ) -> None:
     """Add a new node as a learner.
 
-    Prints the command to run on the new node, and its one-time token, which is shown only once. For another
-    token, run this command again; the node is added only once. A member whose certificate has expired comes back
-    in the same way.
+    Prints the command to run on the new node, and its one-time token, which is shown only once. Then waits
+    until the leader has admitted the node; the token stays valid if that wait times out or is interrupted.
 
-    Refuses if no node has an [enrol] listener or the CA's key, unless you name one, or say --no-wait.
+    For another token, run this command again; the node is added only once. A member whose certificate has expired
+    rejoins in the same way.
+
+    Refuses if no node has an [enrol] listener or the CA's key, unless you give --server or --no-wait.
     """
     effects().again = "run the same command again, without --request-id: only the last token is valid"
     with settings.client() as client:
@@ -71,6 +74,11 @@ def add(
                 f"no node can sign a certificate for {node_id}: add a section [ca] to a running node's node.toml, "
                 "or say --no-wait if another CA signs it"
             )
+        # Before the change: nothing may block between the response and the output of the token.
+        fingerprint = ""
+        if at and not server:
+            server = next(a.enrol_address for a in answers if a.enrol_address)
+            fingerprint = _ca_of(client.profile, at)
         invitation = client.add_member(
             node_id,
             raft_address,
@@ -79,14 +87,20 @@ def add(
             token_ttl=timedelta(seconds=token_ttl),
             request_id=request_id,
         )
-        fingerprint = invitation.ca_fingerprint
-        if at and not server:
-            server = next(a.enrol_address for a in answers if a.enrol_address)
-            fingerprint = _ca_of(client.profile, at) or fingerprint
+        _show(settings, node_id, invitation, server, fingerprint or invitation.ca_fingerprint)
+        effects().again = "the token above is valid; see qkms cluster members for the admission"
+        if not settings.json and any(a.root is not None and a.root.grade.satisfies(Grade.QKD) for a in answers):
+            click.echo(
+                "This cluster's root needs QKD: add --kme-url https://HOST:PORT for the new node's own KME.",
+                err=True,
+            )
         if not no_wait:
             wait(client, settings, f"{node_id} to be admitted", lambda seen: acts(seen, node_id, *MemberRole))
-    # Shown on purpose, and only here: it is what the operator asked for. A replayed request has the same token,
-    # because the cluster refuses its id with any other.
+
+
+def _show(settings: Settings, node_id: str, invitation: Invitation, server: str | None, fingerprint: str) -> None:
+    """Prints the token. A replayed request has the same one: the cluster refuses its id with another."""
+    token_ttl = invitation.ttl.total_seconds()
     if settings.json:
         print_json(
             {
@@ -108,11 +122,6 @@ def add(
             f"    --ca-fingerprint {fingerprint}\n"
             f"The token: {invitation.token}"
         )
-        if any(a.root is not None and a.root.grade.satisfies(Grade.QKD) for a in answers):
-            click.echo(
-                "This cluster's root needs QKD: add --kme-url https://HOST:PORT for the new node's own KME.",
-                err=True,
-            )
 
 
 def _may_sign(status: NodeStatus) -> bool:
