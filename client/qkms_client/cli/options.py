@@ -19,6 +19,7 @@ from qkms_client.types.enums import Grade
 
 if TYPE_CHECKING:
     from qkms_client.consistency import Consistency
+    from qkms_client.profile import Profile
     from qkms_client.sync.client import Client
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -40,12 +41,15 @@ class Settings:
     def client(self) -> "Client":
         """Creates the client for this command. Raises ProfileInvalid."""
         from qkms_client.cli.command_client import CommandClient  # loads gRPC
+
+        return CommandClient(self.load_profile(), effects())
+
+    def load_profile(self) -> "Profile":
+        """Loads the profile, with --timeout as the time limit of its calls. Raises ProfileInvalid."""
         from qkms_client.profile import load_profile
 
         profile = load_profile(self.profile)
-        if self.timeout is not None:
-            profile = dataclasses.replace(profile, timeout_s=self.timeout)
-        return CommandClient(profile, effects())
+        return profile if self.timeout is None else dataclasses.replace(profile, timeout_s=self.timeout)
 
 
 class ConsistencyType(click.ParamType["Consistency"]):

@@ -8,8 +8,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
+from qkms.crypto.wrapping import Method
 from qkms_client.errors import InvalidField
-from qkms_client.formats.cloud_imports import Cloud, wrap_for
+from qkms_client.formats.cloud_imports import Cloud, list_methods, wrap_for
 
 KID = "https://example.vault.azure.net/keys/kek/1"
 SYMMETRIC = bytes(range(32))
@@ -59,3 +60,12 @@ def test_what_cannot_work_is_refused(kek):
         wrap_for(Cloud.AZURE, kek[1].read_bytes(), SYMMETRIC)
     with pytest.raises(InvalidField, match="public key"):
         wrap_for(Cloud.AWS, b"?", SYMMETRIC)
+
+
+def test_direct_wrapping_is_offered_only_for_material_that_fits(kek):
+    public, both = kek[1].read_bytes(), (Method.RSA_OAEP_SHA256_AES_KWP, Method.RSA_OAEP_SHA256)
+    assert list_methods(Cloud.GCP, public, bytes(190)) == both
+    assert unwrapped(kek, wrap_for(Cloud.GCP, public, bytes(190), method=both[1]), "sha256") == bytes(190)
+    assert list_methods(Cloud.GCP, public, bytes(191)) == both[:1]
+    with pytest.raises(InvalidField, match="does not accept"):
+        wrap_for(Cloud.GCP, public, bytes(191), method=both[1])

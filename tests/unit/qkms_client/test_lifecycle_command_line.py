@@ -235,3 +235,62 @@ def test_a_file_is_not_rewrapped_into_itself(qkms: Run, key: str, tmp_path: Path
         done = qkms("rewrap-file", key, str(source), "--out", str(target), "--resume", group=())
         assert (done.exit_code, "is the input itself" in done.output) == (failure.USAGE, True)
     assert source.read_bytes() == b"AAAA\nAAAA"
+
+
+@pytest.fixture(scope="module")
+def cloud_key(tmp_path_factory: pytest.TempPathFactory) -> tuple[rsa.RSAPrivateKey, str]:
+    """The wrapping key of a cloud, and the file with its public key."""
+    private, file = rsa.generate_private_key(65537, 2048), tmp_path_factory.mktemp("cloud") / "kek.der"
+    file.write_bytes(private.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
+    return private, str(file)
+
+
+@pytest.mark.parametrize(
+    ("cloud", "algorithm", "method", "direct", "warns"),
+    [
+        ("gcp", "AES_256_GCM", None, False, False),
+        ("gcp", "AES_256_GCM", "rsa-oaep-sha256", True, False),
+        ("gcp", "AES_256_GCM", "rsa-oaep-sha256-aes-kwp", False, False),
+        ("gcp", "AES_256_GCM", "mlkem768-aes-kwp", False, True),
+        ("aws", "AES_256_GCM", None, True, False),
+        ("aws", "AES_256_GCM", "rsa-oaep-sha256-aes-kwp", True, True),
+        ("aws", "ECDSA_P256_SHA256", None, False, False),
+        ("aws", "ECDSA_P256_SHA256", "rsa-oaep-sha256", True, False),
+    ],
+)
+def test_export_for_a_cloud_uses_the_method_or_warns(
+    qkms: Run,
+    key: str,
+    cloud_key: tuple[rsa.RSAPrivateKey, str],
+    cloud: str,
+    algorithm: str,
+    method: str | None,
+    direct: bool,
+    warns: bool,
+) -> None:
+    private, file = cloud_key
+    qkms("create", key, "--exportable", "--algorithm", algorithm)
+    result = qkms("export", key, "--for", cloud, file, *(("--method", method) if method else ()))
+    assert result.exit_code == failure.DONE
+    assert (len(result.stdout_bytes) == 256) is direct
+    assert private.decrypt(result.stdout_bytes[:256], padding.OAEP(padding.MGF1(SHA256()), SHA256(), None))
+    assert (f"--method {method} is not used" in result.stderr) is warns
+
+
+def test_unused_options_of_import_and_export_print_a_warning(
+    qkms: Run, key: str, cloud_key: tuple[rsa.RSAPrivateKey, str], tmp_path: Path
+) -> None:
+    qkms("create", key, "--exportable")
+    azure = qkms("export", key, "--for", "azure", cloud_key[1], "--kid", "k", "--method", "rsa-oaep-sha256")
+    assert (azure.exit_code, "--method rsa-oaep-sha256 is not used" in azure.stderr) == (0, True)
+    assert "--kid" not in azure.stderr
+    assert "--kid is not used" in qkms("export", key, "--for", "aws", cloud_key[1], "--kid", "k").stderr
+    name = qkms("import-parameters", key, "--public-out", str(tmp_path / "pub")).output.strip()
+    wrapped = wrap(Method.MLKEM768_AES_KWP, (tmp_path / "pub").read_bytes(), MATERIAL, name)
+    imported = qkms("import", key, "--parameters", name, "--method", "rsa-oaep-sha256", data=wrapped)
+    assert (imported.exit_code, "--method is not used" in imported.stderr) == (0, True)
+
+
+def test_timeout_of_a_session_command_prints_a_warning(qkms: Run) -> None:
+    joined = qkms("join", str(uuid4()), "--wait", "0.1", "--timeout", "5", group=("session",))
+    assert "--timeout is not used" in joined.stderr

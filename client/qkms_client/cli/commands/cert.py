@@ -5,6 +5,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -185,7 +186,7 @@ def renew(
             raise click.UsageError(
                 "add --ca FOLDER to renew the certificate of a file; see qkms cert renew --help"
             )
-        profile = load_profile(settings.profile)
+        profile = _load_profile(settings)
         if not renewal.renew(profile, only_if_needed=if_needed) and not if_needed:
             raise click.UsageError("another process is renewing this certificate")
         _show(settings, [_row(profile.certificate)])
@@ -231,7 +232,7 @@ _Row = tuple[str, str, str, str, str]
 
 def _in_use(settings: Settings) -> Iterator[_Row | None]:
     """The caller's certificate, and those of the profile's nodes and of all other members."""
-    profile = load_profile(settings.profile)
+    profile = _load_profile(settings)
     yield _row(profile.certificate)
     addresses = dict(profile.endpoints)
     try:
@@ -241,6 +242,12 @@ def _in_use(settings: Settings) -> Iterator[_Row | None]:
     except QkmsError as error:
         print_lines(f"qkms: members that your profile lacks are not shown: {error}", err=True)
     yield from (_of_node(profile, address) for address in addresses.values())
+
+
+def _load_profile(settings: Settings) -> Profile:
+    """Loads the profile for calls that try each node once: --timeout limits each attempt."""
+    profile = settings.load_profile()
+    return profile if settings.timeout is None else replace(profile, attempt_timeout_s=settings.timeout)
 
 
 def _show(settings: Settings, rows: Iterable[_Row | None]) -> None:

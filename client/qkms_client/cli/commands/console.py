@@ -23,13 +23,11 @@ def console(settings: Settings, no_open: bool, port: int) -> None:
     Example:
       qkms console
     """
-    from qkms_client.profile import load_profile
-
     try:
         from qkms_client.console.server import serve
     except ModuleNotFoundError as error:
         raise click.ClickException(missing_extra("qkms console", "console", error)) from None
-    profile = load_profile(settings.profile)
+    profile = settings.load_profile()
 
     def told(link: str) -> None:
         click.echo(link if no_open else f"The console is at {link}\nStop it with Ctrl-C.")

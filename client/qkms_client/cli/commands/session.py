@@ -9,7 +9,7 @@ from qkms.cli.arguments import STREAM
 from qkms.cli.parameters import Duration
 from qkms_client.cli import options
 from qkms_client.cli.options import GRADES, Settings
-from qkms_client.cli.output import print_json, print_record
+from qkms_client.cli.output import print_json, print_record, warn
 from qkms_client.cli.output_files import Output, Outputs
 from qkms_client.types.secret import EstablishedSession
 
@@ -81,6 +81,7 @@ def open_(
         else:
             click.echo(f"offered; the other end joins with: qkms session join {identifier}", err=True)
 
+    _warn_about_timeout(settings)
     with Outputs() as outputs, settings.client() as client:
         files = outputs.named(key=key_out)
         established = client.open_session(
@@ -113,6 +114,7 @@ def join(
     wait: float,
 ) -> None:
     """Join a session that another service has offered to you."""
+    _warn_about_timeout(settings)
     with Outputs() as outputs, settings.client() as client:
         files = outputs.named(key=key_out)
         established = client.join_session(
@@ -123,6 +125,11 @@ def join(
             timeout=wait,
         )
         _show(settings, established, files.get("key"), err=key_out == STREAM)
+
+
+def _warn_about_timeout(settings: Settings) -> None:
+    if settings.timeout is not None:
+        warn("--timeout is not used: --wait limits the whole exchange")
 
 
 def _show(settings: Settings, established: EstablishedSession, file: Output | None, *, err: bool) -> None:

@@ -3,6 +3,7 @@
 from uuid import UUID
 
 import click
+from click.core import ParameterSource
 
 from qkms.crypto.wrapping import Method
 from qkms_client.cli import options
@@ -10,11 +11,11 @@ from qkms_client.cli.commands.keys.importing import check_material, import_mater
 from qkms_client.cli.commands.keys.records import show_versions
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json
+from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.output_files import STREAM, Outputs
 from qkms_client.cli.secrets import SecretCommand, passphrase_file
 from qkms_client.codec.names import key_name
-from qkms_client.formats.cloud_imports import Cloud, wrap_for
+from qkms_client.formats.cloud_imports import Cloud, list_methods, wrap_for
 from qkms_client.formats.key_material import Format
 
 METHODS = {method.name.lower().replace("_", "-"): method for method in Method}
@@ -120,6 +121,8 @@ def import_(
     if format is not None and (encoded or parameters is not None):
         raise click.UsageError("--format cannot be combined with --base64 or --parameters; omit one")
     if parameters is not None:
+        if _is_method_given():
+            warn("--method is not used: the --parameters already determine it")
         wrapped = read_data(source, encoded=encoded)
         with settings.client() as client:
             done = client.import_wrapped(parameters, wrapped, request_id=request_id)
@@ -167,6 +170,11 @@ def export(
     The key must be exportable. The wrapped content is what import accepts: the bytes of a symmetric key, or a
     private key as PKCS #8 in DER. --json also prints details: on stdout with --out, else on stderr.
 
+    With --for, the default method depends on the cloud. aws: rsa-oaep-sha256 for symmetric keys, else
+    rsa-oaep-sha256-aes-kwp. gcp: rsa-oaep-sha256-aes-kwp. Both also accept rsa-oaep-sha256 for a key that fits
+    into one RSA block. azure has a single method of its own. If the cloud does not accept your --method, the
+    command warns and uses the default.
+
     \b
     Examples:
       qkms keys export tde --for azure kek.pem --kid https://example.vault.azure.net/keys/kek/1 --out tde.byok
@@ -174,6 +182,8 @@ def export(
     """
     if (public_key is None) is (cloud is None):
         raise click.UsageError("give either --public-key or --for")
+    if kid and (cloud is None or Cloud(cloud[0]) is not Cloud.AZURE):
+        warn("--kid is not used: only --for azure needs it")
     recipient = read_data(cloud[1] if cloud else str(public_key), encoded=False)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target, encoded=encoded)
@@ -181,15 +191,31 @@ def export(
         if not version:
             raise click.UsageError(f"{key_name(key)} has no primary version: name the version to export")
         if cloud is None:
-            told_as = METHODS[method].name
+            used = METHODS[method].name
             wrapped = client.export_wrapped(key, version, method=METHODS[method], public_key=recipient)
         else:
-            told_as = cloud[0]
-            wrapped = wrap_for(Cloud(cloud[0]), recipient, client.export_version(key, version).material, kid)
+            used = cloud[0]
+            material = client.export_version(key, version).material
+            wrapped = _wrap_for_cloud(Cloud(cloud[0]), recipient, material, kid, method)
         out.write(wrapped)
         if settings.json:
-            told = {"key": key, "version": version, "method": told_as, "size": len(wrapped)}
-            print_json(told, err=target == STREAM)
+            details = {"key": key, "version": version, "method": used, "size": len(wrapped)}
+            print_json(details, err=target == STREAM)
+
+
+def _is_method_given() -> bool:
+    return click.get_current_context().get_parameter_source("method") is ParameterSource.COMMANDLINE
+
+
+def _wrap_for_cloud(cloud: Cloud, wrapping_key: bytes, material: bytes, kid: str, method: str) -> bytes:
+    """Uses --method if it was given and the cloud accepts it, else the cloud's default."""
+    chosen = METHODS[method] if _is_method_given() else None
+    accepted = list_methods(cloud, wrapping_key, material)
+    if chosen is not None and chosen not in accepted:
+        default = next((name for name in METHODS if (METHODS[name],) == accepted[:1]), "its own method")
+        warn(f"--method {method} is not used: {cloud.value} does not accept it for this key; using {default}")
+        chosen = None
+    return wrap_for(cloud, wrapping_key, material, kid, chosen)
 
 
 TRANSPORT = (import_parameters, import_, export)
