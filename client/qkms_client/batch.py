@@ -12,12 +12,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from qkms_client.codec.arguments import Octets, checked
 from qkms_client.consistency import Consistency
-from qkms_client.flows import crypto, kem, signing
+from qkms_client.flows import crypto, signing
 from qkms_client.transport.call import Rules
 from qkms_client.transport.flow import Flow
 from qkms_client.types import Encrypted, Key, Mac, PublicKey, Rewrapped, Signature, Verification
+from qkms_client.types.arguments import Octets, checked
 from qkms_client.types.secret import DataKey, Decapsulated, Decrypted, DerivedKey, Encapsulated
 
 T_co = TypeVar("T_co", covariant=True)
@@ -189,7 +189,7 @@ def encapsulate(
     consistency: Consistency | None = None,
 ) -> Item[Encapsulated]:
     """As Client.encapsulate."""
-    return Item(lambda rules, timeout: kem.encapsulate(rules, key, consistency, timeout))
+    return Item(lambda rules, timeout: signing.encapsulate(rules, key, consistency, timeout))
 
 
 @checked
@@ -201,4 +201,4 @@ def decapsulate(
     consistency: Consistency | None = None,
 ) -> Item[Decapsulated]:
     """As Client.decapsulate."""
-    return Item(lambda rules, timeout: kem.decapsulate(rules, key, ciphertext, version, consistency, timeout))
+    return Item(lambda rules, timeout: signing.decapsulate(rules, key, ciphertext, version, consistency, timeout))

@@ -6,8 +6,8 @@ from datetime import timedelta
 from google.protobuf.duration_pb2 import Duration
 
 from qkms.v1 import common_pb2
-from qkms_client.codec.arguments import checked
 from qkms_client.types import Level
+from qkms_client.types.arguments import checked
 
 
 @dataclass(frozen=True)

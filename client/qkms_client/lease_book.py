@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from threading import Lock
 
 from qkms.crypto.ciphertext import Cipher
-from qkms_client.sync.forking import CALLS
+from qkms_client.transport.forking import CALLS
 from qkms_client.types.enums import Grade
 
 MAX_LEASES = 4_096

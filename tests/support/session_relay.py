@@ -28,7 +28,7 @@ from qkms_client.profile import Profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport.call import Rules
 from qkms_client.transport.flow import Event, Flow, Pause, Send, Tell
-from qkms_client.transport.revisions import RevisionToken
+from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
 
 PAYMENTS, LEDGER = "spiffe://qkms.dev/service/payments", "spiffe://qkms.dev/service/ledger"

@@ -23,9 +23,9 @@ from collections.abc import Callable
 from threading import Event
 from uuid import UUID
 
-from qkms_client.agent.agreeing import GaveUp, Joining, Offering, Passed, Side
-from qkms_client.agent.keeping import Keeper
-from qkms_client.agent.reports import Reports, Told
+from qkms_client.agent.events import Reports, Told
+from qkms_client.agent.installer import Keeper
+from qkms_client.agent.key_agreement import GaveUp, Joining, Offering, Passed, Side
 from qkms_client.agent.rotation import AgreedKey, Tunnel, Turn, key_of, next_rotation_s, rotation_at, session_id
 from qkms_client.agent.target import Target, TargetFailed
 from qkms_client.errors import QkmsError, SessionNotEstablished, SessionNotFound

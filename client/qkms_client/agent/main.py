@@ -14,8 +14,8 @@ from qkms.cli.parameters import DiskPath, Duration
 from qkms.cli.program import Program
 from qkms.cli.signals import set_on_signals
 from qkms_client.agent.agent import Agent
+from qkms_client.agent.events import Told
 from qkms_client.agent.file import ENCODINGS, FileTarget
-from qkms_client.agent.reports import Told
 from qkms_client.agent.rotation import Tunnel
 from qkms_client.agent.strongswan import DEFAULT_SOCKET, StrongswanTarget
 from qkms_client.agent.target import Target

@@ -5,11 +5,11 @@ from uuid import UUID
 
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.codec.access_checks import validate_principals, validate_rules
 from qkms_client.codec.decode_access import rules_out
+from qkms_client.codec.validation import validate_principals, validate_rules
 from qkms_client.consistency import Consistency
 from qkms_client.flows import policy as flows
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types.access import AccessRole, Policy, Rule
 
 

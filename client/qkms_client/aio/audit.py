@@ -7,7 +7,7 @@ from uuid import UUID
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.consistency import Consistency
 from qkms_client.flows import audit as flows
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types.access import AuditAnchor, AuditChain, AuditHeads, AuditKey, AuditRecord, AuditVerdict
 
 

@@ -15,10 +15,9 @@ import grpc.aio
 
 from qkms.batchable import BY_PATH, MAX_BATCH_BYTES, SERVICE, Carried
 from qkms.v1 import crypto_pb2 as pb
-from qkms_client.codec.batch_items import event_of
 from qkms_client.errors import DeadlineExceeded, Unavailable
 from qkms_client.transport.flow import Event, Send
-from qkms_client.transport.status import error_of
+from qkms_client.transport.status import error_of, event_of
 
 MANY = 8
 """Number of concurrent calls to a node above which further calls use a stream."""

@@ -20,8 +20,8 @@ from qkms_client.aio.sessions import AsyncSessionCalls
 from qkms_client.aio.signing import AsyncSigningCalls
 from qkms_client.aio.tenants import AsyncTenantCalls
 from qkms_client.aio.tokens import AsyncTokenCalls
-from qkms_client.codec.arguments import checked_calls
 from qkms_client.profile import load_profile
+from qkms_client.types.arguments import checked_calls
 
 
 @checked_calls

@@ -5,7 +5,7 @@ from uuid import UUID
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.errors import QkmsError
 from qkms_client.flows import cluster as flows
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
 
 

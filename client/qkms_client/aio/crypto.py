@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import aclosing
 
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.codec.arguments import Octets
 from qkms_client.consistency import Consistency
 from qkms_client.flows import crypto as flows
 from qkms_client.types import Encrypted, Key, Rewrapped
+from qkms_client.types.arguments import Octets
 from qkms_client.types.secret import DataKey, Decrypted, DerivedKey
 
 

@@ -11,7 +11,7 @@ from qkms_client.codec.names import key_name, version_name
 from qkms_client.consistency import Consistency, duration
 from qkms_client.flows import keys as flows
 from qkms_client.flows.watch import WatchState
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Algorithm, Grade, Key, KeyState, KeyVersion, Rotation, VersionState
 
 

@@ -5,7 +5,7 @@ from uuid import UUID
 
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.flows import members as flows
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Member, MemberChange, invitation
 from qkms_client.types.invitation import Invitation
 

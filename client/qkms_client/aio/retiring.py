@@ -3,9 +3,9 @@
 from datetime import UTC, datetime, timedelta
 
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.flows import retiring as flows
+from qkms_client.flows import retirement as flows
 from qkms_client.retirement import QUIET, Retirement
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Key, KeyVersion
 
 

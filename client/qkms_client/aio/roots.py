@@ -4,11 +4,11 @@ from collections.abc import Callable, Sequence
 from typing import BinaryIO
 
 from qkms_client.aio.runner import AsyncRunner, AsyncStream
-from qkms_client.codec.arguments import Octets
 from qkms_client.flows import roots as flows
 from qkms_client.formats.backup_file import open_backup
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import SealStatus
+from qkms_client.types.arguments import Octets
 from qkms_client.types.roots import RecoveryInfo, RecoveryShares, RestoreResult
 
 

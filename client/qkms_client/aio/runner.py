@@ -15,8 +15,8 @@ import grpc.aio
 from qkms_client.aio.carrier import Carrier, NotServed
 from qkms_client.errors import ClientClosed, DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.profile import Profile
-from qkms_client.transport.base import ClientState
 from qkms_client.transport.channel_options import options
+from qkms_client.transport.client_state import ClientState
 from qkms_client.transport.credentials import Credentials
 from qkms_client.transport.crypto_channels import LOOK_S, CryptoChannels, broke
 from qkms_client.transport.flow import LEAST_CONNECT_S, Event, Flow, OpenStream, Pause, Receive, Send, Step, Tell

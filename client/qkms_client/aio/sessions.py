@@ -7,7 +7,7 @@ from uuid import UUID
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.flows import sessions as flows
 from qkms_client.sessions.authentication import Authenticator
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Grade, Session
 from qkms_client.types.pending import PendingSession
 from qkms_client.types.secret import EstablishedSession

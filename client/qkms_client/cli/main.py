@@ -11,7 +11,7 @@ from qkms_client.cli.loading import Commands, Place, list_of
 from qkms_client.errors import QkmsError
 
 PLACES = {
-    "status": Place("cluster", "status", "Show the state of every node."),
+    "status": Place("status", "status", "Show the state of every node."),
     "keys": Place("keys", "keys", "Create, show, rotate and watch keys."),
     "encrypt": Place("crypto", "encrypt", "Encrypt up to 64 KiB with a key's primary version."),
     "decrypt": Place("crypto", "decrypt", "Decrypt the output of encrypt or datakey."),
@@ -22,8 +22,8 @@ PLACES = {
     "open-file": Place("files", "open_file", "Decrypt a file that `seal-file` or `age` encrypted under a key."),
     "session": Place("session", "session", "Establish a session key with another service."),
     "links": Place("links", "links", "Show the state of the quantum links."),
-    "root": Place("cluster", "root", "Show and rotate the root that wraps all keys."),
-    "cluster": Place("members", "cluster", "Show, add, promote and remove members."),
+    "root": Place("status", "root", "Show and rotate the root that wraps all keys."),
+    "cluster": Place("cluster", "cluster", "Show, add, promote and remove members."),
     "policy": Place("policy", "policy", "Manage access policies."),
     "role": Place("role", "role", "Manage roles, which assign policies to principals."),
     "tenant": Place("tenant", "tenant", "Manage tenants and their quotas."),

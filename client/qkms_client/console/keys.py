@@ -7,8 +7,8 @@ from nicegui import ui
 
 from qkms_client.console import drawing
 from qkms_client.console.changes import buttons, of_key, of_version
-from qkms_client.console.frame import MOST, PAGE, first, frame, heading, problem, shown
-from qkms_client.console.watching import EVERY_S, Watch
+from qkms_client.console.layout import MOST, PAGE, first, frame, heading, problem, shown
+from qkms_client.console.monitor import EVERY_S, Watch
 from qkms_client.errors import QkmsError
 from qkms_client.types import Key, KeyState, KeyVersion
 

@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 from nicegui import ui
 
 from qkms_client.console import drawing
-from qkms_client.console.frame import PAGE, frame, heading, listing
-from qkms_client.console.watching import EVERY_S, Pair, Point, Watch
+from qkms_client.console.layout import PAGE, frame, heading, listing
+from qkms_client.console.monitor import EVERY_S, Pair, Point, Watch
 from qkms_client.types import AlarmSeverity, Link
 
 LIMIT = 0.11

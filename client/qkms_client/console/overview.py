@@ -3,8 +3,8 @@
 from nicegui import ui
 
 from qkms_client.console import drawing
-from qkms_client.console.frame import frame, heading, listing, refusals, shown
-from qkms_client.console.watching import EVERY_S, Watch
+from qkms_client.console.layout import frame, heading, listing, refusals, shown
+from qkms_client.console.monitor import EVERY_S, Watch
 from qkms_client.errors import QkmsError
 from qkms_client.types import AlarmSeverity, Member
 

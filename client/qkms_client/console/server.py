@@ -10,9 +10,9 @@ from fastapi import FastAPI
 from nicegui import ui
 
 from qkms_client.aio.client import AsyncClient
-from qkms_client.console import keys, links, oversight, overview
+from qkms_client.console import access, keys, links, overview
 from qkms_client.console.gate import Gate
-from qkms_client.console.watching import Watch
+from qkms_client.console.monitor import Watch
 from qkms_client.profile import Profile
 
 HOST = "127.0.0.1"
@@ -29,7 +29,7 @@ async def serve(profile: Profile, port: int, opened: bool, told: Callable[[str],
             await watch.look()
             app = FastAPI(docs_url=None, redoc_url=None, openapi_url=None)
             links.add_page(watch)
-            for pages in (overview, keys, oversight):
+            for pages in (overview, keys, access):
                 pages.add_pages(watch)
             ui.run_with(app, title="qkms console", dark=None, show_welcome_message=False, tailwind=True)
             gate = Gate(app, f"{HOST}:{listener.getsockname()[1]}")

@@ -94,21 +94,7 @@ from qkms_client.errors.refusals import (
     VersionTooOld,
     WrappingRejected,
 )
-from qkms_client.errors.roots import (
-    BackupInvalid,
-    BackupNotAccepted,
-    ClusterNotEmpty,
-    EpochNotFound,
-    LastHolder,
-    RecoveryConflict,
-    RecoveryFailed,
-    RecoveryRejected,
-    RestoreConflict,
-    Sealed,
-    SealUnusable,
-    UnsealRejected,
-)
-from qkms_client.errors.unserved import (
+from qkms_client.errors.retryable import (
     AuditUnavailable,
     BatchFull,
     DeadlineExceeded,
@@ -122,6 +108,20 @@ from qkms_client.errors.unserved import (
     ShuttingDown,
     TooStale,
     Unavailable,
+)
+from qkms_client.errors.roots import (
+    BackupInvalid,
+    BackupNotAccepted,
+    ClusterNotEmpty,
+    EpochNotFound,
+    LastHolder,
+    RecoveryConflict,
+    RecoveryFailed,
+    RecoveryRejected,
+    RestoreConflict,
+    Sealed,
+    SealUnusable,
+    UnsealRejected,
 )
 
 

@@ -9,10 +9,10 @@ from typing import Any
 
 from qkms.batchable import BY_PATH, MAX_BATCH_BYTES, MAX_BATCH_CALLS
 from qkms.v1 import crypto_pb2 as pb
-from qkms_client.codec.batch_items import event_of
 from qkms_client.errors import AnswerNotUnderstood, BatchFull, DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.transport.flow import Event, Flow, Pause, Send
 from qkms_client.transport.methods import method_of
+from qkms_client.transport.status import event_of
 
 ANSWER_SHARE = 0.9
 """Share of a message's time limit that each of its calls gets, so that a slow call does not delay the others too

@@ -29,14 +29,13 @@ from qkms.crypto.recovery import (
 from qkms.errors import SealedRejected
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode, mapping
-from qkms_client.codec.arguments import Octets
 from qkms_client.errors import AnswerNotUnderstood, RecoveryFailed, Sealed
-from qkms_client.formats.backup_file import OpenedBackup
-from qkms_client.formats.recovery_shares import joined
+from qkms_client.formats.backup_file import OpenedBackup, joined
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow, OpenStream, Pause, Receive
 from qkms_client.transport.methods import method_of
 from qkms_client.types import SealStatus
+from qkms_client.types.arguments import Octets
 from qkms_client.types.roots import RecoveryInfo, RecoveryShares, RestoreResult
 
 PART_BYTES = 192 * 1024

@@ -20,7 +20,7 @@ from qkms_client.codec import decode, mapping
 from qkms_client.codec.names import session_id as canonical
 from qkms_client.consistency import duration
 from qkms_client.errors import SessionNotFound, SessionRejected
-from qkms_client.flows import confirming
+from qkms_client.flows import key_confirmation
 from qkms_client.sessions import relayed
 from qkms_client.sessions.authentication import Authenticator, runs_older_release
 from qkms_client.transport.call import Rules, call
@@ -42,7 +42,7 @@ def open_session(
     timeout: float,
 ) -> Flow[EstablishedSession]:
     """The initiator's part. Raises SessionNotEstablished, SessionRejected, other QkmsError."""
-    clock = yield from confirming.start(timeout)
+    clock = yield from key_confirmation.start(timeout)
     end = pending.initiator()
     request = pb.OpenSessionRequest(
         request_id=pending.request_id,
@@ -57,11 +57,11 @@ def open_session(
     if announce is not None:
         yield Tell(partial(announce, pending.session_id))
     while True:
-        response = yield from confirming.read(rules, pending, clock)
+        response = yield from key_confirmation.read(rules, pending, clock)
         session = response.session
         if response.psk or pending.agreed is not None:
             break
-        yield from confirming.poll(clock, pending, f"{responder} has not joined it")
+        yield from key_confirmation.poll(clock, pending, f"{responder} has not joined it")
     relayed.same("responder", session.responder, responder)
     if own is not None:
         relayed.same("initiator", session.initiator, own)
@@ -77,8 +77,8 @@ def open_session(
         pending.agreed = Agreed(
             Party.INITIATOR, parameters.epoch, keys, th, responder, schedule.signs(answer.nonce)
         )
-    problem = yield from confirming.hear(rules, clock, pending, pending.agreed, authenticator, session)
-    yield from confirming.tell(rules, clock, pending, pending.agreed, authenticator)
+    problem = yield from key_confirmation.hear(rules, clock, pending, pending.agreed, authenticator, session)
+    yield from key_confirmation.tell(rules, clock, pending, pending.agreed, authenticator)
     return _established(pending, pending.agreed, session, problem)
 
 
@@ -92,13 +92,13 @@ def join_session(
     timeout: float,
 ) -> Flow[EstablishedSession]:
     """The responder's part. Raises SessionNotEstablished, SessionRejected, other QkmsError."""
-    clock = yield from confirming.start(timeout)
+    clock = yield from key_confirmation.start(timeout)
     while True:
         try:
-            session = (yield from confirming.read(rules, pending, clock)).session
+            session = (yield from key_confirmation.read(rules, pending, clock)).session
             break
         except SessionNotFound:
-            yield from confirming.poll(clock, pending, "it has not been offered to this principal")
+            yield from key_confirmation.poll(clock, pending, "it has not been offered to this principal")
     if initiator is not None:
         relayed.same("initiator", session.initiator, initiator)
     if own is not None:
@@ -125,8 +125,8 @@ def join_session(
         except ValueError as error:
             raise SessionRejected(f"session {pending.session_id}: {error}") from error
         pending.agreed = Agreed(Party.RESPONDER, parameters.epoch, keys, th, session.initiator, signs)
-    confirmed = yield from confirming.tell(rules, clock, pending, pending.agreed, authenticator)
-    problem = yield from confirming.hear(rules, clock, pending, pending.agreed, authenticator, confirmed)
+    confirmed = yield from key_confirmation.tell(rules, clock, pending, pending.agreed, authenticator)
+    problem = yield from key_confirmation.hear(rules, clock, pending, pending.agreed, authenticator, confirmed)
     return _established(pending, pending.agreed, session, problem)
 
 

@@ -1,16 +1,21 @@
-"""Signatures, MACs and public keys."""
+"""Signatures, MACs, public keys, JWK Sets and key encapsulation."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from qkms.v1 import crypto_pb2 as pb
+from qkms_client import errors as e
 from qkms_client.codec import decode
-from qkms_client.codec.arguments import Octets
 from qkms_client.codec.names import key_name, needed_version
 from qkms_client.consistency import Consistency
 from qkms_client.errors import VersionConflict
+from qkms_client.flows import batch
+from qkms_client.flows.keys import list_versions
 from qkms_client.transport.call import Rules, call
-from qkms_client.transport.flow import Flow
-from qkms_client.types import Key, Mac, PublicKey, Signature, Verification
+from qkms_client.transport.flow import Flow, Pause
+from qkms_client.types import Key, Mac, PublicKey, Signature, Verification, VersionState
+from qkms_client.types.arguments import Octets
+from qkms_client.types.secret import Decapsulated, Encapsulated
 
 
 @dataclass(frozen=True)
@@ -132,3 +137,60 @@ def _set_input(request: pb.SignRequest | pb.VerifyRequest, message: Octets, mann
         request.digest = bytes(message)
     else:
         request.message = bytes(message)
+
+
+def encapsulate(
+    rules: Rules, key: str | Key, consistency: Consistency | None, timeout: float | None
+) -> Flow[Encapsulated]:
+    """Encapsulate."""
+    request = pb.EncapsulateRequest(name=key_name(key))
+    return decode.encapsulated(
+        (yield from call(rules, request, pb.EncapsulateResponse, consistency=consistency, timeout=timeout))
+    )
+
+
+def decapsulate(
+    rules: Rules,
+    key: str | Key,
+    ciphertext: Octets | Encapsulated,
+    version: int | None,
+    consistency: Consistency | None,
+    timeout: float | None,
+) -> Flow[Decapsulated]:
+    """Decapsulate."""
+    known = ciphertext.version if isinstance(ciphertext, Encapsulated) else None
+    request = pb.DecapsulateRequest(
+        name=key_name(key),
+        version=needed_version(version, known, "ciphertext"),
+        ciphertext=ciphertext.ciphertext if isinstance(ciphertext, Encapsulated) else bytes(ciphertext),
+    )
+    return decode.decapsulated(
+        (yield from call(rules, request, pb.DecapsulateResponse, consistency=consistency, timeout=timeout))
+    )
+
+
+VERIFYING = (VersionState.ACTIVE, VersionState.DEACTIVATED)
+_NOT_USED = (e.KeyDisabled, e.VersionDisabled, e.VersionCompromised, e.VersionDestroyed, e.VersionTooOld)
+
+Jwks = dict[str, list[dict[str, str]]]
+
+
+def get_jwks(
+    rules: Rules, keys: Iterable[str | Key], consistency: Consistency | None, timeout: float | None
+) -> Flow[Jwks]:
+    """ListVersions and GetPublicKey, within one deadline. Omits versions that cannot be used."""
+    start = now = (yield Pause(0)).time
+    budget = rules.timeout if timeout is None else timeout
+    found = []
+    for key in keys:
+        versions = yield from list_versions(rules, key, consistency, budget - (now - start), VERIFYING)
+        now = (yield Pause(0)).time
+        asked = [get_public_key(rules, key, one.version, consistency, budget - (now - start)) for one in versions]
+        for public in (yield from batch.run(asked)):
+            if isinstance(public, _NOT_USED):
+                continue
+            if isinstance(public, e.QkmsError):
+                raise public
+            found.append(public.jwk())
+        now = (yield Pause(0)).time
+    return {"keys": found}

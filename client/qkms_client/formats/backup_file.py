@@ -24,7 +24,8 @@ from qkms.crypto.backup import (
 )
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.passphrase import Argon2Parameters
-from qkms.errors import BackupRejected, CryptoError, SealedRejected
+from qkms.crypto.recovery import RecoveryKey, join_shares, read_share
+from qkms.errors import BackupRejected, CryptoError, SealedRejected, SharesRejected
 from qkms.fs.passphrases import (
     cut_first_line,
     list_candidates,
@@ -35,7 +36,6 @@ from qkms.redacted import Redacted
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import mapping
 from qkms_client.errors import AnswerNotUnderstood, BackupInvalid, RecoveryFailed
-from qkms_client.formats.recovery_shares import joined
 from qkms_client.types.roots import BackupCheck, BackupInfo
 
 START_BYTES = len(MAGIC) + 4 + MAX_HEADER_BYTES
@@ -153,3 +153,17 @@ def _info(header: pb.BackupHeader) -> BackupInfo:
         key_count=header.key_count,
         recovery_set_id=header.recovery_set_id,
     )
+
+
+def joined(texts: Sequence[str]) -> RecoveryKey:
+    """Joins the texts of recovery shares to the recovery key. Raises RecoveryFailed, which names a bad share."""
+    shares = []
+    for place, text in enumerate(texts, start=1):
+        try:
+            shares.append(read_share(text))
+        except SharesRejected as error:
+            raise RecoveryFailed(f"share number {place} of the given ones: {error}") from None
+    try:
+        return join_shares(shares)
+    except SharesRejected as error:
+        raise RecoveryFailed(str(error)) from None

@@ -33,8 +33,8 @@ from qkms.fs.passphrases import (
     list_candidates,
 )
 from qkms.fs.pem import is_pem, normalize_pem
-from qkms_client.codec.arguments import Octets, checked
 from qkms_client.errors import PrivateKeyInvalid
+from qkms_client.types.arguments import Octets, checked
 
 OPENING = 'cp KEY COPY && ssh-keygen -p -N "" -f COPY'
 TAKING_OUT = "openssl pkcs12 -in KEY -nocerts -out COPY"

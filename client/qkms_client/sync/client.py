@@ -4,7 +4,6 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from qkms_client.codec.arguments import checked_calls
 from qkms_client.profile import load_profile
 from qkms_client.sync.access import AccessCalls
 from qkms_client.sync.audit import AuditCalls
@@ -22,6 +21,7 @@ from qkms_client.sync.sessions import SessionCalls
 from qkms_client.sync.signing import SigningCalls
 from qkms_client.sync.tenants import TenantCalls
 from qkms_client.sync.tokens import TokenCalls
+from qkms_client.types.arguments import checked_calls
 
 
 @checked_calls

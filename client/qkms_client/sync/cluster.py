@@ -6,7 +6,7 @@ from uuid import UUID
 from qkms_client.errors import QkmsError
 from qkms_client.flows import cluster as flows
 from qkms_client.sync.runner import Runner
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
 
 

@@ -4,11 +4,11 @@
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 
-from qkms_client.codec.arguments import Octets
 from qkms_client.consistency import Consistency
 from qkms_client.flows import crypto as flows
 from qkms_client.sync.runner import Runner
 from qkms_client.types import Encrypted, Key, Rewrapped
+from qkms_client.types.arguments import Octets
 from qkms_client.types.secret import DataKey, Decrypted, DerivedKey
 
 

@@ -12,7 +12,7 @@ from qkms_client.flows import keys as flows
 from qkms_client.flows.watch import WatchState
 from qkms_client.sync.runner import Runner
 from qkms_client.sync.watch import KeyWatch
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Algorithm, Grade, Key, KeyState, KeyVersion, Rotation, VersionState
 
 

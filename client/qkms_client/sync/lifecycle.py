@@ -6,16 +6,16 @@ from uuid import UUID
 
 from qkms.crypto.wrapping import Method
 from qkms.v1 import key_pb2 as pb
-from qkms_client.codec.arguments import Octets
 from qkms_client.codec.names import key_name, version_name
 from qkms_client.consistency import Consistency
 from qkms_client.errors import PermissionDenied, PrivateKeyInvalid
+from qkms_client.flows import import_export
 from qkms_client.flows import keys as flows
-from qkms_client.flows import transport
 from qkms_client.formats.private_keys import is_der, to_pkcs8
 from qkms_client.sync.runner import Runner
-from qkms_client.transport.base import new_request_id
+from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Activation, ImportParameters, Key, KeyVersion
+from qkms_client.types.arguments import Octets
 from qkms_client.types.secret import ExportedMaterial
 
 
@@ -137,7 +137,7 @@ class LifecycleCalls(Runner):
         previous one.
         """
         identifier = new_request_id(request_id)
-        return self._run(transport.get_import_parameters(self._rules, key, method, identifier, timeout))
+        return self._run(import_export.get_import_parameters(self._rules, key, method, identifier, timeout))
 
     def import_wrapped(
         self,
@@ -154,7 +154,7 @@ class LifecycleCalls(Runner):
         """
         name = parameters if isinstance(parameters, str) else parameters.name
         identifier = new_request_id(request_id)
-        return self._run(transport.import_wrapped(self._rules, name, wrapped_material, identifier, timeout))
+        return self._run(import_export.import_wrapped(self._rules, name, wrapped_material, identifier, timeout))
 
     def import_version(
         self,
@@ -170,7 +170,7 @@ class LifecycleCalls(Runner):
         instead. Raises the same errors as import_wrapped.
         """
         ids = (new_request_id(None), new_request_id(None))
-        return self._run(transport.import_version(self._rules, key, material, method, ids, timeout))
+        return self._run(import_export.import_version(self._rules, key, material, method, ids, timeout))
 
     def import_private_key(
         self,
@@ -211,7 +211,7 @@ class LifecycleCalls(Runner):
 
         The purpose of the wrapping is the name of the version. Raises NotExportable, WrappingRejected.
         """
-        flow = transport.export_wrapped(self._rules, key, version, method, public_key, consistency, timeout)
+        flow = import_export.export_wrapped(self._rules, key, version, method, public_key, consistency, timeout)
         return (self._run(flow)).wrapped_material
 
     def export_version(
@@ -223,4 +223,4 @@ class LifecycleCalls(Runner):
         timeout: float | None = None,
     ) -> ExportedMaterial:
         """Returns the material of a version of an exportable key, wrapped in transit. Raises NotExportable."""
-        return self._run(transport.export_version(self._rules, key, version, consistency, timeout))
+        return self._run(import_export.export_version(self._rules, key, version, consistency, timeout))

@@ -11,12 +11,12 @@ import grpc
 
 from qkms_client.errors import ClientClosed, DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.profile import Profile
-from qkms_client.sync.forking import CALLS
-from qkms_client.transport.base import ClientState
 from qkms_client.transport.channel_options import options
+from qkms_client.transport.client_state import ClientState
 from qkms_client.transport.credentials import Credentials
 from qkms_client.transport.crypto_channels import LOOK_S, CryptoChannels, broke
 from qkms_client.transport.flow import LEAST_CONNECT_S, Event, Flow, OpenStream, Pause, Receive, Send, Step, Tell
+from qkms_client.transport.forking import CALLS
 from qkms_client.transport.status import NotSent, error_of
 
 T = TypeVar("T")

@@ -3,11 +3,11 @@
 # Generated from aio/signing.py by `make sync-client`: edit that file.
 from collections.abc import Iterable
 
-from qkms_client.codec.arguments import Octets
 from qkms_client.consistency import Consistency
-from qkms_client.flows import jwks, kem, signing
+from qkms_client.flows import signing
 from qkms_client.sync.runner import Runner
 from qkms_client.types import Key, Mac, PublicKey, Signature, Verification
+from qkms_client.types.arguments import Octets
 from qkms_client.types.secret import Decapsulated, Encapsulated
 
 
@@ -105,20 +105,20 @@ class SigningCalls(Runner):
         *,
         consistency: Consistency | None = None,
         timeout: float | None = None,
-    ) -> jwks.Jwks:
+    ) -> signing.Jwks:
         """Returns a JWK Set (RFC 7517) to publish, with the public keys of all versions that may verify.
 
         Each JWK has the `kid` of its PublicKey. Raises KeyNotFound, AlgorithmUnsuitable, and ValueError for an
         algorithm that has no JWK.
         """
         several = [keys] if isinstance(keys, str | Key) else keys
-        return self._run(jwks.get_jwks(self._rules, several, consistency, timeout))
+        return self._run(signing.get_jwks(self._rules, several, consistency, timeout))
 
     def encapsulate(
         self, key: str | Key, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Encapsulated:
         """Returns a new shared secret and its ciphertext for the primary version. Raises AlgorithmUnsuitable."""
-        return self._run(kem.encapsulate(self._rules, key, consistency, timeout))
+        return self._run(signing.encapsulate(self._rules, key, consistency, timeout))
 
     def decapsulate(
         self,
@@ -132,4 +132,4 @@ class SigningCalls(Runner):
         """Returns the shared secret of a ciphertext. An altered ciphertext gives a different secret. Raises
         ValueError without a version, CiphertextMalformed for a wrong length.
         """
-        return self._run(kem.decapsulate(self._rules, key, ciphertext, version, consistency, timeout))
+        return self._run(signing.decapsulate(self._rules, key, ciphertext, version, consistency, timeout))

@@ -20,10 +20,10 @@ import msgspec
 
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_client.aio.client import AsyncClient
-from qkms_client.codec.arguments import checked
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
 from qkms_client.types.access import Rule
+from qkms_client.types.arguments import checked
 from qkms_node.assembly.node import Node
 from qkms_node.config import sections as settings
 from qkms_node.config.node import Config

@@ -20,15 +20,14 @@ from google.protobuf.message import Message
 
 from qkms.batchable import REFUSED_AT_REVISION
 from qkms.v1 import common_pb2
+from qkms_client.codec.validation import check_size
 from qkms_client.consistency import Consistency
 from qkms_client.errors import AnswerNotUnderstood, DeadlineExceeded, QkmsError, RevisionNotReached, Unavailable
 from qkms_client.transport.flow import Event, Flow, Pause, Send
 from qkms_client.transport.latency import Pace
-from qkms_client.transport.methods import Method, Request, Response, method_of
+from qkms_client.transport.methods import Method, Request, Response, RevisionToken, method_of
 from qkms_client.transport.retry import Verdict, ended_unknown, settles, verdict
-from qkms_client.transport.revisions import RevisionToken
 from qkms_client.transport.routing import MAX_SLOWNESS, Router
-from qkms_client.transport.sizes import check_size
 from qkms_client.transport.status import CertificateExpired, NotSent, Rejected
 
 LEAST_ATTEMPT_S = 0.02

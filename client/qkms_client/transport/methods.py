@@ -1,7 +1,7 @@
-"""Finds the gRPC method of a request, and how it may be repeated, from the protocol's descriptors.
+"""Finds the gRPC method of a request in the protocol's descriptors, with its retry and consistency rules. Pure.
 
-A method is a mutation if its request has a `request_id`, and is repeated only with its own one. JoinSession is one
-only with that field set. A read that names no consistency gets the default of its method (`Fresh`).
+A method is a mutation if its request has a `request_id`, and is retried only with that id. JoinSession is one only
+with that field set. A read that names no consistency gets the default of its method (`Fresh`).
 """
 
 from collections.abc import Mapping
@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar
 from google.protobuf.message import Message
 
 from qkms.v1 import audit_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
+from qkms_client.consistency import Consistency, at_least
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
@@ -74,3 +75,35 @@ def _paths() -> Mapping[str, str]:
         for service in services
         for method in service.methods
     }
+
+
+class RevisionToken:
+    """The highest ledger revision in any response; never decreases.
+
+    Reads without an explicit consistency send it, so that they see the client's own writes and are monotonic,
+    whichever node responds.
+    """
+
+    def __init__(self, revision: int = 0) -> None:
+        self._revision = revision
+
+    @property
+    def revision(self) -> int:
+        """The highest revision seen, 0 before the first answer."""
+        return self._revision
+
+    def saw(self, revision: int) -> None:
+        """Records an answer's revision."""
+        self._revision = max(self._revision, revision)
+
+    def consistency(self, asked: Consistency | None, fresh: Fresh) -> Consistency | None:
+        """The consistency to send: the requested one, else the default; None: the method's own."""
+        if asked is not None:
+            return asked
+        if fresh is Fresh.SEEN and self._revision:
+            return at_least(self._revision)
+        return None
+
+    def too_old(self, revision: int, asked: Consistency | None, fresh: Fresh) -> bool:
+        """Whether an answer from `revision` goes back in time without the caller having allowed that."""
+        return asked is None and fresh is Fresh.CHECKED and revision < self._revision

@@ -30,8 +30,8 @@ from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
 from qkms_client.errors import PermissionDenied, ProfileInvalid, QkmsError, Unavailable
 from qkms_client.profile import Profile
-from qkms_client.sync.forking import CALLS
 from qkms_client.transport.channel_options import options
+from qkms_client.transport.forking import CALLS
 from qkms_client.transport.status import error_of
 
 

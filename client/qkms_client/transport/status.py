@@ -11,8 +11,11 @@ import grpc
 from google.protobuf.message import DecodeError
 from google.rpc import error_details_pb2, status_pb2
 
+from qkms.batchable import STATUS_FIELD
+from qkms.v1 import crypto_pb2 as pb
 from qkms_client.errors import (
     BY_REASON,
+    AnswerNotUnderstood,
     DeadlineExceeded,
     FieldViolation,
     Overloaded,
@@ -20,6 +23,7 @@ from qkms_client.errors import (
     QkmsError,
     Unavailable,
 )
+from qkms_client.transport.flow import Event
 
 DOMAIN = "qkms"
 DETAILS_KEY = "grpc-status-details-bin"
@@ -120,3 +124,13 @@ def _detailed(status: status_pb2.Status) -> QkmsError | None:
         retry_after=retry_after,
         fields=tuple(FieldViolation(v.field, v.description) for v in bad.field_violations),
     )
+
+
+def event_of(answer: pb.CryptoAnswer, now: float) -> Event:
+    """Returns the event that a separate RPC would have produced."""
+    field = answer.WhichOneof("answer")
+    if field is None:
+        return Event(now, error=AnswerNotUnderstood("a call has no answer that this client understands"))
+    if field == STATUS_FIELD:
+        return Event(now, error=error_of_status(answer.status))
+    return Event(now, response=getattr(answer, field))

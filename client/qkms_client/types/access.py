@@ -4,9 +4,9 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import Enum
 
-from qkms_client.codec.arguments import checked_calls
-from qkms_client.types import Header
+from qkms_client.types.arguments import checked_calls
 from qkms_client.types.enums import Grade
+from qkms_client.types.header import Header
 
 
 @checked_calls

@@ -9,7 +9,8 @@ import secrets
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from qkms_client.types import Header, Member
+from qkms_client.types.cluster import Member
+from qkms_client.types.header import Header
 from qkms_client.types.secret import _Redacted
 
 TOKEN_BYTES = 32

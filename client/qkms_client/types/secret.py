@@ -9,8 +9,9 @@ from datetime import UTC, datetime
 from typing import NoReturn
 
 from qkms.crypto.session import Party, SessionKeys, fingerprint
-from qkms_client.types import Grade, Header
 from qkms_client.types.access import AccessToken
+from qkms_client.types.enums import Grade
+from qkms_client.types.header import Header
 
 
 class _Redacted:

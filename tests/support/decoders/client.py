@@ -22,7 +22,7 @@ from qkms.crypto import backup, recovery
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
 from qkms_client.age import files
 from qkms_client.age.plugin import key_of, recipient
-from qkms_client.agent.kubernetes.key_file import read_keys
+from qkms_client.agent.kubernetes.key_cache import read_keys
 from qkms_client.cli import batch_lines, data, secrets
 from qkms_client.cli.commands import policy_rules, rewrap_file
 from qkms_client.cli.commands.audit import TimeType
@@ -41,7 +41,7 @@ from qkms_client.errors import (
     SessionNotAuthenticated,
 )
 from qkms_client.flows.audit import audit_filter
-from qkms_client.formats import audit_export, backup_file, jwk, private_keys, recovery_shares
+from qkms_client.formats import audit_export, backup_file, jwk, private_keys
 from qkms_client.profile import Profile, load_profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport import credentials, status
@@ -245,7 +245,7 @@ def _backup(header: cluster_pb2.BackupHeader) -> bytes:
 
 
 TEXTS = [recovery.share_text(share) for share in SHARES[:2]]
-RECOVERY = recovery_shares.joined(TEXTS)
+RECOVERY = backup_file.joined(TEXTS)
 BACKUP = cluster_pb2.BackupHeader(
     cluster_id="c",
     recovery_set_id=SET_ID.hex(),
@@ -420,8 +420,8 @@ DECODERS = (
     ),
     Decoder(
         "recovery shares as they are typed",
-        ("qkms_client.formats.recovery_shares", "qkms_client.cli.secrets"),
-        lambda raw: recovery_shares.joined(secrets.shares_of(raw)),
+        ("qkms_client.formats.backup_file", "qkms_client.cli.secrets"),
+        lambda raw: backup_file.joined(secrets.shares_of(raw)),
         "\n".join(TEXTS).encode(),
         (RecoveryFailed,),
     ),
@@ -496,7 +496,7 @@ DECODERS = (
     ),
     Decoder(
         "wrapping keys of the Kubernetes plugin",
-        ("qkms_client.agent.kubernetes.key_file",),
+        ("qkms_client.agent.kubernetes.key_cache",),
         file(WRAPPING_KEYS, lambda: read_keys(WRAPPING_KEYS, "etcd")),
         b"etcd 0100000001" + b"00" * 104 + b"\n",
         (ValueError,),

@@ -12,8 +12,8 @@ from uuid import uuid4
 import pytest
 import structlog.testing
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
-from tests.unit.qkms_client.test_private_keys import expected, openssl, private_key
-from tests.unit.qkms_client.test_root_commands import Line
+from tests.unit.qkms_client.cli.commands.test_seal_recovery_backup import Line
+from tests.unit.qkms_client.formats.test_private_keys import expected, openssl, private_key
 
 from qkms.errors import InvalidInput
 from qkms_client import Client

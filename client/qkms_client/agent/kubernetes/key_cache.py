@@ -4,6 +4,10 @@ An entry is identified by its ciphertext, which only the right material decrypts
 
 An API server caches what it gets from the plugin and does not ask again. So a key counts as in use from its first
 use on. When its version is disabled, the refused renewal tells `qkms keys retire` that it is still needed.
+
+A file keeps the encrypted keys in use for the plugin's next start: a restarted plugin has no other way to load
+them before an outage. It holds no secret, since etcd has the same ciphertexts. Each line is a key name and one in
+hex.
 """
 
 import threading
@@ -12,9 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from qkms.crypto.ciphertext import ciphertext_version
+from qkms.errors import CiphertextMalformed
+from qkms.fs.atomic import replace_durably
 from qkms_client import errors as e
-from qkms_client.agent.kubernetes.key_file import read_keys, write_keys
-from qkms_client.agent.reports import Told
+from qkms_client.agent.events import Told
 from qkms_client.consistency import Consistency, linearizable
 from qkms_client.sync.client import Client
 from qkms_client.transport.retry import Verdict, verdict
@@ -38,7 +43,7 @@ class _Entry:
 
 
 class KeyCache:
-    """The wrapping keys under the key `name`; `path`: see `key_file`. Safe for several threads."""
+    """The wrapping keys under the key `name`; `path`: the file that lists them. Safe for several threads."""
 
     def __init__(self, client: Client, name: str, path: Path | None, report: Told) -> None:
         self._client = client
@@ -131,3 +136,22 @@ class KeyCache:
     def _list(self) -> list[tuple[bytes, _Entry]]:
         with self._lock:
             return list(self._entries.items())
+
+
+def read_keys(path: Path, name: str) -> list[bytes]:
+    """Returns the ciphertexts under the key `name`; none if there is no file. Raises OSError, ValueError."""
+    try:
+        rows = map(str.split, path.read_text().splitlines())
+        found = [bytes.fromhex(digits) for key, digits in rows if key == name]
+        for sealed in found:
+            ciphertext_version(sealed)
+    except FileNotFoundError:
+        return []
+    except (ValueError, CiphertextMalformed):
+        raise ValueError("not a list of wrapping keys") from None
+    return found
+
+
+def write_keys(path: Path, name: str, ciphertexts: list[bytes]) -> None:
+    """Replaces the file. Raises OSError."""
+    replace_durably(path, "".join(f"{name} {sealed.hex()}\n" for sealed in ciphertexts).encode())

@@ -23,8 +23,8 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from qkms.errors import CiphertextMalformed
+from qkms_client.agent.events import Told
 from qkms_client.agent.kubernetes.key_cache import CONTEXT, KeyCache
-from qkms_client.agent.reports import Told
 from qkms_client.consistency import STALE_OK, Consistency, linearizable
 from qkms_client.errors import CiphertextRejected, PermissionDenied, QkmsError
 from qkms_client.sync.client import Client
@@ -54,7 +54,7 @@ class WrappingKey:
 class WrappingKeys:
     """Encrypts with the current wrapping key, and decrypts with any. Safe for several threads.
 
-    `offline_s`: how long the plugin works without having heard from the cluster. `path`: see `key_file`.
+    `offline_s`: how long the plugin works without having heard from the cluster. `path`: see `key_cache`.
     """
 
     def __init__(

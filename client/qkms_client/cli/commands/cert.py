@@ -18,11 +18,10 @@ from qkms.cli.parameters import DiskPath, Duration
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.pem import PemSource, normalize_pem, read_pem
-from qkms.pki.authority import Authority, AuthorityUnusable, Subject
+from qkms.pki.authority import BUNDLE, Authority, AuthorityUnusable, Subject, succeed
 from qkms.pki.signing_requests import RequestRefused, SigningRequest, read_request
 from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
-from qkms_client.cli.commands.cert_ca import ca
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table, warn
@@ -67,9 +66,6 @@ def cert() -> None:
       qkms cert list payments
       qkms cert list
     """
-
-
-cert.add_command(ca)
 
 
 @cert.command()
@@ -310,3 +306,35 @@ def _profile(name: str, endpoints: dict[str, str]) -> str:
     lines = [f"{json.dumps(node)} = {json.dumps(address)}" for node, address in endpoints.items()]
     files = f'ca = "ca.pem"\ncertificate = "{name}.pem"\nprivate_key = "{name}.key"\nrenew = true\n'
     return "\n".join([files, "[endpoints]", *lines, ""])
+
+
+@cert.command()
+@click.argument("folder", type=DiskPath())
+@click.option(
+    "--replaces",
+    "old",
+    required=True,
+    type=options.FileName(),
+    help="The certificate of the present CA: the ca.pem of a node or client.",
+)
+@options.common
+def ca(settings: Settings, folder: Path, old: str) -> None:
+    """Create a CA in a new FOLDER, to replace the cluster's.
+
+    Its file bundle.pem has the certificates of both. docs/operate/certificates.md lists the steps of the
+    replacement.
+
+    \b
+    Examples:
+      qkms cert ca example/ca-2 --replaces example/ca/ca.pem
+    """
+    try:
+        succeed(folder, read_data(old, encoded=False))
+    except AuthorityUnusable as error:
+        raise click.UsageError(f"--replaces: {describe_input(old)}: {error}") from None
+    except OSError as error:
+        raise click.UsageError(f"cannot create {folder}: {error.strerror}; choose a new folder") from None
+    if settings.json:
+        print_json({"folder": str(folder), "bundle": str(folder / BUNDLE)})
+    else:
+        click.echo(f"{folder / BUNDLE} has the new CA and the old one: let all nodes and clients trust both first")

@@ -1,155 +1,308 @@
-"""`qkms status` and `qkms root`: state of the nodes and of the root."""
+"""`qkms cluster`: shows and changes the members, and waits until the leader has applied a change."""
 
 import time
-from collections.abc import Callable, Mapping
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable
+from datetime import timedelta
 from uuid import UUID
 
 import click
 
+from qkms.cli.parameters import Duration
+from qkms.durations import describe_duration
+from qkms.fs.pem import read_pem
+from qkms.pki.renewal import issuer
+from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
-from qkms_client.cli.commands.keys.records import shown_qber
-from qkms_client.cli.failure import FAILED, UNAVAILABLE
+from qkms_client.cli.effects import effects
+from qkms_client.cli.failure import UNAVAILABLE
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import Json, plain, print_json, table
+from qkms_client.cli.output import plain, print_json, print_lines, table
 from qkms_client.errors import QkmsError
 from qkms_client.profile import Profile
-from qkms_client.types import NodeStatus
+from qkms_client.sync.client import Client
+from qkms_client.types import Grade, Member, MemberRole, NodeStatus
+from qkms_client.types.invitation import Invitation
 
-OWN_WARNING = timedelta(days=14)
+WAIT_S = 60.0
+POLL_S = 0.3
 
-RECHECK = timedelta(seconds=1)
-"""Time after which nodes that name different leaders are asked again."""
-
-Answers = Mapping[str, NodeStatus | QkmsError]
-
-DIGEST_SHOWN = 12
-"""Hexadecimal digits of a state digest to show: enough to compare two states at a glance."""
+no_wait = click.option(
+    "--no-wait", is_flag=True, help="Return once the change is recorded, before it is carried out."
+)
 
 
-@click.command()
-@options.common
-def status(settings: Settings) -> None:
-    """Show the state of every node.
+def _wait(client: Client, settings: Settings, what: str, done: Callable[[dict[str, Member]], bool]) -> None:
+    """Polls until `done`, and shows problems on stderr. Exits with code 4 on a timeout."""
+    deadline = time.monotonic() + (settings.timeout or WAIT_S)
+    shown = ""
+    while True:
+        try:
+            seen = {member.id: member for member in client.list_members()}
+            if done(seen):
+                return
+            trouble = "; ".join(f"{m.id}: {m.trouble}" for m in seen.values() if m.trouble)
+        except QkmsError as error:
+            trouble = str(error)
+        if trouble and trouble != shown and not settings.json:
+            print_lines(f"waiting for {what}: {trouble}", err=True)
+            shown = trouble
+        if time.monotonic() >= deadline:
+            click.echo(
+                f"qkms: the change is recorded; still waiting for {what}; see qkms cluster members", err=True
+            )
+            raise click.exceptions.Exit(UNAVAILABLE)
+        time.sleep(POLL_S)
 
-    Each row is a node's own view: Raft role and term, ledger revision, state digest, root epoch. Nodes at
-    the same revision must show the same digest. The exit code is 4 if no node answers, and 1 if the nodes
-    form separate clusters.
-    """
-    with settings.client() as client:
-        answers = client.status_of_all(timeout=settings.timeout)
-        leaders = find_rival_leaders(answers, lambda: client.status_of_all(timeout=settings.timeout))
-        _warn_of_own(client.profile)
-    if settings.json:
-        print_json({node: _status_json(answer) for node, answer in answers.items()})
-    else:
-        columns = ("node", "version", "role", "term", "revision", "digest", "root", "grade", "keys", "note")
-        click.echo(table(columns, [_status_row(node, answer) for node, answer in answers.items()]))
-    if leaders:
-        click.echo(
-            f"qkms: these nodes form separate clusters, led by {' and '.join(leaders)}. Stop the clients of the "
-            "wrong one, back up its keys, and rebuild its nodes (docs/operate/troubleshooting.md)",
-            err=True,
-        )
-        raise click.exceptions.Exit(FAILED)
-    if all(isinstance(answer, QkmsError) for answer in answers.values()):
-        raise click.exceptions.Exit(UNAVAILABLE)
+
+def _has_role(seen: dict[str, Member], node_id: str, *roles: MemberRole) -> bool:
+    return node_id in seen and seen[node_id].acting_role in set(roles) - {MemberRole.UNSPECIFIED}
 
 
 @click.group()
 @options.in_front
-def root() -> None:
-    """Show and rotate the root that wraps all keys."""
+def cluster() -> None:
+    """Show, add, promote and remove members.
+
+    A change is recorded at once, and the leader then carries it out. The command waits for that and shows
+    what is holding it up. Ctrl-C stops the waiting, not the change.
+
+    \b
+    Examples:
+      qkms cluster members
+      qkms cluster add node-4 --raft-address 10.0.0.4:9101 --rpc-address 10.0.0.4:9201
+      qkms cluster promote node-4
+      qkms cluster remove node-1
+    """
 
 
-@root.command()
-@click.option("--expected-epoch", type=click.IntRange(0), help="Refuse if a different epoch is active.")
+@cluster.command()
+@click.option("--node", help="Node to ask. Default: the leader, which knows most.")
+@options.common
+def members(settings: Settings, node: str | None) -> None:
+    """List the members and how far they are behind the leader.
+
+    link: protection of the Raft traffic between the answering node and the member: TLS, or QKD keys in TLS.
+    """
+    with settings.client() as client:
+        found = client.list_members(node)
+    if settings.json:
+        print_json(found)
+        return
+    columns = ("node", "role", "acting", "connected", "link", "behind", "root", "rpc", "raft", "trouble")
+    click.echo(table(columns, [_row(member) for member in found]))
+
+
+@cluster.command()
+@click.argument("node_id")
+@no_wait
 @options.request_id
 @options.common
-def rotate(settings: Settings, expected_epoch: int | None, request_id: UUID | None) -> None:
-    """Request a new root epoch, seeded from the quantum links.
-
-    It becomes active once a quorum has confirmed it; see `qkms status`.
-    """
+def promote(settings: Settings, node_id: str, no_wait: bool, request_id: UUID | None) -> None:
+    """Make a learner a voter, once it has caught up."""
     with settings.client() as client:
-        rotation = client.rotate_root(expected_epoch=expected_epoch, request_id=request_id)
-    if settings.json:
-        print_json(rotation)
-        return
-    done = "was already requested with this request id" if rotation.replayed else "is requested"
-    click.echo(f"a new root epoch after {rotation.expected_epoch} {done}; see qkms status")
+        change = client.promote_member(node_id, request_id=request_id)
+        if not no_wait:
+            _wait(
+                client,
+                settings,
+                f"{node_id} to become a voter",
+                lambda seen: _has_role(seen, node_id, MemberRole.VOTER),
+            )
+    _show_change(settings, change, f"{node_id} {'will become a voter' if no_wait else 'is a voter'}")
 
 
-@root.command("show")
-@click.option("--node", help="Node to ask. Default: any.")
+@cluster.command()
+@click.argument("node_id")
+@no_wait
+@options.request_id
 @options.common
-def show_root(settings: Settings, node: str | None) -> None:
-    """Show the root epochs in use, and how much each still wraps."""
-    with settings.client() as client:
-        status = client.status(node, timeout=settings.timeout)
-    if settings.json:
-        print_json(list(status.epoch_uses))
-        return
-    columns = ("epoch", "state", "grade", "versions", "sessions", "SAE keys", "recoverable", "QBER", "relays")
-    rows = [
-        (
-            u.epoch,
-            u.state.name,
-            u.grade,
-            u.version_count,
-            u.session_count,
-            u.sae_key_count,
-            "yes" if u.recoverable else "no",
-            shown_qber(u.qber),
-            ",".join(u.relays),
-        )
-        for u in status.epoch_uses
-    ]
-    click.echo(table(columns, rows))
+def remove(settings: Settings, node_id: str, no_wait: bool, request_id: UUID | None) -> None:
+    """Remove a member.
 
-
-def find_rival_leaders(answers: Answers, ask_again: Callable[[], Answers]) -> list[str]:
-    """Returns the leaders if there are several that each have a quorum.
-
-    One round of responses may straddle an election. But in one cluster, no quorum confirms a leader after another
-    was seen in a later term.
+    A leader hands over leadership first. A new root epoch follows, which the removed member never sees.
     """
-    first = _confirmed_leaders(answers, timedelta.max)
-    if len(first) < 2:
-        return []
-    time.sleep(RECHECK.total_seconds())
-    both = first & _confirmed_leaders(ask_again(), RECHECK)
-    return sorted(leader for leader, _ in both) if len(both) > 1 else []
+    with settings.client() as client:
+        change = client.remove_member(node_id, request_id=request_id)
+        if not no_wait:
+            _wait(client, settings, f"{node_id} to be removed", lambda seen: node_id not in seen)
+    _show_change(settings, change, f"{node_id} {'will be removed' if no_wait else 'is no longer a member'}")
 
 
-def _confirmed_leaders(answers: Answers, within: timedelta) -> set[tuple[str, int]]:
-    headers = [answer.header for answer in answers.values() if isinstance(answer, NodeStatus) and answer.header]
-    return {
-        (h.leader_id, h.term) for h in headers if h.leader_id and h.staleness is not None and h.staleness < within
-    }
+@cluster.command()
+@click.argument("target", required=False)
+@no_wait
+@options.request_id
+@options.common
+def transfer(settings: Settings, target: str | None, no_wait: bool, request_id: UUID | None) -> None:
+    """Transfer leadership to TARGET, or to any other voter."""
+    with settings.client() as client:
+        before = _fetch_leader(client)
+        change = client.transfer_leadership(target, request_id=request_id)
+
+        def done(_: dict[str, Member]) -> bool:
+            leader = _fetch_leader(client)
+            return leader == target if target else leader not in ("", before)
+
+        if not no_wait:
+            _wait(client, settings, f"{target or 'another voter'} to lead", done)
+        leader = _fetch_leader(client)
+    _show_change(settings, change, f"{leader or 'no node'} leads")
 
 
-def _warn_of_own(profile: Profile) -> None:
-    """Warns on stderr if the caller's certificate expires soon, because the cluster does not renew it."""
-    left = profile.certificate_expires() - datetime.now(UTC)
-    if timedelta() < left < OWN_WARNING:
-        click.echo(f"qkms: your certificate {profile.certificate} expires in {left.days} days; renew it", err=True)
+def _fetch_leader(client: Client) -> str:
+    header = client.status().header
+    return header.leader_id if header is not None else ""
 
 
-def _status_json(answer: NodeStatus | QkmsError) -> Json:
-    if isinstance(answer, QkmsError):
-        return {"error": {"reason": answer.reason, "message": answer.message}}
-    return plain(answer)
+def _show_change(settings: Settings, change: object, text: str) -> None:
+    if settings.json:
+        print_json(change)
+    else:
+        click.echo(text)
 
 
-def _status_row(node: str, answer: NodeStatus | QkmsError) -> tuple[object, ...]:
-    if isinstance(answer, QkmsError):
-        return (node, *[None] * 8, answer)
-    epoch = answer.root.epoch if answer.root is not None else None
-    grade = answer.root.grade if answer.root is not None else None
-    digest = answer.state_digest.hex()[:DIGEST_SHOWN]
-    role = answer.role.name.lower()
-    passed = answer.root.relays if answer.root is not None else ()
-    relays = f"the root's QKD keys were relayed by {', '.join(passed)}" if passed else ""
-    note = "; ".join(filter(None, (answer.audit, answer.seeding, relays, *answer.warnings)))
-    return node, answer.version, role, answer.term, answer.revision, digest, epoch, grade, answer.key_count, note
+def _link(member: Member) -> str | None:
+    if member.qkd_sealed is None or not member.connected:
+        return None
+    return "TLS+QKD" if member.qkd_sealed else "TLS"
+
+
+def _row(member: Member) -> tuple[object, ...]:
+    role = member.role.name.lower() if member.role else "leaving"
+    acting = member.acting_role.name.lower() if member.acting_role else None
+    return (
+        member.id,
+        role,
+        acting,
+        "yes" if member.connected else "no",
+        _link(member),
+        member.behind,
+        "yes" if member.holds_root else "no",
+        member.rpc_address,
+        member.raft_address,
+        member.trouble,
+    )
+
+
+@cluster.command()
+@click.argument("node_id")
+@click.option("--raft-address", required=True, metavar="HOST:PORT", help="Address for other members.")
+@click.option("--rpc-address", required=True, metavar="HOST:PORT", help="Address for clients.")
+@click.option("--sae-id", help="SAE id of the node at the KMEs. Default: its node id.")
+@click.option(
+    "--token-ttl",
+    type=Duration(1, 7 * 24 * 3600),
+    default="1h",
+    show_default=True,
+    help="How long the token is valid.",
+)
+@click.option(
+    "--server", metavar="HOST:PORT", help="The [enrol] listener for the new node. Default: as the nodes name it."
+)
+@no_wait
+@options.request_id
+@options.common
+def add(
+    settings: Settings,
+    node_id: str,
+    raft_address: str,
+    rpc_address: str,
+    sae_id: str | None,
+    token_ttl: float,
+    server: str | None,
+    no_wait: bool,
+    request_id: UUID | None,
+) -> None:
+    """Add a new node as a learner.
+
+    Prints the command to run on the new node, and its one-time token, which is shown only once. Then waits
+    until the leader has admitted the node; the token stays valid if that wait times out or is interrupted.
+
+    For another token, run this command again; the node is added only once. A member whose certificate has expired
+    rejoins in the same way.
+
+    Refuses if no node has an [enrol] listener or the CA's key, unless you give --server or --no-wait.
+    """
+    effects().again = "run the same command again, without --request-id: only the last token is valid"
+    with settings.client() as client:
+        found = client.status_of_all()
+        answers = [answer for answer in found.values() if isinstance(answer, NodeStatus)]
+        at = next((node for node, a in found.items() if isinstance(a, NodeStatus) and a.enrol_address), "")
+        if answers and not (at or server or no_wait):
+            raise click.UsageError(
+                f"no node can enrol {node_id}: add a section [enrol] to node.toml of a running node, or name a "
+                "listener with --server"
+            )
+        if len(answers) == len(found) and not (server or no_wait or any(map(_may_sign, answers))):
+            raise click.UsageError(
+                f"no node can sign a certificate for {node_id}: add a section [ca] to a running node's node.toml, "
+                "or say --no-wait if another CA signs it"
+            )
+        # Before the change: nothing may block between the response and the output of the token.
+        fingerprint = ""
+        if at and not server:
+            server = next(a.enrol_address for a in answers if a.enrol_address)
+            fingerprint = _fetch_ca_fingerprint(client.profile, at)
+        invitation = client.add_member(
+            node_id,
+            raft_address,
+            rpc_address,
+            sae_id=sae_id,
+            token_ttl=timedelta(seconds=token_ttl),
+            request_id=request_id,
+        )
+        _show_invitation(settings, node_id, invitation, server, fingerprint or invitation.ca_fingerprint)
+        effects().again = "the token above is valid; see qkms cluster members for the admission"
+        if not settings.json and any(a.root is not None and a.root.grade.satisfies(Grade.QKD) for a in answers):
+            click.echo(
+                "This cluster's root needs QKD: add --kme-url https://HOST:PORT for the new node's own KME.",
+                err=True,
+            )
+        if not no_wait:
+            _wait(
+                client, settings, f"{node_id} to be admitted", lambda seen: _has_role(seen, node_id, *MemberRole)
+            )
+
+
+def _show_invitation(
+    settings: Settings, node_id: str, invitation: Invitation, server: str | None, fingerprint: str
+) -> None:
+    """Prints the token. A replayed request has the same one: the cluster refuses its id with another."""
+    token_ttl = invitation.ttl.total_seconds()
+    if settings.json:
+        print_json(
+            {
+                "member": plain(invitation.member),
+                "token": invitation.token,
+                "token_ttl": int(token_ttl),
+                "ca_fingerprint": fingerprint,
+                "server": server or "",
+                "replayed": invitation.replayed,
+                "request_id": invitation.request_id,
+            }
+        )
+    else:
+        click.echo(
+            f"{node_id} can join within {describe_duration(token_ttl)}. "
+            "Run this there, and paste the token when prompted:\n"
+            f"  qkms-node join --token - --dir {node_id} \\\n"
+            f"    --server {server or 'HOST:PORT (of a node with an [enrol] section)'} \\\n"
+            f"    --ca-fingerprint {fingerprint}\n"
+            f"The token: {invitation.token}"
+        )
+
+
+def _may_sign(status: NodeStatus) -> bool:
+    return status.signs or not status.cluster_version  # older nodes do not say
+
+
+def _fetch_ca_fingerprint(profile: Profile, node: str) -> str:
+    """Fingerprint of the CA that issued a node's certificate: there are two while one replaces the other."""
+    ca, timeout = read_pem(profile.ca), profile.attempt_timeout_s
+    try:
+        shown = node_certificate(
+            profile.endpoints[node], ca, profile.certificate, profile.private_key, timeout, profile.proxy
+        )
+        return (issuer(shown.encode(), ca) or b"").hex()
+    except NotANode:
+        return ""

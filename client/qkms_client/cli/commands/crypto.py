@@ -2,8 +2,7 @@
 
 import click
 
-from qkms_client.cli import batch_runner as many_items
-from qkms_client.cli import options
+from qkms_client.cli import batch_runner, options
 from qkms_client.cli.data import give, give_each, keep_secret_off_stderr, pairs, raw_to_terminal, read_data, text
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output_files import Outputs
@@ -52,8 +51,8 @@ def encrypt(
     """
     bound = pairs(context, "--context")
     if many:
-        work = many_items.encryption(key, bound, aad.encode(), consistency)
-        many_items.run(settings, source, target, work, encoded=encoded)
+        work = batch_runner.encryption(key, bound, aad.encode(), consistency)
+        batch_runner.run(settings, source, target, work, encoded=encoded)
         return
     raw_to_terminal(target, encoded=encoded, json=settings.json)
     plaintext = read_data(source, encoded=False)
@@ -108,8 +107,8 @@ def decrypt(
     if as_text and not many:
         raise click.UsageError("--text needs --batch: a single plaintext is always written as it is")
     if many:
-        work = many_items.decryption(key, version, bound, aad.encode(), consistency, as_text=as_text)
-        many_items.run(settings, source, target, work, encoded=encoded)
+        work = batch_runner.decryption(key, version, bound, aad.encode(), consistency, as_text=as_text)
+        batch_runner.run(settings, source, target, work, encoded=encoded)
         return
     ciphertext = read_data(source, encoded=encoded)
     with Outputs() as outputs, settings.client() as client:

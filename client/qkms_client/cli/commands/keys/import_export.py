@@ -7,8 +7,8 @@ from click.core import ParameterSource
 
 from qkms.crypto.wrapping import Method
 from qkms_client.cli import options
-from qkms_client.cli.commands.keys.importing import check_material, import_material, read_material
-from qkms_client.cli.commands.keys.records import show_versions
+from qkms_client.cli.commands.keys.material import check_material, import_material, read_material
+from qkms_client.cli.commands.keys.tables import show_versions
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn

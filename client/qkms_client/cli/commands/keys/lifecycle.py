@@ -6,8 +6,8 @@ from uuid import UUID
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.commands.keys.records import show_keys, show_versions
 from qkms_client.cli.commands.keys.settings import arguments, updates
+from qkms_client.cli.commands.keys.tables import show_keys, show_versions
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.periods import confirm_period

@@ -9,8 +9,8 @@ import click
 
 from qkms.cli.parameters import DiskPath, Duration
 from qkms_client.cli import options
-from qkms_client.cli.commands.keys.records import show_event, show_keys, show_versions
 from qkms_client.cli.commands.keys.settings import arguments, creates
+from qkms_client.cli.commands.keys.tables import show_event, show_keys, show_versions
 from qkms_client.cli.data import pairs
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json

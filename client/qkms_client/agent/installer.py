@@ -6,7 +6,7 @@ Other programs reload the tunnel's configuration, which removes its key without 
 import time
 from dataclasses import dataclass
 
-from qkms_client.agent.reports import Reports
+from qkms_client.agent.events import Reports
 from qkms_client.agent.rotation import AgreedKey, Turn
 from qkms_client.agent.target import Target, TargetFailed
 

@@ -8,7 +8,7 @@ from qkms_client.codec import names
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
 from qkms_client.transport.call import Rules
-from qkms_client.transport.revisions import RevisionToken
+from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
 
 

@@ -2,8 +2,8 @@
 
 from nicegui import ui
 
-from qkms_client.console.frame import MOST, first, frame, heading, listing, problem, refusals
-from qkms_client.console.watching import Watch
+from qkms_client.console.layout import MOST, first, frame, heading, listing, problem, refusals
+from qkms_client.console.monitor import Watch
 from qkms_client.errors import QkmsError
 from qkms_client.types.access import AuditChain, Rule, Tenant
 

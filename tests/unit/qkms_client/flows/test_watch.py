@@ -11,7 +11,7 @@ from qkms_client import errors as e
 from qkms_client.flows.watch import MAX_LAG, WatchState
 from qkms_client.transport.call import Rules
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
-from qkms_client.transport.revisions import RevisionToken
+from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
 from qkms_client.transport.status import NotSent
 from qkms_client.types import KeyEvent

@@ -14,7 +14,7 @@ from qkms_client.flows.batch import run
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Event, Flow, Pause, Send
 from qkms_client.transport.latency import PATIENCE, PATIENCE_S
-from qkms_client.transport.revisions import RevisionToken
+from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import FIRST_BACKOFF_S, Router
 from qkms_client.transport.status import NotSent, Rejected
 

@@ -8,7 +8,7 @@ import grpc
 import pytest
 from click.testing import CliRunner
 from tests.unit.qkms_client.conftest import write_profile
-from tests.unit.qkms_client.test_access_at_a_node import REPORT, name, server
+from tests.unit.qkms_client.test_access import REPORT, name, server
 
 from qkms.v1 import policy_pb2 as pb
 from qkms.v1.policy_pb2_grpc import PolicyServiceStub

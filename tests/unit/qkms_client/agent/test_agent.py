@@ -12,9 +12,9 @@ import pytest
 
 from agent_ends import JOINING, OFFERING, PERIOD_S, Clock, End, Memory, until
 from older_ends import OlderEnd
-from qkms_client.agent import keeping
+from qkms_client.agent import installer
+from qkms_client.agent.events import Reports
 from qkms_client.agent.file import FileTarget
-from qkms_client.agent.reports import Reports
 from qkms_client.agent.rotation import (
     AgreedKey,
     Tunnel,
@@ -204,17 +204,17 @@ def test_a_key_removed_by_another_program_is_restored_and_reported(end: Callable
 
 
 def test_two_agents_that_overwrite_each_other_give_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keeping, "LOOK_S", 0.0)
-    monkeypatch.setattr(keeping, "SOON_S", 0.0)
+    monkeypatch.setattr(installer, "LOOK_S", 0.0)
+    monkeypatch.setattr(installer, "SOON_S", 0.0)
     told: list[str] = []
-    keeper = keeping.Keeper(
+    keeper = installer.Keeper(
         target := Memory(), Reports("t", lambda _, **fields: told.append(fields.get("problem", "")))
     )
     keeper.put(AgreedKey("t/1", bytes(32), "PQC"), Turn(1), begins=True)
     target.keeps_losing, target.lost = True, "the interface had another key"
     for _ in range(9):
         keeper.look()
-    assert len(target.keys) == 1 + keeping.PUT_BACK
+    assert len(target.keys) == 1 + installer.PUT_BACK
     assert "is a second agent running" in told[-1]
 
 

@@ -8,8 +8,7 @@ from hypothesis import strategies as st
 
 from qkms.v1 import common_pb2
 from qkms_client.consistency import STALE_OK, at_least, bounded, linearizable
-from qkms_client.transport.methods import Fresh
-from qkms_client.transport.revisions import RevisionToken
+from qkms_client.transport.methods import Fresh, RevisionToken
 
 
 def test_levels_on_the_wire() -> None:

@@ -9,13 +9,13 @@ from qkms.v1 import cluster_pb2
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import errors as e
 from qkms_client.batch import encrypt
+from qkms_client.codec.validation import MAX_DATA_BYTES, MAX_REQUEST_BYTES, check_size
 from qkms_client.flows.roots import PART_BYTES
 from qkms_client.testing import MemoryServer
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Event, Pause
-from qkms_client.transport.revisions import RevisionToken
+from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
-from qkms_client.transport.sizes import MAX_DATA_BYTES, MAX_REQUEST_BYTES, check_size
 from qkms_node.api.convert import fields
 from qkms_node.frontends import messages
 from qkms_node.service.crypto import encryption

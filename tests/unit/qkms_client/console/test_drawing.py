@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 
 from qkms_client.console.drawing import cluster, versions
 from qkms_client.console.links import thinned
-from qkms_client.console.watching import Point
+from qkms_client.console.monitor import Point
 from qkms_client.errors import QkmsError
 from qkms_client.types import Grade, KeyVersion, Link, LinkState, VersionState
 

@@ -1,12 +1,43 @@
-"""Checks the size of a request before it is sent, and reports errors like the node.
+"""Refuses invalid requests before they are sent, with the errors that a node would return.
 
-The node's gRPC layer rejects a larger message before the node sees it, and names neither field nor limit.
+Rules and principals that can match nothing: older nodes accept them. Oversized requests: the node's gRPC layer
+rejects them before the node sees them, and names neither field nor limit.
 """
+
+from collections.abc import Iterable
 
 from google.protobuf.message import Message
 
+from qkms.access_patterns import check_principal, find_errors
 from qkms.v1 import crypto_pb2
 from qkms_client.errors import FieldViolation, InvalidField, PlaintextTooLarge, QkmsError
+from qkms_client.types.access import Rule
+
+
+def validate_rules(rules: Iterable[Rule]) -> list[Rule]:
+    """Returns the rules. Raises InvalidField."""
+    rules = list(rules)
+    for number, rule in enumerate(rules):
+        for field, problem in find_errors(rule.actions, rule.keys, allow=rule.allow):
+            raise _build_error(f"rules[{number}].{field}", problem)
+    return rules
+
+
+def validate_principals(patterns: Iterable[str]) -> list[str]:
+    """Returns the patterns. Raises InvalidField."""
+    return [validate_principal("principals", pattern) for pattern in patterns]
+
+
+def validate_principal(field: str, principal: str) -> str:
+    """Returns the principal. Raises InvalidField."""
+    if problem := check_principal(principal):
+        raise _build_error(field, problem)
+    return principal
+
+
+def _build_error(field: str, problem: str) -> InvalidField:
+    return InvalidField(f"{field}: {problem}", fields=(FieldViolation(field, problem),))
+
 
 MAX_DATA_BYTES = 65_536
 MAX_REQUEST_BYTES = 512 * 1024

@@ -1,0 +1,144 @@
+"""Records of ClusterService: members, root epochs and the status of a node."""
+
+from dataclasses import dataclass, field
+from datetime import datetime
+
+from qkms_client.types.enums import (
+    EpochState,
+    Grade,
+    MemberRole,
+    Role,
+)
+from qkms_client.types.header import Header
+
+
+@dataclass(frozen=True)
+class Member:
+    """A member of the cluster as the answering node sees it.
+
+    `role`: the intended role; UNSPECIFIED: it is being removed. `acting_role`: its role in that node's log.
+    `joined`: its public keys are known. `behind`: the number of log entries that it lacks. `trouble`: why its
+    change is pending. Only the leader knows the last two. `qkd_sealed`: whether all Raft traffic between the two
+    nodes is sealed under QKD keys inside TLS; None for the answering node itself.
+    """
+
+    id: str
+    rpc_address: str
+    connected: bool
+    raft_address: str = ""
+    sae_id: str = ""
+    role: MemberRole = MemberRole.UNSPECIFIED
+    acting_role: MemberRole = MemberRole.UNSPECIFIED
+    joined: bool = False
+    holds_root: bool = False
+    added_by: str = ""
+    add_time: datetime | None = None
+    behind: int | None = None
+    trouble: str = ""
+    qkd_sealed: bool | None = None
+
+
+@dataclass(frozen=True)
+class MemberChange:
+    """A recorded change of a member or of the leadership. The leader carries it out; see list_members.
+
+    `replayed`: the same request had already taken effect.
+    """
+
+    node_id: str
+    replayed: bool
+    request_id: str
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+
+@dataclass(frozen=True)
+class RootEpoch:
+    """A root epoch's public record. `fallback`: why it has no QKD keys although the root policy prefers them.
+
+    `relays`: KMEs that saw a QKD key of this epoch in clear, as far as KMEs report it. `qber`: the highest QBER of
+    the links that delivered those keys, as a fraction. 1: a KME does not report it; 0: no QKD keys.
+    """
+
+    epoch: int
+    state: EpochState
+    grade: Grade
+    qkd_key_ids: tuple[str, ...]
+    confirmed_by: tuple[str, ...]
+    stage_time: datetime | None
+    activate_time: datetime | None
+    reason: str
+    fallback: str = ""
+    relays: tuple[str, ...] = ()
+    qber: float = 0.0
+
+
+@dataclass(frozen=True)
+class SealStatus:
+    """How a node is sealed. `stored`: whether it has a root store on disk, which opens with its secret."""
+
+    mode: str
+    sealed: bool
+    reason: str
+    needs_secret: bool
+    stored: bool
+
+
+@dataclass(frozen=True)
+class EpochUse:
+    """A root epoch in use, with the number of key versions, open sessions and waiting encryptor keys under it."""
+
+    epoch: int
+    state: EpochState
+    grade: Grade
+    version_count: int
+    session_count: int
+    recoverable: bool
+    sae_key_count: int = 0
+    relays: tuple[str, ...] = ()
+    qber: float = 0.0
+
+
+@dataclass(frozen=True)
+class NodeStatus:
+    """A node's view of itself. Nodes at the same `revision` have the same `state_digest`.
+
+    `version`: the node's release. `cluster_version`: the version of commands and records that all members can
+    read; 0 if the node runs release `c338fb7`.
+    """
+
+    node_id: str
+    cluster_id: str
+    role: Role
+    term: int
+    commit_index: int
+    applied_index: int
+    revision: int
+    state_digest: bytes
+    root: RootEpoch | None
+    open_epochs: tuple[int, ...]
+    seeding: str
+    members: tuple[Member, ...]
+    key_count: int
+    version: str
+    start_time: datetime | None
+    seal: SealStatus | None = None
+    epoch_uses: tuple[EpochUse, ...] = ()
+    recovery_set_id: str = ""
+    certificate_expire_time: datetime | None = None
+    warnings: tuple[str, ...] = ()
+    enrol_address: str = ""
+    crypto_address: str = ""
+    audit: str = ""
+    cluster_version: int = 0
+    signs: bool = False
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+
+@dataclass(frozen=True)
+class RootRotation:
+    """An accepted request for a new root epoch, which becomes active once a quorum has confirmed it."""
+
+    expected_epoch: int
+    replayed: bool
+    request_id: str
+    header: Header | None = field(default=None, compare=False, repr=False)

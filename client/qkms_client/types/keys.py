@@ -1,0 +1,151 @@
+"""Records of KeyService: keys, versions, rotations and events."""
+
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+
+from qkms_client.types.enums import (
+    AlarmSeverity,
+    EventType,
+    Grade,
+    KeyState,
+    VersionState,
+)
+from qkms_client.types.header import Header
+
+
+@dataclass(frozen=True)
+class Key:
+    """A key's public record. `max_qber`: a fraction; 0: any QBER is allowed. `required_context`: names that the
+    context of new ciphertexts, data keys and derived keys must have. `allow_leases`: see `leased_key`."""
+
+    name: str
+    algorithm: str
+    primary_version: int
+    version_count: int
+    create_time: datetime | None
+    required_grade: Grade
+    max_staleness: timedelta
+    labels: dict[str, str]
+    etag: str
+    revision: int
+    state: KeyState = KeyState.ENABLED
+    staged_version: int = 0
+    rotation_period: timedelta | None = None
+    next_rotation_time: datetime | None = None
+    min_decrypt_version: int = 0
+    min_encrypt_version: int = 0
+    deletion_protection: bool = False
+    exportable: bool = False
+    allow_compromised_decrypt: bool = False
+    delete_time: datetime | None = None
+    prefer_qkd: bool = False
+    refuse_relays: bool = False
+    max_qber: float = 0.0
+    replayed: bool = field(default=False, compare=False)
+    header: Header | None = field(default=None, compare=False, repr=False)
+    required_context: tuple[str, ...] = ()
+    allow_leases: bool = False
+
+    @property
+    def key_id(self) -> str:
+        """The name without its collection."""
+        return self.name.removeprefix("keys/")
+
+
+@dataclass(frozen=True)
+class Staging:
+    """Evidence that a staged version is valid: the voters that opened it, and the revision that each had applied.
+
+    `rejected`: voters that could not open it after its activation, with the reason.
+    """
+
+    revision: int
+    stage_time: datetime | None
+    activate_after_time: datetime | None
+    voters: tuple[str, ...]
+    confirmed: dict[str, int]
+    validate_time: datetime | None
+    rejected: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class KeyVersion:
+    """A key version's public record, including the origin of its secrecy.
+
+    `relayed`: whether it is or was under a root epoch whose QKD keys passed relays. `qber`: the highest QBER of
+    those epochs.
+    """
+
+    name: str
+    version: int
+    state: VersionState
+    grade: Grade
+    root_epoch: int
+    create_time: datetime | None
+    activate_time: datetime | None
+    destroy_time: datetime | None
+    qkd_key_ids: tuple[str, ...]
+    staging: Staging | None = None
+    compromise_time: datetime | None = None
+    reason: str = ""
+    relayed: bool = False
+    qber: float = 0.0
+    replayed: bool = field(default=False, compare=False)
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+
+@dataclass(frozen=True)
+class Activation:
+    """The result of an activation: the key, and its new primary version.
+
+    `already_active`: the version was already primary, and nothing changed.
+    """
+
+    key: Key
+    version: KeyVersion
+    replayed: bool
+    already_active: bool
+    request_id: str
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+
+@dataclass(frozen=True)
+class ImportParameters:
+    """A one-time public key to wrap material with. RSA: SubjectPublicKeyInfo in DER; ML-KEM: 1,184 bytes.
+
+    `name` is sent back with the wrapped material, and is the purpose for which it is wrapped.
+    """
+
+    name: str
+    method: int
+    public_key: bytes
+    expire_time: datetime | None
+    replayed: bool = field(default=False, compare=False)
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+
+@dataclass(frozen=True)
+class Rotation:
+    """The result of a rotation: the key, and its new primary version.
+
+    `replayed`: the same request had already taken effect, and nothing changed this time.
+    """
+
+    key: Key
+    version: KeyVersion
+    replayed: bool
+    request_id: str
+    header: Header | None = field(default=None, compare=False, repr=False)
+
+
+@dataclass(frozen=True)
+class KeyEvent:
+    """An event of a key, the root, a member or a link. `severity`: of a link alarm."""
+
+    revision: int
+    type: EventType
+    name: str
+    version: int
+    state: VersionState
+    time: datetime | None
+    severity: AlarmSeverity = AlarmSeverity.UNSPECIFIED
