@@ -98,6 +98,7 @@ PROSE = {
     "qkms-node qkms-client qkms-chaos",  # packages to uninstall
 }
 
+
 @pytest.fixture
 def checkout(healthy: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """The current folder, with the running cluster, this environment, and the files named in examples."""
@@ -133,11 +134,13 @@ def checkout(healthy: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     for node in healthy.nodes:
         healthy.operator.unseal(node, b"")
 
+
 def network_of_the_page() -> str:
     """The example of docs/qkd/simulator.md, completed with the site that it omits."""
     example = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / "qkd/simulator.md").read_text(), re.DOTALL)[0]
     site = '[[sites]]\nid = "kme-2"\nlisten = "127.0.0.1:9302"\nlink_listen = "127.0.0.1:9402"\nsaes = ["node-2"]'
     return str(example).replace("# ...", site, 1)
+
 
 @dataclass
 class Typist:
@@ -217,9 +220,11 @@ class Typist:
             out = b""
         return code, out, errors
 
+
 def missing_in(text: str) -> list[str]:
     """The programs in a text that this machine does not have."""
     return [name for name in OTHERS if re.search(rf"\b{name} ", text) and not shutil.which(name)]
+
 
 def started(words: Sequence[str], data: bytes) -> tuple[int, bytes, str]:
     """Runs a program with `data` on standard input."""
@@ -245,6 +250,7 @@ def started(words: Sequence[str], data: bytes) -> tuple[int, bytes, str]:
     ran = subprocess.run(words, input=data, capture_output=True, timeout=patient(60), check=False)
     return ran.returncode, ran.stdout, ran.stderr.decode()
 
+
 def in_bash(text: str) -> str:
     """Runs a block in a real shell, as typed; returns its output."""
     done = subprocess.run(
@@ -253,10 +259,12 @@ def in_bash(text: str) -> str:
     assert done.returncode == 0, done.stderr
     return done.stdout
 
+
 @pytest.fixture
 def typist(healthy: World, checkout: Path) -> Typist:
     first, second = free_ports(2)
     return Typist(healthy, (first, second))
+
 
 def type_all(typist: Typist, blocks: Sequence[Block]) -> None:
     """Types every line in order; fails with a list of all problems."""
@@ -270,6 +278,7 @@ def type_all(typist: Typist, blocks: Sequence[Block]) -> None:
             if problem := typist.problem(line):
                 found.append(f"{block.source}: {line}\n  {problem}")
     assert not found, "\n".join(found)
+
 
 @pytest.mark.cluster
 def test_the_first_key_in_python_and_in_the_shell(checkout: Path) -> None:
@@ -292,6 +301,7 @@ def test_the_first_key_in_python_and_in_the_shell(checkout: Path) -> None:
     assert "node-1" in said
     assert said.endswith("secret")
 
+
 @pytest.mark.cluster
 def test_commands_of_the_pages(typist: Typist) -> None:
     # test_encryptors.py covers the shell functions of encryptors.md, and the test above the lines that export the
@@ -301,11 +311,13 @@ def test_commands_of_the_pages(typist: Typist) -> None:
     assert len(blocks) > 20
     type_all(typist, blocks)
 
+
 @pytest.mark.cluster
 def test_examples_of_help(typist: Typist) -> None:
     blocks = list(in_help())
     assert len(blocks) > 35
     type_all(typist, blocks)
+
 
 @pytest.mark.cluster
 def test_commands_printed_by_up(typist: Typist) -> None:
@@ -317,10 +329,12 @@ def test_commands_printed_by_up(typist: Typist) -> None:
         assert shutil.which(command.split()[0])
         assert not typist.problem(command)
 
+
 def test_commands_for_other_machines_are_valid() -> None:
     found = [(page.name, command) for page in DOCUMENTS for command in elsewhere(page)]
     assert len(found) > 10
     assert not [(*one, problem) for one in found if (problem := problem_of(shlex.split(one[1], comments=True)))]
+
 
 def test_commands_named_in_texts_and_messages() -> None:
     named = list(in_messages())
