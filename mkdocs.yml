@@ -55,6 +55,7 @@ extra:
 extra_css: [assets/manual.css]
 
 markdown_extensions:
+  - sane_lists
   - tables
   - pymdownx.highlight
   - pymdownx.superfences

@@ -9,6 +9,7 @@ import re
 from pathlib import Path
 from typing import Any
 
+from markdown_it import MarkdownIt
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files, InclusionLevel
 from mkdocs.structure.pages import Page
@@ -58,12 +59,29 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
         targets = _list_targets(f"]({match[0]}", folder)
         return os.path.relpath(_to_page(targets[0]), folder) if targets else match[0]
 
-    return LINK.sub(redirect, markdown).replace("```mermaid", DIAGRAM)
+    return LINK.sub(redirect, _reindent_lists(markdown)).replace("```mermaid", DIAGRAM)
 
 
 def on_page_content(html: str, **_: Any) -> str:
     """Unescapes the pipes in the code spans of tables, as forges do."""
     return re.sub(r"<td>.*?</td>", lambda cell: cell[0].replace(r"\|", "|"), html)
+
+
+def _reindent_lists(markdown: str) -> str:
+    """Converts CommonMark's lists for Python-Markdown: indents by four, and sets blocks off by blank lines."""
+    lines = markdown.split("\n")
+    items, set_off = set(), set()
+    for token in MarkdownIt().enable("table").parse(markdown):
+        first, end = token.map or (0, 0)
+        if token.type == "list_item_open":
+            items.add(first)
+            padding = " " * (4 - len(f"{token.info}{token.markup} "))
+            lines[first + 1 : end] = [line and padding + line for line in lines[first + 1 : end]]
+        elif token.type.endswith("_list_open") and token.level == 0:
+            set_off.add(first)
+        elif token.type in ("fence", "paragraph_open", "table_open") and token.level > 0 and first not in items:
+            set_off |= {first, end}
+    return "\n".join(f"\n{line}" if number in set_off else line for number, line in enumerate(lines))
 
 
 def _expand(entry: Any) -> Any:
