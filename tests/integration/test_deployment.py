@@ -30,9 +30,10 @@ NODES = ("qkms-0", "qkms-1", "qkms-2")
 def read_commands(*words: str) -> list[list[str]]:
     """The commands of docs/operate/deploy.md that contain these words, from the program's name on."""
     page = (ROOT / "docs" / "operate/deploy.md").read_text()
-    lines = Block("", "".join(re.findall(r"```bash\n(.*?)```", page, re.DOTALL))).lines
+    lines = Block("", "".join(re.findall(r"```(?:ba)?sh\n(.*?)```", page, re.DOTALL))).lines
     ours = [re.search(r"(?<!tag )\bqkms(-node)? (--profile|init|health|status).*", f"{line} ") for line in lines]
-    return [shlex.split(found[0]) for found in ours if found and all(word in found[0] for word in words)]
+    commands = [found[0] for found in ours if found and all(word in found[0] for word in words)]
+    return [shlex.split(command, comments=True) for command in commands]
 
 
 def test_the_page_shows_valid_commands() -> None:
