@@ -5,6 +5,7 @@ from pathlib import Path
 import click
 
 from qkms.cli.parameters import Duration
+from qkms.fs.permissions import keep_owner
 from qkms_node.cli.options import PATH, NodeCommand, config_option, load_config
 from qkms_node.config.node import Config
 from qkms_node.service.audit.archiving import archive_folder, archive_older
@@ -34,6 +35,7 @@ def run(config: Config, target: Path, keep_days: float) -> str:
     """
     folder = archive_folder(config, target)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    moved = list(archive_older(config, folder, keep_days))
+    with keep_owner(config.node.data_dir):
+        moved = list(archive_older(config, folder, keep_days))
     size = sum(path.stat().st_size for path in moved)
     return f"{len(moved)} files moved to {folder}, {size / 1e6:.1f} MB compressed"

@@ -17,7 +17,7 @@ from cryptography import x509
 
 from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.fs.lock import FolderInUse, held_folder
+from qkms.fs.lock import is_locked
 from qkms.fs.pem import read_pem
 from qkms.fs.secret_files import exposure
 from qkms.pki.leaf import host_names
@@ -203,12 +203,9 @@ def _port_warnings(config: Config) -> Iterator[str]:
 
 
 def _is_running(data_dir: Path) -> bool:
-    if not data_dir.is_dir():
-        return False
     try:
-        with held_folder(data_dir):
-            return False
-    except (FolderInUse, OSError):
+        return is_locked(data_dir)
+    except OSError:  # the folder belongs to the node's user
         return True
 
 

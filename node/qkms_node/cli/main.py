@@ -13,19 +13,18 @@ from qkms_node.cli.options import NodeCommand, config_option, usage_errors
 
 # Imported on demand: container probes run `health` every few seconds.
 COMMANDS = {
-    name: LazyCommand(name.replace("-", "_"), "command", summary)
-    for name, summary in {
-        "init": "Create a cluster: its CA, a folder for each node, and the first operator's profile.",
-        "join": "Exchange a one-time token for a certificate, and write a new node's configuration.",
-        "check": "Validate the configuration and everything that it refers to.",
-        "serve": "Run the node.",
-        "health": "Ask the node running here whether it is healthy.",
-        "unseal": "Supply the passphrase or PIN to the node running here.",
-        "archive-audit": "Compress old audit files and move them into an archive.",
-        "inspect-journal": "List the records of the Raft journal, without their content.",
-        "accept-loss": "Let a node with a new or rolled-back disk vote immediately.",
-        "continue-alone": "Make this node the only member, after a majority was lost for good.",
-    }.items()
+    "init": LazyCommand("init", "command", "Create a cluster: its CA, node folders and operator profile."),
+    "join": LazyCommand("join", "command", "Set up a new node with a one-time token."),
+    "check": LazyCommand("check", "command", "Validate the configuration and what it refers to."),
+    "serve": LazyCommand("serve", "command", "Run the node."),
+    "health": LazyCommand("health", "command", "Ask the node running here whether it is healthy."),
+    "unseal": LazyCommand("unseal", "command", "Supply the passphrase or PIN to the node running here."),
+    "archive-audit": LazyCommand("archive_audit", "command", "Move old audit files into an archive."),
+    "inspect-journal": LazyCommand("journal", "inspect_journal_command", "List the records of the Raft journal."),
+    "accept-loss": LazyCommand(
+        "journal", "accept_loss_command", "Let a node with a new or rolled-back disk vote."
+    ),
+    "continue-alone": LazyCommand("journal", "continue_alone_command", "Make this node the only member."),
 }
 EXIT_CODES = "Exit status: 0 done or stopped on request, 1 failed, 2 bad configuration or usage, 130 interrupted."
 

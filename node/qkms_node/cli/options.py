@@ -19,7 +19,6 @@ _TAKE_SECRETS = {"join", "unseal"}
 _HIDDEN = "unrecognized argument, not shown because it may be a secret; see --help"
 
 config_option = click.option("--config", "config_file", type=PATH, metavar="FILE", help="The node's TOML file.")
-yes_option = click.option("--yes", is_flag=True, help="Confirm that you accept the loss of data.")
 
 
 class NodeCommand(click.Command):

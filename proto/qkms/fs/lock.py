@@ -1,4 +1,4 @@
-"""Locks a data folder, so that only one process uses it at a time."""
+"""Locks a data folder, so that only one process uses it at a time: flock(2) on the file `lock` in it."""
 
 import fcntl
 import os
@@ -6,23 +6,55 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from qkms.fs.permissions import give_to_owner
+
+_LOCK_FILE = "lock"
+
 
 class FolderInUse(Exception):
-    """Another process holds the folder."""
+    """Another process has locked the folder."""
 
     code = "FOLDER_IN_USE"
+
+
+def lock_folder(folder: Path, in_use: type[FolderInUse] = FolderInUse) -> int:
+    """Locks an existing folder until the returned descriptor is closed. Raises `in_use`, OSError."""
+    path = folder / _LOCK_FILE
+    try:
+        descriptor, is_new = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), True
+    except FileExistsError:
+        descriptor, is_new = os.open(path, os.O_RDWR | os.O_CREAT, 0o600), False
+    try:
+        if is_new:
+            give_to_owner(descriptor, folder)
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(descriptor)
+        raise in_use(f"{folder} is in use by another process; stop it, or use another data_dir") from None
+    except BaseException:
+        os.close(descriptor)
+        raise
+    return descriptor
 
 
 @contextmanager
 def held_folder(folder: Path) -> Iterator[None]:
     """Locks a folder during the block, and creates it if it is missing. Raises FolderInUse, OSError."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    descriptor = os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+    descriptor = lock_folder(folder)
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise FolderInUse(f"{folder} is in use by another process; stop it, or use another data_dir") from None
         yield
     finally:
         os.close(descriptor)
+
+
+def is_locked(folder: Path) -> bool:
+    """Whether a process has locked the folder. Creates nothing. Raises OSError."""
+    try:
+        with (folder / _LOCK_FILE).open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    except BlockingIOError:
+        return True
+    return False

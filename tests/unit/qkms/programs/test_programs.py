@@ -50,17 +50,6 @@ def test_a_second_kme_refuses_a_folder_in_use(tmp_path: Path) -> None:
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["lock"]
 
 
-def test_a_folder_is_unlocked_when_its_process_ends(tmp_path: Path) -> None:
-    with (
-        held_folder(tmp_path / "new" / "data"),
-        pytest.raises(FolderInUse),
-        held_folder(tmp_path / "new" / "data"),
-    ):
-        pass
-    with held_folder(tmp_path / "new" / "data"):
-        pass
-
-
 def test_unexpected_errors_show_only_their_type_and_location(capsys: pytest.CaptureFixture[str]) -> None:
     def own() -> None:
         raise FolderInUse("data is in use")

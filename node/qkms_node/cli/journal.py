@@ -1,0 +1,118 @@
+"""Implements the commands on a node's Raft journal: `inspect-journal`, `accept-loss` and `continue-alone`."""
+
+import os
+import secrets
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+from uuid import uuid4
+
+import click
+
+from qkms.fs.lock import lock_folder
+from qkms.fs.permissions import keep_owner
+from qkms_node.cli.options import NodeCommand, config_option, load_config
+from qkms_node.config.node import Config
+from qkms_node.consensus.journal import newcomer
+from qkms_node.consensus.journal.listing import list_journal
+from qkms_node.consensus.survivor import Survivor
+from qkms_node.ledger.command import Request
+from qkms_node.ledger.commands import PromoteMember, RemoveMember, encode_command
+from qkms_node.pki.csr import node_uri
+
+_LOSS_WARNING = """\
+nothing was changed. A node whose disk is new or was reset to an earlier image votes again by itself once it
+has caught up with a leader. Accept the loss only if too few other voters are left to elect a leader: data
+that the cluster acknowledged, but that only the lost disks held, is then gone. First look for a better copy
+of a disk, and for a backup. To accept the loss, run this again with --yes."""
+
+_ALONE_WARNING = """\
+nothing was changed. This node's log ends with entry {index} of term {term}; the members are {members}.
+
+Continue alone only if a majority of the voters is lost for good. Otherwise start the others again.
+1. Make sure that the other nodes are stopped, and will not start again with their old data. If a majority of
+   them still runs, there will be two clusters with different keys.
+2. Run this on every survivor, and choose the one with the highest term, and among those the highest entry.
+   What only the lost nodes held is gone.
+3. Copy its data folder, then run this there again with --yes, and start the node. It is then a cluster of one,
+   with all keys; its audit log shows the removal of the others.
+4. On the other machines, move the data folders aside, and let the nodes join again: qkms cluster add."""
+
+_yes_option = click.option("--yes", is_flag=True, help="Confirm that you accept the loss of data.")
+
+
+class NotChanged(Exception):
+    """Nothing was changed; the message says why, or what to consider first."""
+
+
+@click.command("inspect-journal", cls=NodeCommand)
+@config_option
+def inspect_journal_command(config_file: Path | None) -> None:
+    """List the records of the Raft journal, without their content."""
+    for line in list_journal(load_config(config_file).node.data_dir / "raft"):
+        print(line)
+
+
+@click.command("accept-loss", cls=NodeCommand)
+@config_option
+@_yes_option
+def accept_loss_command(config_file: Path | None, yes: bool) -> None:
+    """Let a node with a new or rolled-back disk vote immediately.
+
+    Use it after the loss of most disks. Without --yes it only explains the consequences.
+    """
+    print(accept_loss(load_config(config_file).node.data_dir, confirmed=yes))
+
+
+def accept_loss(data_dir: Path, *, confirmed: bool) -> str:
+    """Lets this stopped node vote; returns the result as a message. Raises NotChanged, FolderInUse, DiskFault."""
+    raft = data_dir / "raft"
+    if not (raft / "journal").is_dir():
+        raise NotChanged(f"{raft} has no journal: this node has never run here")
+    if not confirmed:
+        raise NotChanged(_LOSS_WARNING)
+    lock = lock_folder(raft)
+    try:
+        with keep_owner(raft):
+            was_restricted = newcomer.accept_loss(raft / "journal")
+    finally:
+        os.close(lock)
+    return "the node may vote again; start it" if was_restricted else "this node was already allowed to vote"
+
+
+@click.command("continue-alone", cls=NodeCommand)
+@config_option
+@_yes_option
+def continue_alone_command(config_file: Path | None, yes: bool) -> None:
+    """Make this node the only member, after a majority was lost for good.
+
+    Without --yes it only explains the consequences.
+    """
+    print(continue_alone(load_config(config_file), confirmed=yes))
+
+
+def continue_alone(config: Config, *, confirmed: bool) -> str:
+    """Makes this stopped node the only member; returns the result as a message.
+
+    Raises NotChanged, and the errors of Survivor.
+    """
+    initial_members = {member.id: member.raft_address for member in config.cluster.members}
+    me, raft = config.node.id, config.node.data_dir / "raft"
+    with keep_owner(raft), closing(Survivor(raft, config.cluster.id, me, initial_members)) as survivor:
+        log = survivor.log
+        if not confirmed:
+            members = ", ".join(sorted(log.members))
+            raise NotChanged(_ALONE_WARNING.format(index=log.index, term=log.term, members=members))
+        principal = node_uri(config.tls.trust_domain, me)
+        survivor.continue_alone(lambda others: _encode_membership_changes(principal, me, others))
+    return f"{me} is now the only member of {config.cluster.id}; start it, then add members with qkms cluster add"
+
+
+def _encode_membership_changes(principal: str, me: str, others: Sequence[str]) -> list[bytes]:
+    """Returns the ledger commands that promote this node and remove the others, as an operator would."""
+
+    def new_request() -> Request:
+        return Request(str(uuid4()), secrets.token_bytes(32), principal)
+
+    removals = [RemoveMember(new_request(), other) for other in others]
+    return [encode_command(command) for command in (PromoteMember(new_request(), me), *removals)]

@@ -1,0 +1,51 @@
+"""Owners and modes of files: who may access a secret, and who owns what root creates in a user's folder."""
+
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+_ROOT = 0
+
+
+def give_to_owner(descriptor: int, folder: Path) -> None:
+    """If this process is root, gives a file that it has created to the owner of `folder`. Raises OSError."""
+    owner = folder.stat()
+    if os.geteuid() == _ROOT and owner.st_uid != _ROOT:
+        with suppress(PermissionError):  # root without CAP_CHOWN, or on a file system that has no owners
+            os.fchown(descriptor, owner.st_uid, owner.st_gid)
+
+
+@contextmanager
+def keep_owner(folder: Path) -> Iterator[None]:
+    """Gives the files that root creates below `folder` during the block to the folder's owner. Raises OSError.
+
+    Without this, a command run with sudo would leave files that the service's user cannot open.
+    """
+    if os.geteuid() != _ROOT or not folder.is_dir() or folder.stat().st_uid == _ROOT:
+        yield
+        return
+    before = {path for path, _ in _open_root_files(folder)}
+    try:
+        yield
+    finally:
+        for path, descriptor in _open_root_files(folder):
+            if path not in before:
+                give_to_owner(descriptor, folder)
+
+
+def _open_root_files(folder: Path) -> Iterator[tuple[Path, int]]:
+    """Yields root's files and folders below `folder`. Skips links, which the owner could point anywhere."""
+    for parent, folders, files, parent_descriptor in os.fwalk(folder.resolve()):
+        for name in (*folders, *files):
+            try:
+                descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent_descriptor)
+            except OSError:  # a symbolic link, or removed meanwhile
+                continue
+            try:
+                status = os.fstat(descriptor)
+                if status.st_uid == _ROOT and (stat.S_ISDIR(status.st_mode) or status.st_nlink == 1):
+                    yield Path(parent, name), descriptor
+            finally:
+                os.close(descriptor)
