@@ -20,7 +20,8 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.lock import is_locked
 from qkms.fs.pem import read_pem
 from qkms.fs.secret_files import exposure
-from qkms.pki.leaf import host_names
+from qkms.pki.authority import AuthorityUnusable
+from qkms.pki.leaf import host_names, list_names, list_uris
 from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.tls import TlsError, TlsFilesError
 from qkms_node.access.rule_warnings import check_configured
@@ -32,7 +33,7 @@ from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.pki import tls_files
-from qkms_node.pki.ca import CaUnusable, SigningCa
+from qkms_node.pki.ca import load_ca
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.seal import SealError
 from qkms_node.telemetry.files import earliest_expiry
@@ -61,8 +62,8 @@ def errors(config: Config) -> Iterator[str]:
     yield from _certificate_errors(config)
     if config.ca is not None:
         try:
-            SigningCa(config.tls.ca, config.ca.key_file, config.ca.passphrase_file, timedelta())
-        except CaUnusable as error:
+            load_ca(config.tls.ca, config.ca.key_file, config.ca.passphrase_file)
+        except AuthorityUnusable as error:
             yield str(error)
     seal = config.seal
     if seal.mode == "keyfile" and seal.key_file is not None and seal.key_file.exists():
@@ -97,7 +98,7 @@ def warnings(config: Config) -> Iterator[str]:
         )
     host, _ = split_address(config.me.rpc_address)
     try:
-        names = set(leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+        names = set(list_names(leaf))
     except UNREADABLE:
         names = set()
     if not names & {*host_names([host])}:
@@ -137,9 +138,7 @@ def _certificate_errors(config: Config) -> Iterator[str]:
         yield f"tls.certificate: other nodes would refuse {tls.certificate} under {tls.ca}: {error}"
         return
     try:
-        names = x509.load_pem_x509_certificate(pem.certificate).extensions
-        uris = names.get_extension_for_class(x509.SubjectAlternativeName).value
-        found = node_id(uris.get_values_for_type(x509.UniformResourceIdentifier), tls.trust_domain)
+        found = node_id(list_uris(x509.load_pem_x509_certificate(pem.certificate)), tls.trust_domain)
     except UNREADABLE:
         yield f"tls.certificate: {tls.certificate} has no subject alternative names"
     except PeerRefused as error:

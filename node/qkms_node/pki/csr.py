@@ -9,21 +9,16 @@ from collections.abc import Collection
 from datetime import timedelta
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki.authority import private_pem
-from qkms.pki.leaf import named
+from qkms.pki.leaf import create_request, list_names, named
+from qkms.pki.signing_requests import RequestRefused
 
 MAX_BYTES = 4096
-
-
-class CsrRefused(Exception):
-    """The request cannot be signed; the message says why."""
-
-    code = "CSR_REFUSED"
+CsrRefused = RequestRefused
 
 
 def node_uri(trust_domain: str, node_id: str) -> str:
@@ -33,20 +28,15 @@ def node_uri(trust_domain: str, node_id: str) -> str:
 
 def make_csr(trust_domain: str, node_id: str) -> tuple[bytes, bytes]:
     """Creates a P-256 key (PKCS#8 PEM, unencrypted) and a request for it (DER)."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(node_uri(trust_domain, node_id))])
-    request = (
-        x509.CertificateSigningRequestBuilder()
-        .subject_name(named(node_id))
-        .add_extension(names, critical=False)
-        .sign(key, hashes.SHA256())
+    key, request = create_request(
+        named(node_id), [x509.UniformResourceIdentifier(node_uri(trust_domain, node_id))]
     )
-    return private_pem(key), request.public_bytes(serialization.Encoding.DER)
+    return key, request.public_bytes(serialization.Encoding.DER)
 
 
 def check_csr(data: bytes, trust_domain: str, node_id: str, hosts: Collection[str]) -> ec.EllipticCurvePublicKey:
     """Checks a request against the names this node may have; returns its public key. Raises CsrRefused."""
-    key, common_names, names = _read(data)
+    key, common_names, names = _read_request(data)
     if common_names != [node_id]:
         raise CsrRefused(f"its common name is {', '.join(common_names) or 'missing'}, not {node_id}")
     uris = [name.value for name in names if isinstance(name, x509.UniformResourceIdentifier)]
@@ -63,8 +53,8 @@ def check_renewal(data: bytes, present_pem: bytes) -> tuple[ec.EllipticCurvePubl
     """Checks a client's request against its present certificate. Returns the request's public key and the present
     certificate's lifetime. Raises CsrRefused.
     """
-    key, common_names, names = _read(data)
-    present, allowed = _certificate(present_pem)
+    key, common_names, names = _read_request(data)
+    present, allowed = _read_certificate(present_pem)
     if common_names != _common_names(present.subject):
         raise CsrRefused(
             f"its common name is {', '.join(common_names) or 'missing'}, not that of your certificate"
@@ -77,35 +67,35 @@ def check_renewal(data: bytes, present_pem: bytes) -> tuple[ec.EllipticCurvePubl
 
 def hosts_of(certificate_pem: bytes) -> set[str]:
     """Returns the hosts named in a certificate (PEM). Raises CsrRefused."""
-    _, names = _certificate(certificate_pem)
+    _, names = _read_certificate(certificate_pem)
     return {host for name in names if (host := _host(name)) is not None}
 
 
-def _read(data: bytes) -> tuple[ec.EllipticCurvePublicKey, list[str], list[x509.GeneralName]]:
+def _read_request(data: bytes) -> tuple[ec.EllipticCurvePublicKey, list[str], list[x509.GeneralName]]:
     """Returns key, common names and alternative names of a request that was signed with this key."""
     if len(data) > MAX_BYTES:
         raise CsrRefused(f"it has {len(data)} bytes; the maximum is {MAX_BYTES}")
     try:
         request = x509.load_der_x509_csr(data)
-        sound = request.is_signature_valid
+        is_signed = request.is_signature_valid
         key = request.public_key()
         common_names = _common_names(request.subject)
-        names = list(request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+        names = list_names(request)
     except x509.ExtensionNotFound:
         raise CsrRefused("it has no subject alternative name") from None
     except UNREADABLE as error:
         raise CsrRefused(f"it is not a readable PKCS#10 request ({type(error).__name__})") from None
-    if not sound:
+    if not is_signed:
         raise CsrRefused("its signature was not made with its own key")
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise CsrRefused("its key is not EC P-256")
     return key, common_names, names
 
 
-def _certificate(pem: bytes) -> tuple[x509.Certificate, list[x509.GeneralName]]:
+def _read_certificate(pem: bytes) -> tuple[x509.Certificate, list[x509.GeneralName]]:
     try:
         leaf = x509.load_pem_x509_certificate(pem)
-        return leaf, list(leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+        return leaf, list_names(leaf)
     except UNREADABLE as error:
         raise CsrRefused(f"the certificate to renew cannot be read ({type(error).__name__})") from None
 

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.pki import authority
+from qkms.pki.leaf import list_uris
 
 TOKEN_BYTES = 32
 
@@ -106,8 +107,7 @@ def _trust_domain(server: str, leaf: x509.Certificate, ca: x509.Certificate) -> 
     """Returns the host part of the server's SPIFFE id. Raises JoinFailed if it is not a node under the CA."""
     try:
         leaf.verify_directly_issued_by(ca)
-        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        [uri] = names.get_values_for_type(x509.UniformResourceIdentifier)
+        [uri] = list_uris(leaf)
     except UNREADABLE:
         uri = ""
     match = re.fullmatch(r"spiffe://([^/]+)/node/[^/]+", uri)

@@ -1,10 +1,10 @@
-"""The certificate authority of a cluster: its encrypted key, and signing.
+"""The certificate authority of a cluster. `Authority` alone holds a CA's key and signs with it.
 
 `qkms-node init` creates one in a folder, which is kept apart from the nodes:
 
     ca.pem            the certificate, which every client and node trusts
     ca.key            its EC P-256 key, encrypted (PKCS#8)
-    ca.passphrase     opens ca.key; keep it elsewhere, and give its path when it is needed
+    ca.passphrase     decrypts ca.key; keep it elsewhere, and give its path when it is needed
     bundle.pem        only while this CA replaces another one: its certificate, then the other's
 
 A CA that exists elsewhere, such as a company's, signs requests instead: `certificate_request`. There is no
@@ -21,17 +21,28 @@ from typing import Self
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import NameOID
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.fs.atomic import write_durably
-from qkms.fs.passphrases import (
-    list_candidates,
-)
+from qkms.fs.atomic import replace_durably, write_durably
+from qkms.fs.passphrases import list_candidates
 from qkms.fs.pem import normalize_pem, read_pem
 from qkms.fs.redaction import describe_secret_file
 from qkms.fs.secret_files import exposure
-from qkms.pki.leaf import BOTH_ENDS, LeafKey, host_names, named, sign_leaf, usage, usages_of
+from qkms.pki.leaf import (
+    CLIENT_AND_SERVER,
+    LeafKey,
+    create_request,
+    generate_key,
+    host_names,
+    list_names,
+    named,
+    private_pem,
+    sign_leaf,
+    usage,
+    usages_of,
+)
 
 CERTIFICATE, KEY, PASSPHRASE, BUNDLE = "ca.pem", "ca.key", "ca.passphrase", "bundle.pem"
 CA_LIFETIME = timedelta(days=3650)
@@ -80,18 +91,18 @@ class Authority:
         return cls.load(certificates, folder / KEY, passphrase or folder / PASSPHRASE)
 
     @classmethod
-    def load(cls, certificates: Path, key: Path, passphrase: Path) -> Self:
-        """Opens a CA from its files. Raises AuthorityUnusable."""
+    def load(cls, certificates: Path, key: Path, passphrase: Path | None) -> Self:
+        """Opens a CA from its files; only a development CA has no `passphrase`. Raises AuthorityUnusable."""
         try:
             trusted = x509.load_pem_x509_certificates(read_pem(certificates))
-            sealed = read_pem(key)
+            key_pem = read_pem(key)
         except OSError as error:
             raise AuthorityUnusable(f"{error.filename}: cannot be read: {error.strerror}") from None
         except UNREADABLE as error:
             raise AuthorityUnusable(f"{certificates} is not a PEM certificate ({type(error).__name__})") from None
-        opened = _decrypt_key(key, sealed, passphrase)
+        private_key = _load_key(key, key_pem, passphrase)
         try:
-            return cls(opened, trusted)
+            return cls(private_key, trusted)
         except AuthorityUnusable:
             raise AuthorityUnusable(f"{key} is not the key of {certificates}") from None
 
@@ -99,28 +110,37 @@ class Authority:
     def create(cls, folder: Path, name: str, replaced: bytes = b"") -> Self:
         """Creates a CA in a new folder. `replaced`: the CA that it replaces (PEM). Raises OSError."""
         folder.mkdir(mode=0o700, parents=True)
-        key, passphrase = ec.generate_private_key(ec.SECP256R1()), secrets.token_urlsafe(32).encode()
-        sealed = key.private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.BestAvailableEncryption(passphrase),
-        )
-        certificate = self_signed(key, name)
-        write_durably(folder / KEY, sealed)
+        authority, passphrase = cls.generate(name), secrets.token_urlsafe(32).encode()
+        authority.save_key(folder / KEY, passphrase)
         write_durably(folder / PASSPHRASE, passphrase + b"\n")
-        write_durably(folder / CERTIFICATE, certificate, 0o644)
+        write_durably(folder / CERTIFICATE, authority.certificate_pem, 0o644)
         if replaced:
-            write_durably(folder / BUNDLE, certificate + replaced, 0o644)
+            write_durably(folder / BUNDLE, authority.certificate_pem + replaced, 0o644)
         return cls.open(folder)
+
+    @classmethod
+    def generate(cls, name: str) -> Self:
+        """Creates a self-signed CA in memory."""
+        key = generate_key()
+        return cls(key, [_self_sign(key, name)])
+
+    @property
+    def certificate_pem(self) -> bytes:
+        """The certificate of this CA."""
+        return _pem(self.certificate)
+
+    def save_key(self, path: Path, passphrase: bytes | None) -> None:
+        """Writes the key (PKCS#8, mode 0600); only a development CA has no `passphrase`. Raises OSError."""
+        replace_durably(path, private_pem(self._key, passphrase))
 
     def issue(self, subject: Subject, lifetime: timedelta = LEAF_LIFETIME) -> tuple[bytes, bytes]:
         """Returns a new certificate and its unencrypted private key, both PEM."""
-        key = ec.generate_private_key(ec.SECP256R1())
+        key = generate_key()
         return _pem(self.sign(key.public_key(), subject, lifetime)), private_pem(key)
 
     def sign(self, key: LeafKey, subject: Subject, lifetime: timedelta) -> x509.Certificate:
         """Returns a new certificate for a key that its owner keeps."""
-        return self._sign(key, named(subject.common_name), subject.names(), lifetime, BOTH_ENDS)
+        return self._sign_from_now(key, named(subject.common_name), subject.names(), lifetime, CLIENT_AND_SERVER)
 
     def renew(
         self,
@@ -137,15 +157,27 @@ class Authority:
             if not any(issued(old, by) for by in self._trusted):
                 raise ValueError
             key = new_key or old.public_key()
-            names = list(old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+            names = list_names(old)
             usages = usages_of(old)
         except UNREADABLE:
             raise AuthorityUnusable("this CA did not issue the certificate, or it cannot be read") from None
         if not isinstance(key, LeafKey):
             raise AuthorityUnusable("the certificate's key is neither EC nor RSA")
-        return _pem(self._sign(key, old.subject, names, lifetime, usages))
+        return _pem(self._sign_from_now(key, old.subject, names, lifetime, usages))
 
-    def _sign(
+    def sign_for_period(
+        self,
+        key: LeafKey,
+        owner: x509.Name,
+        names: Sequence[x509.GeneralName],
+        not_before: datetime,
+        not_after: datetime,
+        usages: x509.ExtendedKeyUsage = CLIENT_AND_SERVER,
+    ) -> x509.Certificate:
+        """Returns a new certificate with exactly this validity period (aware datetimes)."""
+        return sign_leaf(self.certificate, self._key, key, owner, names, not_before, not_after, usages)
+
+    def _sign_from_now(
         self,
         key: LeafKey,
         owner: x509.Name,
@@ -156,7 +188,7 @@ class Authority:
         now = datetime.now(UTC)
         begin = now - min(CLOCK_SLACK, lifetime / 10)
         end = min(now + lifetime, self.certificate.not_valid_after_utc)
-        return sign_leaf(self.certificate, self._key, key, owner, names, begin, end, usages)
+        return self.sign_for_period(key, owner, names, begin, end, usages)
 
 
 def succeed(folder: Path, present: bytes) -> Authority:
@@ -194,10 +226,23 @@ def _read_passphrases(path: Path) -> list[bytes]:
     return candidates
 
 
-def _decrypt_key(path: Path, encrypted: bytes, passphrase: Path) -> ec.EllipticCurvePrivateKey:
+def _load_key(path: Path, pem: bytes, passphrase: Path | None) -> ec.EllipticCurvePrivateKey:
+    if passphrase is not None:
+        key = _decrypt_key(path, pem, passphrase)
+    else:
+        try:
+            key = serialization.load_pem_private_key(pem, None)
+        except UNREADABLE:
+            raise AuthorityUnusable(f"{path} is not an unencrypted private key in PEM") from None
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise AuthorityUnusable(f"{path} does not hold an EC private key")
+    return key
+
+
+def _decrypt_key(path: Path, pem: bytes, passphrase: Path) -> PrivateKeyTypes:
     for candidate in _read_passphrases(passphrase):
         try:
-            key = serialization.load_pem_private_key(encrypted, candidate)
+            return serialization.load_pem_private_key(pem, candidate)
         except TypeError:
             raise AuthorityUnusable(
                 f"{path} is not encrypted; encrypt it (openssl pkcs8 -topk8 -v2 aes-256-cbc) and delete the "
@@ -205,39 +250,22 @@ def _decrypt_key(path: Path, encrypted: bytes, passphrase: Path) -> ec.EllipticC
             ) from None
         except UNREADABLE:
             continue
-        if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise AuthorityUnusable(f"{path} does not hold an EC private key")
-        return key
-    raise AuthorityUnusable(f"{path} does not open with the passphrase in {passphrase}")
+    raise AuthorityUnusable(f"{path} cannot be decrypted with the passphrase in {passphrase}")
 
 
 def certificate_request(subject: Subject) -> tuple[bytes, bytes]:
     """Returns a request (PKCS#10) for another CA and its unencrypted private key, both PEM."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    request = (
-        x509.CertificateSigningRequestBuilder()
-        .subject_name(named(subject.common_name))
-        .add_extension(x509.SubjectAlternativeName(subject.names()), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    return request.public_bytes(serialization.Encoding.PEM), private_pem(key)
+    key, request = create_request(named(subject.common_name), subject.names())
+    return request.public_bytes(serialization.Encoding.PEM), key
 
 
 def _pem(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(serialization.Encoding.PEM)
 
 
-def private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """An unencrypted private key in PKCS#8; write it with mode 0600."""
-    return key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-
-
-def self_signed(key: ec.EllipticCurvePrivateKey, name: str) -> bytes:
-    """The certificate (PEM) of a new CA."""
+def _self_sign(key: ec.EllipticCurvePrivateKey, name: str) -> x509.Certificate:
     begin = datetime.now(UTC) - CLOCK_SLACK
-    certificate = (
+    return (
         x509.CertificateBuilder()
         .subject_name(named(name))
         .issuer_name(named(name))
@@ -250,4 +278,3 @@ def self_signed(key: ec.EllipticCurvePrivateKey, name: str) -> bytes:
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, hashes.SHA256())
     )
-    return certificate.public_bytes(serialization.Encoding.PEM)

@@ -1,4 +1,4 @@
-"""Creates the leaf certificates that a cluster's CA signs. The caller decides who gets one, and with which names.
+"""The X.509 profile of leaf certificates: their keys, names, signing requests and extensions.
 
 Signed with ECDSA and SHA-256, for both client and server authentication (RFC 5280).
 """
@@ -8,12 +8,35 @@ from datetime import datetime
 from ipaddress import ip_address
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 LeafKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
-BOTH_ENDS = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH])
+CLIENT_AND_SERVER = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH])
+
+
+def generate_key() -> ec.EllipticCurvePrivateKey:
+    """Generates an EC P-256 key."""
+    return ec.generate_private_key(ec.SECP256R1())
+
+
+def private_pem(key: ec.EllipticCurvePrivateKey, passphrase: bytes | None = None) -> bytes:
+    """Encodes a private key in PKCS#8, encrypted if there is a passphrase; write it with mode 0600."""
+    encryption = (
+        serialization.NoEncryption() if passphrase is None else serialization.BestAvailableEncryption(passphrase)
+    )
+    return key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+
+
+def create_request(
+    owner: x509.Name, names: Sequence[x509.GeneralName]
+) -> tuple[bytes, x509.CertificateSigningRequest]:
+    """Returns a new private key (PEM, unencrypted) and a signing request for it (PKCS#10)."""
+    key = generate_key()
+    builder = x509.CertificateSigningRequestBuilder().subject_name(owner)
+    builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
+    return private_pem(key), builder.sign(key, hashes.SHA256())
 
 
 def sign_leaf(
@@ -24,7 +47,7 @@ def sign_leaf(
     names: Sequence[x509.GeneralName],
     not_before: datetime,
     not_after: datetime,
-    usages: x509.ExtendedKeyUsage = BOTH_ENDS,
+    usages: x509.ExtendedKeyUsage = CLIENT_AND_SERVER,
 ) -> x509.Certificate:
     """Signs a leaf certificate for `public_key`; times are aware. `owner`: its subject, or only a common name."""
     return (
@@ -42,20 +65,30 @@ def sign_leaf(
         .add_extension(usages, critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
-        .add_extension(_authority(issuer, issuer_key.public_key()), critical=False)
+        .add_extension(_authority_key_id(issuer, issuer_key.public_key()), critical=False)
         .sign(issuer_key, hashes.SHA256())
     )
 
 
+def list_names(owner: x509.Certificate | x509.CertificateSigningRequest) -> list[x509.GeneralName]:
+    """Returns the subject alternative names. Raises UNREADABLE, also if there are none."""
+    return list(owner.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+
+
+def list_uris(certificate: x509.Certificate) -> list[str]:
+    """Returns the URIs among the subject alternative names. Raises UNREADABLE."""
+    return [name.value for name in list_names(certificate) if isinstance(name, x509.UniformResourceIdentifier)]
+
+
 def usages_of(certificate: x509.Certificate) -> x509.ExtendedKeyUsage:
-    """What a certificate may be used for; without the extension, both ends of a connection. Raises UNREADABLE."""
+    """Returns the extended key usages, by default client and server authentication. Raises UNREADABLE."""
     try:
         return certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
-        return BOTH_ENDS
+        return CLIENT_AND_SERVER
 
 
-def _authority(issuer: x509.Certificate, key: ec.EllipticCurvePublicKey) -> x509.AuthorityKeyIdentifier:
+def _authority_key_id(issuer: x509.Certificate, key: ec.EllipticCurvePublicKey) -> x509.AuthorityKeyIdentifier:
     """Copies the issuer's own key id. CAs derive it in different ways, and verifiers compare the two."""
     try:
         given = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value

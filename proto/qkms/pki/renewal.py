@@ -1,17 +1,17 @@
-"""When and how the owner of a certificate asks for the next one. Nodes and clients share these rules."""
+"""When and how the owner of a certificate renews it. Nodes and clients share these rules."""
 
 from datetime import datetime
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki.authority import issued, private_pem
+from qkms.pki.authority import issued
+from qkms.pki.leaf import create_request, list_names
 
 RENEW_AT = 1 / 3
 WARN_AT = 1 / 6
-"""Shares of the lifetime that are left."""
+"""The fractions of the lifetime that remain at renewal, and at the warning."""
 
 
 def validity(certificate: bytes) -> tuple[datetime, datetime]:
@@ -57,12 +57,5 @@ def request_like(certificate: bytes) -> tuple[bytes, bytes]:
     Returns the key in PEM, unencrypted, and the request. Raises UNREADABLE.
     """
     old = x509.load_pem_x509_certificate(certificate)
-    names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    key = ec.generate_private_key(ec.SECP256R1())
-    request = (
-        x509.CertificateSigningRequestBuilder()
-        .subject_name(old.subject)
-        .add_extension(names, critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    return private_pem(key), request.public_bytes(serialization.Encoding.DER)
+    key, request = create_request(old.subject, list_names(old))
+    return key, request.public_bytes(serialization.Encoding.DER)

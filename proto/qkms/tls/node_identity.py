@@ -17,6 +17,7 @@ from qkms import tls
 from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource, PemText, read_pem
+from qkms.pki.leaf import list_uris
 from qkms.tls.adapter import receive_over, shake_hands_over
 
 DIRECT = (("grpc.enable_http_proxy", 0),)
@@ -92,9 +93,7 @@ def _why_refused(certificate: PemSource) -> str:
 def require_node(address: str, shown: bytes) -> None:
     """Raises NotANode unless `shown`, the certificate (DER) of `address`, belongs to a node."""
     try:
-        extensions = x509.load_der_x509_certificate(shown).extensions
-        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+        uris = list_uris(x509.load_der_x509_certificate(shown))
     except UNREADABLE:
         uris = []
     if len(uris) != 1 or NODE.fullmatch(uris[0]) is None:

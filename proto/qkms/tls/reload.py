@@ -19,8 +19,8 @@ RETRY_S = 0.4
 class Reloader(Generic[T]):
     """Holds what `build` makes from the files at `paths`. Any thread may use it.
 
-    While `build` raises TlsFilesError, as in the middle of a renewal, the previous value stays, and `on_unusable`
-    gets the reason once per change of the files. Raises TlsFilesError if the first files are unusable.
+    While `build` raises `error`, as in the middle of a renewal, the previous value stays, and `on_unusable`
+    gets the reason once per change of the files. Raises `error` if the first files are unusable.
     """
 
     def __init__(
@@ -29,11 +29,13 @@ class Reloader(Generic[T]):
         build: Callable[[], T],
         on_unusable: Callable[[str], object],
         on_reloaded: Callable[[], object] = lambda: None,
+        error: type[Exception] = TlsFilesError,
     ) -> None:
         self._paths = paths
         self._build = build
         self._on_unusable = on_unusable
         self._on_reloaded = on_reloaded
+        self._error = error
         self._lock = threading.RLock()
         self._seen = stamp(*paths)
         self._retry_at = inf
@@ -60,7 +62,7 @@ class Reloader(Generic[T]):
         """Returns why the files are unusable, if they are."""
         try:
             self._value = self._build()
-        except TlsFilesError as problem:
+        except self._error as problem:
             self._retry_at = time.monotonic() + RETRY_S
             return str(problem)
         self._retry_at = inf

@@ -2,8 +2,6 @@
 
 import json
 import ssl
-from datetime import timedelta
-from pathlib import Path
 
 import msgspec
 from cryptography import x509
@@ -78,7 +76,7 @@ CA = x509.load_pem_x509_certificate(CA_PEM)
 CA_DER = CA.public_bytes(serialization.Encoding.DER)
 FINGERPRINT = CA.fingerprint(hashes.SHA256()).hex()
 CA_KEY, PASSPHRASE = PKI / "ca.key", PKI / "ca.pass"
-ca.encrypt_key(AUTHORITY.key_path, CA_KEY, b"passphrase")
+AUTHORITY.authority.save_key(CA_KEY, b"passphrase")
 PASSPHRASE.touch(mode=0o600)
 PASSPHRASE.write_bytes(b"passphrase")
 
@@ -95,10 +93,6 @@ class Pair:
 
 
 CERTIFICATE, PRIVATE_KEY, RENEWED = Pair("certificate"), Pair("private key"), Pair("renewed")
-
-
-def _signing(certificate: Path, key: Path, passphrase: Path) -> ca.SigningCa:
-    return ca.SigningCa(certificate, key, passphrase, timedelta(days=1))
 
 
 def _certificate() -> None:
@@ -156,23 +150,23 @@ DECODERS = (
     Decoder(
         "certificate of the CA",
         ("qkms_node.pki.ca",),
-        file(ALTERED_CA, lambda: _signing(ALTERED_CA, CA_KEY, PASSPHRASE)),
+        file(ALTERED_CA, lambda: ca.load_ca(ALTERED_CA, CA_KEY, PASSPHRASE)),
         CA_PEM,
-        (ca.CaUnusable,),
+        (authority.AuthorityUnusable,),
     ),
     Decoder(
         "key of the CA",
         ("qkms_node.pki.ca",),
-        file(ALTERED_KEY, lambda: _signing(AUTHORITY.certificate_path, ALTERED_KEY, PASSPHRASE)),
+        file(ALTERED_KEY, lambda: ca.load_ca(AUTHORITY.certificate_path, ALTERED_KEY, PASSPHRASE)),
         CA_KEY.read_bytes(),
-        (ca.CaUnusable,),
+        (authority.AuthorityUnusable,),
     ),
     Decoder(
         "passphrase of the CA",
         ("qkms_node.pki.ca",),
-        file(ALTERED_PASSPHRASE, lambda: _signing(AUTHORITY.certificate_path, CA_KEY, ALTERED_PASSPHRASE)),
+        file(ALTERED_PASSPHRASE, lambda: ca.load_ca(AUTHORITY.certificate_path, CA_KEY, ALTERED_PASSPHRASE)),
         b"passphrase\n",
-        (ca.CaUnusable,),
+        (authority.AuthorityUnusable,),
         regressions=(b"", bytes(2_000), b"\xff"),
     ),
     Decoder(

@@ -11,15 +11,17 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from structlog.testing import capture_logs
 
 from local_node import config as make_config
 from qkms.fs import atomic
+from qkms.pki.authority import Authority, AuthorityUnusable
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.pki.leaf import named
 from qkms.tls import pair_files
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
-from qkms_node.pki.ca import CaUnusable, SigningCa, encrypt_key
+from qkms_node.pki.ca import load_ca, sign_node
 from qkms_node.pki.csr import CsrRefused, check_csr, hosts_of, make_csr
 from qkms_node.service.cluster.certificates import Certificates
 
@@ -41,11 +43,11 @@ def authority(tmp_path: Path) -> DevelopmentPki:
 
 
 @pytest.fixture
-def ca(authority: DevelopmentPki, tmp_path: Path) -> SigningCa:
+def ca(authority: DevelopmentPki, tmp_path: Path) -> Authority:
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"a passphrase\n")
-    encrypt_key(authority.key_path, tmp_path / "ca.key", b"a passphrase")
-    return SigningCa(authority.certificate_path, tmp_path / "ca.key", tmp_path / "pass", LIFETIME)
+    authority.authority.save_key(tmp_path / "ca.key", b"a passphrase")
+    return load_ca(authority.certificate_path, tmp_path / "ca.key", tmp_path / "pass").get_current()
 
 
 def request(
@@ -67,10 +69,10 @@ def uri(name: str = "node/node-4", domain: str = DOMAIN) -> x509.UniformResource
     return x509.UniformResourceIdentifier(f"spiffe://{domain}/{name}")
 
 
-def test_a_nodes_request_is_signed_with_the_hosts_it_may_have(ca: SigningCa, authority: DevelopmentPki) -> None:
+def test_a_nodes_request_is_signed_with_the_hosts_it_may_have(ca: Authority, authority: DevelopmentPki) -> None:
     _, csr = make_csr(DOMAIN, "node-4")
     leaf = x509.load_der_x509_certificate(
-        ca.sign(check_csr(csr, DOMAIN, "node-4", HOSTS), DOMAIN, "node-4", HOSTS)
+        sign_node(ca, check_csr(csr, DOMAIN, "node-4", HOSTS), DOMAIN, "node-4", HOSTS, LIFETIME)
     )
     leaf.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.certificate_path.read_bytes()))
     assert hosts_of(leaf.public_bytes(serialization.Encoding.PEM)) == HOSTS
@@ -106,27 +108,40 @@ def test_a_request_for_more_than_the_node_may_have_is_refused(csr: Callable[[], 
 
 
 def test_an_unencrypted_or_readable_ca_key_is_refused(
-    ca: SigningCa, authority: DevelopmentPki, tmp_path: Path
+    ca: Authority, authority: DevelopmentPki, tmp_path: Path
 ) -> None:
     passphrase = tmp_path / "pass"
 
     def opened(key: Path) -> None:
-        SigningCa(authority.certificate_path, key, passphrase, LIFETIME)
+        load_ca(authority.certificate_path, key, passphrase)
 
-    with pytest.raises(CaUnusable, match="is not encrypted"):
+    with pytest.raises(AuthorityUnusable, match="is not encrypted"):
         opened(authority.key_path)
-    with pytest.raises(CaUnusable, match="cannot be read"):
+    with pytest.raises(AuthorityUnusable, match="cannot be read"):
         opened(tmp_path / "gone")
     other = DevelopmentPki(tmp_path / "other")
-    encrypt_key(other.key_path, tmp_path / "other.key", b"a passphrase")
-    with pytest.raises(CaUnusable, match="is not the key of"):
+    other.authority.save_key(tmp_path / "other.key", b"a passphrase")
+    with pytest.raises(AuthorityUnusable, match="is not the key of"):
         opened(tmp_path / "other.key")
     passphrase.write_bytes(b"another")
-    with pytest.raises(CaUnusable, match="does not open"):
+    with pytest.raises(AuthorityUnusable, match="cannot be decrypted"):
         opened(tmp_path / "ca.key")
     passphrase.chmod(0o644)
-    with pytest.raises(CaUnusable, match="set it to 0600"):
+    with pytest.raises(AuthorityUnusable, match="set it to 0600"):
         opened(tmp_path / "ca.key")
+
+
+def test_previous_ca_signs_until_the_replaced_files_match(tmp_path: Path) -> None:
+    old, new = (Authority.create(tmp_path / name, name) for name in ("old", "new"))
+    names = ("ca.pem", "ca.key", "ca.passphrase")
+    ca = load_ca(*(tmp_path / "old" / name for name in names))
+    with capture_logs() as logs:
+        for name in names:
+            assert ca.get_current().certificate == old.certificate
+            (tmp_path / "new" / name).replace(tmp_path / "old" / name)
+        assert ca.get_current().certificate == new.certificate
+    assert [line["event"] for line in logs] == ["ca.unusable", "ca.unusable", "ca.reloaded"]
+    assert logs[-1]["subject"] == "CN=new"
 
 
 def pair(authority: DevelopmentPki, ends_in: timedelta = LIFETIME) -> Paths:
@@ -196,8 +211,8 @@ async def test_certificates_of_an_external_ca_are_accepted(
     made_elsewhere(authority, subject_key_id)
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"a passphrase\n")
-    encrypt_key(authority.key_path, tmp_path / "ca.key", b"a passphrase")
-    ca = SigningCa(authority.certificate_path, tmp_path / "ca.key", tmp_path / "pass", LIFETIME)
+    authority.authority.save_key(tmp_path / "ca.key", b"a passphrase")
+    ca = load_ca(authority.certificate_path, tmp_path / "ca.key", tmp_path / "pass").get_current()
     clock = Clock(authority, ca, tmp_path, ends_in=timedelta(days=1))
     clock.now += timedelta(hours=20)
     before = tls_files.read(clock.paths).certificate
@@ -219,7 +234,7 @@ def test_a_certificate_that_peers_would_refuse_is_not_installed(authority: Devel
 class Clock:
     """A clock, and the answer to a certificate request."""
 
-    def __init__(self, authority: DevelopmentPki, ca: SigningCa, tmp_path: Path, ends_in: timedelta) -> None:
+    def __init__(self, authority: DevelopmentPki, ca: Authority, tmp_path: Path, ends_in: timedelta) -> None:
         paths = pair(authority, ends_in)
         material = authority.issue(Identity("service", "unused"))
         settings = make_config(tmp_path, material, ())
@@ -238,11 +253,13 @@ class Clock:
         self.asked += 1
         if self.refusal is not None:
             raise self.refusal
-        return self._ca.sign(check_csr(csr, DOMAIN, "node-1", set()), DOMAIN, "node-1", {"localhost"})
+        return sign_node(
+            self._ca, check_csr(csr, DOMAIN, "node-1", set()), DOMAIN, "node-1", {"localhost"}, LIFETIME
+        )
 
 
 async def test_a_certificate_is_renewed_when_a_third_of_its_lifetime_is_left(
-    authority: DevelopmentPki, ca: SigningCa, tmp_path: Path
+    authority: DevelopmentPki, ca: Authority, tmp_path: Path
 ) -> None:
     clock = Clock(authority, ca, tmp_path, ends_in=timedelta(days=89))
     before = tls_files.read(clock.paths)
@@ -260,7 +277,7 @@ async def test_a_certificate_is_renewed_when_a_third_of_its_lifetime_is_left(
 
 
 async def test_a_failed_renewal_warns_with_the_reason_until_the_certificate_expires(
-    authority: DevelopmentPki, ca: SigningCa, tmp_path: Path
+    authority: DevelopmentPki, ca: Authority, tmp_path: Path
 ) -> None:
     clock = Clock(authority, ca, tmp_path, ends_in=timedelta(days=89))
     clock.refusal = QkmsError("CA_UNAVAILABLE", "no node signed")
@@ -280,7 +297,7 @@ async def test_a_failed_renewal_warns_with_the_reason_until_the_certificate_expi
 
 
 async def test_externally_renewed_files_are_reloaded(
-    authority: DevelopmentPki, ca: SigningCa, tmp_path: Path
+    authority: DevelopmentPki, ca: Authority, tmp_path: Path
 ) -> None:
     clock = Clock(authority, ca, tmp_path, ends_in=timedelta(days=1))
     pair(authority, timedelta(days=500))

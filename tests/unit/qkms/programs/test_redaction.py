@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from qkms.fs.paths import configured_path
 from qkms.fs.redaction import redact
-from qkms.pki.authority import private_pem
+from qkms.pki.leaf import private_pem
 from qkms.v1.policy_pb2 import RevokeTokenRequest
 from qkms_client import Client, Profile, load_profile
 from qkms_client.errors import ProfileInvalid
