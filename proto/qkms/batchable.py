@@ -1,8 +1,8 @@
-"""The methods that Batch and Stream carry: every unary method of CryptoService except Batch.
+"""The methods that can be batched in Batch and Stream: every unary method of CryptoService except Batch.
 
-The table is built from the service descriptor. A request is carried in the field of
+The table is built from the service descriptor. A request goes in the field of
 CryptoCall that has its type, a response in the matching field of CryptoAnswer. A method
-without such a field is not carried; a test over the descriptor detects that.
+without such a field cannot be batched; a test over the descriptor detects that.
 """
 
 from collections.abc import Mapping
@@ -30,7 +30,7 @@ MAX_BATCH_BYTES = 480 * 1024
 
 @dataclass(frozen=True)
 class Carried:
-    """One method: its name, its path on the wire, its message classes, and its fields in a call and an answer."""
+    """One method: its name, path, message classes, and its fields in CryptoCall and CryptoAnswer."""
 
     method: str
     path: str
@@ -43,12 +43,8 @@ class Carried:
         """Wraps a request in a CryptoCall."""
         return pb.CryptoCall(**{self.call_field: request})
 
-    def answer(self, response: Any) -> pb.CryptoAnswer:
-        """Wraps a response in a CryptoAnswer."""
-        return pb.CryptoAnswer(**{self.answer_field: response})
 
-
-def _table() -> Mapping[str, Carried]:
+def _build_table() -> Mapping[str, Carried]:
     files: Any = pb.DESCRIPTOR
     service = files.services_by_name["CryptoService"]
     calls = {f.message_type.full_name: f.name for f in files.message_types_by_name["CryptoCall"].fields}
@@ -67,8 +63,8 @@ def _table() -> Mapping[str, Carried]:
     }
 
 
-BY_FIELD: Mapping[str, Carried] = _table()
-"""The carried methods, by their field in CryptoCall."""
+BY_FIELD: Mapping[str, Carried] = _build_table()
+"""The batchable methods, by their field in CryptoCall."""
 
-BY_PATH: Mapping[str, Carried] = {carried.path: carried for carried in BY_FIELD.values()}
-"""The carried methods, by their path `/qkms.v1.CryptoService/{method}`."""
+BY_PATH: Mapping[str, Carried] = {method.path: method for method in BY_FIELD.values()}
+"""The batchable methods, by their path `/qkms.v1.CryptoService/{method}`."""

@@ -26,13 +26,13 @@ class SessionRejected(CryptoError):
 
 
 class SealedRejected(CryptoError):
-    """Sealed bytes cannot be opened: they are for another key or purpose, or were altered."""
+    """Data encrypted to a public key cannot be decrypted: it is for another key or purpose, or was altered."""
 
     code = "SEALED_REJECTED"
 
 
 class SharesRejected(CryptoError):
-    """Recovery shares are unreadable or do not belong together. Nothing was opened with them."""
+    """Recovery shares are unreadable or do not belong together. Nothing was decrypted with them."""
 
     code = "SHARES_REJECTED"
 

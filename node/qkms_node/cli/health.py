@@ -1,4 +1,4 @@
-"""Implements `qkms-node health`: asks the node that runs on this machine, as the probe of a container needs it.
+"""Implements `qkms-node health`: asks the node that runs on this machine, for a container's probe.
 
 It connects to the node's own listener, with the node's certificate. So it needs no name service, no operator's
 profile, and no way through a firewall.
@@ -19,7 +19,7 @@ from qkms_node.pki import tls_files
 from qkms_node.telemetry.health_aspects import ASPECTS, LIVE
 
 TIMEOUT_S = 5.0
-_EVERYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - read from the configuration, not bound
+_LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - read from the configuration, not bound
 
 
 class Unhealthy(Exception):
@@ -38,11 +38,11 @@ def command(config_file: Path | None, aspect: str) -> None:
 
 
 def ask_health(config: Config, aspect: str) -> str:
-    """Returns the answer if the node is healthy in this aspect. Raises Unhealthy, TlsFilesInvalid."""
+    """Returns a message if the node is healthy in this aspect. Raises Unhealthy, TlsFilesInvalid."""
     pem = tls_files.read(config.tls)
     credentials = grpc.ssl_channel_credentials(pem.ca, pem.private_key, pem.certificate)
     name, _ = split_address(config.me.rpc_address)
-    address = _here(config.rpc.listen)
+    address = _local_address(config.rpc.listen)
     with grpc.secure_channel(address, credentials, (*DIRECT, ("grpc.ssl_target_name_override", name))) as channel:
         check = channel.unary_unary(
             f"/{health.SERVICE_NAME}/Check",
@@ -50,18 +50,18 @@ def ask_health(config: Config, aspect: str) -> str:
             response_deserializer=health_pb2.HealthCheckResponse.FromString,
         )
         try:
-            answer = check(health_pb2.HealthCheckRequest(service=ASPECTS[aspect]), timeout=TIMEOUT_S)
+            response = check(health_pb2.HealthCheckRequest(service=ASPECTS[aspect]), timeout=TIMEOUT_S)
         except grpc.RpcError as error:
             raise Unhealthy(f"{config.node.id} does not answer at {address}: {_details(error)}") from None
-    if answer.status != health_pb2.HealthCheckResponse.SERVING:
+    if response.status != health_pb2.HealthCheckResponse.SERVING:
         raise Unhealthy(f"{config.node.id}: {aspect}: not healthy; `qkms status` and the node's log say why")
     return f"{config.node.id}: {aspect}: healthy"
 
 
-def _here(listen: str) -> str:
-    """Where this machine reaches a listener, which may listen at all addresses."""
+def _local_address(listen: str) -> str:
+    """Returns the address at which this machine reaches a listener, which may be bound to a wildcard."""
     host, port = split_address(listen)
-    host = _EVERYWHERE.get(host, host)
+    host = _LOOPBACK_OF_WILDCARD.get(host, host)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

@@ -1,4 +1,4 @@
-"""Implements `qkms-node init`: asks for the nodes if none are named, and says what to do next."""
+"""Implements `qkms-node init`: asks for the nodes if none are named, and prints the next steps."""
 
 import sys
 from collections.abc import Iterator, Sequence
@@ -48,20 +48,20 @@ def command(**options: Any) -> None:
 
 def init(options: InitOptions) -> str:
     """Writes the folders and returns the next steps. Raises FoundingFailed."""
-    given = options.node or list(_asked())
-    if not given:
+    addresses = options.node or list(_prompt_for_nodes())
+    if not addresses:
         raise FoundingFailed("--node: name at least one node, such as --node node-1=10.0.0.1")
     kmes = dict(text.partition("=")[::2] for text in options.kme)
     if len(kmes) < len(options.kme):
         raise FoundingFailed("--kme: name one KME per node; add others to its node.toml (docs/qkd/alarms.md)")
-    founders = [Founder.parse(text) for text in given]
-    plan = Plan(options.cluster, founders, options.trust_domain or options.cluster, kmes)
-    folder = options.dir or Path(plan.cluster)
-    found(folder, plan, company_ca=options.company_ca)
-    return "\n".join(_steps(folder, plan, company_ca=options.company_ca))
+    nodes = [Founder.parse(text) for text in addresses]
+    spec = Plan(options.cluster, nodes, options.trust_domain or options.cluster, kmes)
+    folder = options.dir or Path(spec.cluster)
+    found(folder, spec, company_ca=options.company_ca)
+    return "\n".join(_list_next_steps(folder, spec, company_ca=options.company_ca))
 
 
-def _asked() -> Iterator[str]:
+def _prompt_for_nodes() -> Iterator[str]:
     if not sys.stdin.isatty():
         return
     print("Addresses of the nodes, for example 10.0.0.1; an empty line ends the list.")
@@ -71,19 +71,19 @@ def _asked() -> Iterator[str]:
         number += 1
 
 
-def _steps(folder: Path, plan: Plan, *, company_ca: bool) -> Iterator[str]:
-    yield f"{folder} has a folder for each of the {len(plan.founders)} nodes."
-    if plan.kmes:
-        yield from _explain_kmes(folder, plan, company_ca=company_ca)
+def _list_next_steps(folder: Path, spec: Plan, *, company_ca: bool) -> Iterator[str]:
+    yield f"{folder} has a folder for each of the {len(spec.nodes)} nodes."
+    if spec.kmes:
+        yield from _explain_kmes(folder, spec, company_ca=company_ca)
     if company_ca:
         yield f"1. Have your CA sign node.csr in each folder, and {OPERATOR}/{OPERATOR}.csr, with all their names."
         yield f"   Save the certificates beside them as node.pem and {OPERATOR}.pem, and your CA's as ca.pem."
     else:
         yield f"1. Move {folder / 'ca'} to a safe place: whoever has it can make certificates for anyone."
     yield "2. Copy each folder to its machine:"
-    for founder in plan.founders:
-        host, _, _ = founder.address().rpartition(":")  # an IPv6 address is in brackets
-        yield f"     scp -r {quote(str(folder / founder.id))} {quote(f'{host}:')}"
+    for node in spec.nodes:
+        host, _, _ = node.address().rpartition(":")  # an IPv6 address is in brackets
+        yield f"     scp -r {quote(str(folder / node.id))} {quote(f'{host}:')}"
     yield "3. On each machine:"
     yield "     qkms-node check --config NODE/node.toml"
     yield "     qkms-node serve --config NODE/node.toml"
@@ -91,17 +91,17 @@ def _steps(folder: Path, plan: Plan, *, company_ca: bool) -> Iterator[str]:
     yield f"     {_format_qkms(folder)} status"
 
 
-def _explain_kmes(folder: Path, plan: Plan, *, company_ca: bool) -> Iterator[str]:
-    if len(plan.founders) == 1:
+def _explain_kmes(folder: Path, spec: Plan, *, company_ca: bool) -> Iterator[str]:
+    if len(spec.nodes) == 1:
         yield "A single node has no QKD link: the root has grade PQC until you add and promote a second one."
     yield "If the KMEs have their vendor's certificates, follow docs/qkd/attach-kme.md before you start the nodes."
     if company_ca:
         yield "Otherwise have your CA issue a certificate to each KME, with this URI:"
-        for url, kme_id in plan.kme_ids.items():
-            yield f"     spiffe://{plan.trust_domain}/kme/{kme_id} for {urlsplit(url).hostname}"
+        for url, kme_id in spec.kme_ids.items():
+            yield f"     spiffe://{spec.trust_domain}/kme/{kme_id} for {urlsplit(url).hostname}"
         return
     yield "Otherwise issue a certificate to each KME:"
-    for url, kme_id in plan.kme_ids.items():
+    for url, kme_id in spec.kme_ids.items():
         options = f"--ca {quote(str(folder / 'ca'))} --host {quote(urlsplit(url).hostname or '')}"
         yield f"     {_format_qkms(folder)} cert issue kme {kme_id} {options}"
 

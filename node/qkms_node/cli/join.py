@@ -41,9 +41,9 @@ def command(
     """
     if ctx.find_root().params["config_file"] is not None:
         ctx.fail("join takes no --config: it writes a new configuration to --dir")
-    place = Place(folder, **settings)
-    config = join(_read_token() if token == STREAM else token, server, ca_fingerprint, place)
-    for warning in review_config(config, place):
+    options = Place(folder, **settings)
+    config = join(_read_token() if token == STREAM else token, server, ca_fingerprint, options)
+    for warning in review_config(config, options):
         print(f"qkms-node: {config}: warning: {warning}", file=sys.stderr)
     print(f"{config} is ready: qkms-node serve --config {config}")
 

@@ -1,14 +1,11 @@
 """The entry point of `qkms-node`: names its commands and reports their errors."""
 
-import errno
 from pathlib import Path
-from typing import Any
 
 import click
 
-from qkms.cli import exits
 from qkms.cli.lazy import LazyCommand, LazyCommands, format_summaries
-from qkms.cli.program import Program, status_of
+from qkms.cli.program import ServerProgram
 from qkms_node.cli.options import NodeCommand, config_option, usage_errors
 
 # Imported on demand: container probes run `health` every few seconds.
@@ -29,24 +26,13 @@ COMMANDS = {
 EXIT_CODES = "Exit status: 0 done or stopped on request, 1 failed, 2 bad configuration or usage, 130 interrupted."
 
 
-class NodeProgram(NodeCommand, Program):
-    """Reports errors as `qkms-node: message`."""
-
-    def main(self, *args: Any, **extra: Any) -> Any:
-        """Runs the program under its own name, also when started as `python -m qkms_node`."""
-        return super().main(*args, **{"prog_name": self.name, **extra})
+class NodeProgram(NodeCommand, ServerProgram):
+    """The command group of `qkms-node`."""
 
     def invoke(self, ctx: click.Context) -> object:
         """Runs the command."""
         with usage_errors(ctx):
             return super().invoke(ctx)
-
-    def ending(self, ctx: click.Context, error: BaseException) -> tuple[str, int]:
-        """See Program."""
-        if isinstance(error, OSError) and error.errno != errno.EPIPE:
-            # Without a file name this is more likely a socket than stdout.
-            return f"{self.name}: {exits.system_fault(error)}", status_of(error)
-        return super().ending(ctx, error)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists the commands without importing them."""

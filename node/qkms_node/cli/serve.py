@@ -1,27 +1,35 @@
-"""Implements `qkms-node serve`: runs a node until it is asked to stop."""
+"""Implements `qkms-node serve`: runs a node until SIGTERM or SIGINT.
+
+Listeners, links and the CA load a changed certificate or credentials file at its next use, and keep the previous
+one if it is unusable. SIGHUP reads them all now and logs the result, and which changed settings need a restart.
+"""
 
 import asyncio
 import gc
 import logging
 import signal
 import sys
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 import structlog
 
-from qkms.cli.systemd import notify
+from qkms.cli.signals import notify
 from qkms.fs.lock import held_folder
 from qkms_node.assembly.node import Node
 from qkms_node.assembly.wiring import make_links, replica_maker
+from qkms_node.cli import check
 from qkms_node.cli.options import NodeCommand, config_option, find_config, load_config
-from qkms_node.cli.reload import reload
-from qkms_node.config.node import Config
+from qkms_node.config.fields import ConfigError
+from qkms_node.config.node import Config, load
 from qkms_node.frontends.descriptors import raise_limit
 from qkms_node.memory_protection import protect_memory
 from qkms_node.pki.tls_files import settle
+
+log = structlog.get_logger(__name__)
 
 
 @click.command("serve", cls=NodeCommand)
@@ -54,22 +62,44 @@ async def _serve(config: Config, path: Path) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    loop.add_signal_handler(signal.SIGHUP, loop.run_in_executor, None, reload, config, path)
+    loop.add_signal_handler(signal.SIGHUP, loop.run_in_executor, None, _reload, config, path)
     await node.start()
     notify("READY=1")
     gc.freeze()  # exempts loaded objects from full collections, which would block every thread
     # Calls in progress are thousands of short-lived objects; by default, each would be traversed many times.
     gc.set_threshold(25_000, 2, 50)
     failed = asyncio.create_task(node.wait_failed())
-    asked = asyncio.create_task(stop.wait())
-    await asyncio.wait([failed, asked], return_when=asyncio.FIRST_COMPLETED)
+    stopped = asyncio.create_task(stop.wait())
+    await asyncio.wait([failed, stopped], return_when=asyncio.FIRST_COMPLETED)
     reason = failed.result() if failed.done() else None
     failed.cancel()
     notify("STOPPING=1")
     await node.stop()
     if reason is not None:
-        structlog.get_logger(__name__).critical("node.failed", reason=reason)
+        log.critical("node.failed", reason=reason)
         sys.exit(1)
+
+
+def _reload(running: Config, path: Path) -> None:
+    """Checks the files that `running` names, and compares it with the configuration at `path`. Blocks."""
+    problems = list(check.errors(running))
+    try:
+        if changed := list(_find_changes(running, load(path))):
+            log.warning("node.restart_needed", fields=changed)
+    except ConfigError as error:
+        problems.append(str(error))
+    for problem in problems:
+        log.error("node.reload_failed", problem=problem)
+    if not problems:
+        log.info("node.reloaded", node=running.node.id)
+
+
+def _find_changes(old: object, new: object, path: tuple[str, ...] = ()) -> Iterator[str]:
+    if isinstance(old, msgspec.Struct) and isinstance(new, msgspec.Struct):
+        for name in old.__struct_fields__:
+            yield from _find_changes(getattr(old, name), getattr(new, name), (*path, name))
+    elif old != new:
+        yield ".".join(path)
 
 
 def _run(main: Coroutine[Any, Any, None]) -> None:

@@ -80,25 +80,25 @@ class ListenerSettings:
 
 def list_own_listeners(config: Config) -> dict[str, ListenerSettings]:
     """Returns by name the listeners that `frontends.listener` serves: all but those of Raft and grpcio."""
-    found = []
+    listeners = []
     if (address := config.rpc.crypto_listen) is not None:
         files = (config.tls.ca, config.tls.certificate, config.tls.private_key)
         tls = TlsSettings(
             *files, alpn=("h2",), require_hybrid=config.rpc.crypto_require_hybrid, first_common_name=True
         )
-        found.append(ListenerSettings("crypto", "rpc.crypto_listen", address, IDLE_S["crypto"], tls))
+        listeners.append(ListenerSettings("crypto", "rpc.crypto_listen", address, IDLE_S["crypto"], tls))
     if (metrics := config.metrics) is not None:
-        found.append(ListenerSettings("metrics_local", "metrics.listen", metrics.listen, METRICS_IDLE_S))
+        listeners.append(ListenerSettings("metrics_local", "metrics.listen", metrics.listen, METRICS_IDLE_S))
         if metrics.tls_listen is not None:
             tls = _build_tls(config, "metrics", metrics)
-            found.append(
+            listeners.append(
                 ListenerSettings("metrics", "metrics.tls_listen", metrics.tls_listen, METRICS_IDLE_S, tls)
             )
     for where, section in config.listener_sections:
         name = where.rpartition(".")[2]
         tls = _build_tls(config, name, section)
-        found.append(ListenerSettings(name, f"{where}.listen", section.listen, IDLE_S[name], tls))
-    return {settings.name: settings for settings in found}
+        listeners.append(ListenerSettings(name, f"{where}.listen", section.listen, IDLE_S[name], tls))
+    return {settings.name: settings for settings in listeners}
 
 
 def list_listeners(config: Config) -> Iterator[tuple[str, str]]:

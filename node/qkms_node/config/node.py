@@ -156,10 +156,10 @@ def _check(path: Path, config: Config) -> None:
             )
     for name, file in (("ca", config.tls.ca), ("certificate", config.tls.certificate)):
         try:
-            there = file.is_file()
+            exists = file.is_file()
         except OSError as error:
             raise ConfigError(f"{path}: tls.{name}: {str(file)[:200]}: {error.strerror}") from None
-        if not there:
+        if not exists:
             raise ConfigError(f"{path}: tls.{name}: file {file} does not exist")
 
 

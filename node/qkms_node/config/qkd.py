@@ -12,7 +12,7 @@ from qkms_qkd.http.identity import SaeIdentity, normal_identity
 from qkms_qkd.links.factory import LinkProtocol
 
 SAE_KEY_BYTES = 64
-"""Size of a drawn key's record in the log, without the key itself: key_ID, seal and encoding."""
+"""Size of a drawn key's record in the log, without the key itself: key_ID, wrapping and encoding."""
 MAX_DRAW_BYTES = 48 * 1024
 """Maximum size of all keys of one draw, which keeps the log entry under 64 KiB."""
 SampleCount = Annotated[int, msgspec.Meta(ge=1, le=1_000)]
@@ -103,12 +103,12 @@ KME_FIELDS = (
 
 
 class PrefetchSection(Section, frozen=True):
-    """[qkd.prefetch] keys drawn ahead and sealed on this node's disk, for each peer and KME."""
+    """[qkd.prefetch] keys prefetched and stored encrypted on this node's disk, for each peer and KME."""
 
     low: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 4
-    """Number of keys below which more are drawn."""
+    """Number of keys below which more are fetched."""
     high: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 16
-    """Number of keys up to which they are drawn."""
+    """Number of keys up to which they are fetched."""
     max_age_ms: Annotated[int, msgspec.Meta(ge=1_000, le=24 * 3600 * 1000)] = 600_000
     """Maximum waiting time; older keys are not used. On every node, it must be shorter than the time for which
     KMEs keep a key for the peer to collect."""
@@ -135,7 +135,7 @@ class QkdSection(SourceFields, frozen=True):
     """Interval between two samples of a link."""
     alarms: AlarmsSection = AlarmsSection()
     prefetch: PrefetchSection | None = None
-    """Without this section, no keys are drawn ahead."""
+    """Without this section, no keys are prefetched."""
 
     @property
     def sources(self) -> tuple[KmeSection, ...]:
@@ -203,10 +203,10 @@ def check_qkd(path: Path, qkd: QkdSection) -> None:
     for less, more in (("qber_rise_warning", "qber_rise_major"), ("store_minor", "store_warning")):
         if getattr(alarms, less) > getattr(alarms, more):
             raise ConfigError(f"{path}: qkd.alarms.{less}: must not be greater than {more}")
-    for slack, least in (("qber_slack", "qber_major"), ("qber_rise_slack", "qber_rise_warning")):
-        if getattr(alarms, slack) >= getattr(alarms, least):
+    for slack, threshold in (("qber_slack", "qber_major"), ("qber_rise_slack", "qber_rise_warning")):
+        if getattr(alarms, slack) >= getattr(alarms, threshold):
             raise ConfigError(
-                f"{path}: qkd.alarms.{slack}: must be less than {least}, or no alarm would ever clear"
+                f"{path}: qkd.alarms.{slack}: must be less than {threshold}, or no alarm would ever clear"
             )
 
 
@@ -216,9 +216,9 @@ def _check_kmes(path: Path, qkd: QkdSection) -> None:
             raise ConfigError(f"{path}: qkd.kme_id: is required; if this site has several KMEs, use [[qkd.kmes]]")
         _check_source(f"{path}: qkd", qkd)
         return
-    alone = QkdSection()
+    defaults = QkdSection()
     for field in ("kme_id", *SOURCE_FIELDS):
-        if getattr(qkd, field) != getattr(alone, field):
+        if getattr(qkd, field) != getattr(defaults, field):
             raise ConfigError(
                 f"{path}: qkd.{field}: cannot be combined with [[qkd.kmes]]; set it for each KME there"
             )

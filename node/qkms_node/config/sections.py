@@ -31,12 +31,12 @@ class Member(Section, frozen=True):
 
 
 class ClusterSection(Section, frozen=True):
-    """[cluster] the cluster and its founding members."""
+    """[cluster] the cluster and its initial members."""
 
     id: Name
     """Bound into the root's commitment and the seals, so that clusters cannot be mixed up."""
     members: Annotated[tuple[Member, ...], msgspec.Meta(min_length=1, max_length=32)]
-    """Members that found the cluster. Afterwards, the records in the ledger decide."""
+    """Members that bootstrap the cluster. Afterwards, the records in the ledger decide."""
     joining: bool = False
     """Whether the node joins an existing cluster: it waits at its address until one of `members` admits it."""
 

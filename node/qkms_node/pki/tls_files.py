@@ -7,30 +7,14 @@ otherwise keep the previous pair.
 from dataclasses import dataclass
 from datetime import datetime
 
-from cryptography import x509
-
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs import atomic
 from qkms.fs.pem import read_pem
 from qkms.pki import pem_pair, renewal
 from qkms.tls import pair_files
-from qkms.tls.pair_files import ASIDE, TlsPaths, shake_hands
-
-__all__ = [
-    "ASIDE",
-    "Pem",
-    "Stamp",
-    "TlsFilesInvalid",
-    "TlsPaths",
-    "check_pair",
-    "moves",
-    "read",
-    "replace_pair",
-    "settle",
-    "shake_hands",
-    "stamp",
-    "validity",
-]
+from qkms.tls.pair_files import TlsPaths as TlsPaths
+from qkms.tls.pair_files import settle as settle
+from qkms.tls.pair_files import shake_hands as shake_hands
 
 
 class TlsFilesInvalid(Exception):
@@ -55,7 +39,7 @@ Stamp = atomic.Stamp
 
 
 def stamp(paths: TlsPaths) -> Stamp:
-    """A value that changes with any of the files; see `files.stamp`."""
+    """A value that changes with any of the files; see `qkms.fs.atomic.stamp`."""
     return atomic.stamp(paths.ca, paths.certificate, paths.private_key)
 
 
@@ -71,22 +55,16 @@ def read(paths: TlsPaths) -> Pem:
     return pem
 
 
-def check_pair(paths: TlsPaths) -> None:
-    """Raises TlsFilesInvalid unless the files are readable and match."""
-    read(paths)
-
-
 def validity(paths: TlsPaths) -> tuple[datetime, datetime]:
     """Returns start and end of the certificate's validity (aware, UTC). Raises TlsFilesInvalid."""
     try:
-        leaf = x509.load_pem_x509_certificate(read_pem(paths.certificate))
+        return renewal.validity(read_pem(paths.certificate))
     except (OSError, *UNREADABLE) as error:
-        raise TlsFilesInvalid(f"{paths.certificate}: cannot be read: {_why(error)}") from None
-    return leaf.not_valid_before_utc, leaf.not_valid_after_utc
+        raise TlsFilesInvalid(f"{paths.certificate}: cannot be read: {_describe_read_error(error)}") from None
 
 
 def moves(paths: TlsPaths) -> bool:
-    """Whether the certificate must move to another CA (`qkms.pki.renewal`). Raises TlsFilesInvalid."""
+    """Whether the certificate must be renewed under a new CA (`qkms.pki.renewal`). Raises TlsFilesInvalid."""
     try:
         return renewal.moves(read_pem(paths.certificate), read_pem(paths.ca))
     except OSError as error:
@@ -104,12 +82,7 @@ def replace_pair(paths: TlsPaths, certificate: bytes, private_key: bytes) -> Non
         raise TlsFilesInvalid(str(error)) from None
 
 
-def settle(paths: TlsPaths) -> None:
-    """Completes a renewal that a crash interrupted between the two renames; discards one interrupted earlier."""
-    pair_files.settle(paths)
-
-
-def _why(error: Exception) -> str:
+def _describe_read_error(error: Exception) -> str:
     """Describes a read error. Leaves out the text of the library, which may quote the key."""
     if isinstance(error, OSError):
         return f"{error.filename}: {error.strerror}"

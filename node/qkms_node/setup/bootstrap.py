@@ -1,4 +1,4 @@
-"""Implements `qkms-node init`: writes a cluster's CA, a folder for each founder, and the operator's profile.
+"""Bootstraps a cluster (`qkms-node init`): writes its CA, a folder for each node, and the operator's profile.
 
     DIR/ca/          the CA; keep it apart from the nodes
     DIR/NODE/        node.toml, certificate and key: copy it to that machine
@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import tomli_w
 
@@ -24,7 +24,7 @@ from qkms_node.config.kme_checks import derive_kme_id, is_kme_url
 from qkms_node.config.node import load
 from qkms_node.pki.csr import node_uri
 
-RAFT_PORT, TO_RPC, TO_ENROL, TO_CRYPTO = 9101, 100, 102, 103
+RAFT_PORT, RPC_OFFSET, ENROL_OFFSET, CRYPTO_OFFSET = 9101, 100, 102, 103
 SIGNERS = 2
 """Nodes that hold the CA's key, to renew certificates and admit members: one may be down."""
 OPERATOR = "operator"
@@ -46,14 +46,14 @@ class FoundingFailed(Exception):
 
 @dataclass(frozen=True)
 class Founder:
-    """A node and its address. Above the port of Raft are those of RPC, enrolment and CryptoService."""
+    """A node and its address. The ports of RPC, enrolment and CryptoService are offsets from the Raft port."""
 
     id: str
     host: str
     raft_port: int = RAFT_PORT
 
     @classmethod
-    def parse(cls, text: str) -> "Founder":
+    def parse(cls, text: str) -> Self:
         """Reads ID=HOST or ID=HOST:PORT. Raises FoundingFailed."""
         name, equals, address = text.partition("=")
         host, colon, port = (
@@ -64,46 +64,46 @@ class Founder:
             raise FoundingFailed(f"--node: {text!r} is not ID=HOST[:PORT]; an id is 1 to 63 of a-z 0-9 . _ -")
         if not (_is_ip(host) or _HOST.fullmatch(host)):
             raise FoundingFailed(f"--node: {host!r} is neither an IP address nor a host name")
-        if colon and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65_535 - TO_CRYPTO):
-            raise FoundingFailed(f"--node: {port!r} is not a port from 1 to {65_535 - TO_CRYPTO}")
+        if colon and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65_535 - CRYPTO_OFFSET):
+            raise FoundingFailed(f"--node: {port!r} is not a port from 1 to {65_535 - CRYPTO_OFFSET}")
         return cls(name, host, int(port) if colon else RAFT_PORT)
 
     def address(self, offset: int = 0) -> str:
-        """Where others connect."""
+        """Returns the address that others connect to."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{self.raft_port + offset}"
 
     def listen(self, offset: int = 0) -> str:
-        """Where the node listens: at its IP address, or everywhere if it is known by name."""
+        """Returns the listen address: the node's IP address, or the wildcard if it has a host name."""
         return self.address(offset) if _is_ip(self.host) else f"0.0.0.0:{self.raft_port + offset}"
 
 
 @dataclass(frozen=True)
 class Plan:
-    """A cluster to found. `kmes`: the URL of each node's KME; none: the root does without QKD."""
+    """A cluster to bootstrap. `kmes`: the URL of each node's KME; without any, the root uses no QKD."""
 
     cluster: str
-    founders: Sequence[Founder]
+    nodes: Sequence[Founder]
     trust_domain: str
     kmes: Mapping[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        ids, addresses = [f.id for f in self.founders], [f.address() for f in self.founders]
+        ids, addresses = [node.id for node in self.nodes], [node.address() for node in self.nodes]
         if not _ID.fullmatch(self.cluster):
             raise FoundingFailed(f"--cluster: {self.cluster!r} must be 1 to 63 of a-z 0-9 . _ -")
         if not ids or len(set(ids)) < len(ids) or len(set(addresses)) < len(ids) or not len(ids) <= 9:
             raise FoundingFailed("--node: name 1 to 9 nodes, each with an id and an address of its own")
         taken: dict[str, str] = {}
-        for founder in self.founders:
-            for address in map(founder.address, (0, TO_RPC, TO_ENROL, TO_CRYPTO)):
-                if (other := taken.setdefault(address, founder.id)) != founder.id:
+        for node in self.nodes:
+            for address in map(node.address, (0, RPC_OFFSET, ENROL_OFFSET, CRYPTO_OFFSET)):
+                if (other := taken.setdefault(address, node.id)) != node.id:
                     raise FoundingFailed(
-                        f"--node: {other} and {founder.id} would both use {address}; on one host, give them ports "
+                        f"--node: {other} and {node.id} would both use {address}; on one host, give them ports "
                         "that are 10 apart"
                     )
         if self.kmes and set(self.kmes) != set(ids):
-            wrong = ", ".join(sorted(set(ids) ^ set(self.kmes)))
-            raise FoundingFailed(f"--kme: every node needs a KME, or none: see {wrong}")
+            mismatched = ", ".join(sorted(set(ids) ^ set(self.kmes)))
+            raise FoundingFailed(f"--kme: every node needs a KME, or none: see {mismatched}")
         for node_id, url in self.kmes.items():
             if not is_kme_url(url):
                 raise FoundingFailed(f"--kme: {redact(url)!r} is not valid; write {node_id}=https://HOST[:PORT]")
@@ -117,73 +117,73 @@ class Plan:
         return ids
 
 
-def found(folder: Path, plan: Plan, *, company_ca: bool = False) -> None:
+def found(folder: Path, spec: Plan, *, company_ca: bool = False) -> None:
     """Writes everything, or nothing. Raises FoundingFailed."""
     if folder.exists():
         raise FoundingFailed(f"--dir: {folder} exists; choose a new folder")
-    aside = folder.with_name(f".{folder.name}.new")
+    staging = folder.with_name(f".{folder.name}.new")
     try:
-        shutil.rmtree(aside, ignore_errors=True)
-        aside.mkdir(mode=0o700, parents=True)
-        authority = None if company_ca else Authority.create(aside / "ca", f"{plan.cluster} CA")
-        for number, founder in enumerate(plan.founders):
-            home, signs = aside / founder.id, authority is not None and number < SIGNERS
-            subject = Subject(node_uri(plan.trust_domain, founder.id), founder.id, (founder.host,))
-            _identity(home, "node", authority, subject)
+        shutil.rmtree(staging, ignore_errors=True)
+        staging.mkdir(mode=0o700, parents=True)
+        authority = None if company_ca else Authority.create(staging / "ca", f"{spec.cluster} CA")
+        for number, node in enumerate(spec.nodes):
+            home, signs = staging / node.id, authority is not None and number < SIGNERS
+            subject = Subject(node_uri(spec.trust_domain, node.id), node.id, (node.host,))
+            _write_identity(home, "node", authority, subject)
             if signs:
                 for name in (KEY, PASSPHRASE):
-                    write_durably(home / name, (aside / "ca" / name).read_bytes())
-            write_durably(home / "node.toml", tomli_w.dumps(node_table(plan, founder, signs=signs)).encode())
+                    write_durably(home / name, (staging / "ca" / name).read_bytes())
+            write_durably(home / "node.toml", tomli_w.dumps(_build_config(spec, node, signs=signs)).encode())
             if authority is not None:
                 load(home / "node.toml")
-        uri = operator_uri(plan.trust_domain)
-        _identity(aside / OPERATOR, OPERATOR, authority, Subject(uri, f"operator {OPERATOR}"))
+        uri = _operator_uri(spec.trust_domain)
+        _write_identity(staging / OPERATOR, OPERATOR, authority, Subject(uri, f"operator {OPERATOR}"))
         profile = {
             "ca": "ca.pem",
             "certificate": f"{OPERATOR}.pem",
             "private_key": f"{OPERATOR}.key",
             "renew": authority is not None,
-            "endpoints": {founder.id: founder.address(TO_RPC) for founder in plan.founders},
+            "endpoints": {node.id: node.address(RPC_OFFSET) for node in spec.nodes},
         }
-        write_durably(aside / OPERATOR / "profile.toml", tomli_w.dumps(profile).encode())
-        aside.rename(folder)
+        write_durably(staging / OPERATOR / "profile.toml", tomli_w.dumps(profile).encode())
+        staging.rename(folder)
     except OSError as error:
         raise FoundingFailed(f"{error.filename or folder}: {error.strerror}") from error
     finally:
-        shutil.rmtree(aside, ignore_errors=True)
+        shutil.rmtree(staging, ignore_errors=True)
 
 
-def operator_uri(trust_domain: str) -> str:
+def _operator_uri(trust_domain: str) -> str:
     """The principal of the first administrator."""
     return f"spiffe://{trust_domain}/operator/{OPERATOR}"
 
 
-def node_table(plan: Plan, founder: Founder, *, signs: bool) -> dict[str, Any]:
-    """The configuration of one founder."""
+def _build_config(spec: Plan, node: Founder, *, signs: bool) -> dict[str, Any]:
+    """Returns the configuration of one node."""
     members = [
-        {"id": f.id, "raft_address": f.address(), "rpc_address": f.address(TO_RPC), "sae_id": f.id}
-        for f in plan.founders
+        {"id": each.id, "raft_address": each.address(), "rpc_address": each.address(RPC_OFFSET), "sae_id": each.id}
+        for each in spec.nodes
     ]
     table: dict[str, Any] = {
-        "node": {"id": founder.id, "data_dir": "data"},
-        "cluster": {"id": plan.cluster, "members": members},
-        "raft": {"listen": founder.listen()},
-        "rpc": {"listen": founder.listen(TO_RPC), "crypto_listen": founder.listen(TO_CRYPTO)},
-        "enrol": {"listen": founder.listen(TO_ENROL), "address": founder.address(TO_ENROL)},
+        "node": {"id": node.id, "data_dir": "data"},
+        "cluster": {"id": spec.cluster, "members": members},
+        "raft": {"listen": node.listen()},
+        "rpc": {"listen": node.listen(RPC_OFFSET), "crypto_listen": node.listen(CRYPTO_OFFSET)},
+        "enrol": {"listen": node.listen(ENROL_OFFSET), "address": node.address(ENROL_OFFSET)},
         "tls": {
             "ca": "ca.pem",
             "certificate": "node.pem",
             "private_key": "node.key",
-            "trust_domain": plan.trust_domain,
+            "trust_domain": spec.trust_domain,
         },
         "seal": {"mode": "keyfile", "key_file": "seal.key"},
-        "root": {"policy": "require_qkd" if plan.kmes else "pqc_only"},
+        "root": {"policy": "require_qkd" if spec.kmes else "pqc_only"},
         "access": {
-            "admin": [operator_uri(plan.trust_domain)],
+            "admin": [_operator_uri(spec.trust_domain)],
             "rules": [
-                {"principals": [f"spiffe://{plan.trust_domain}/operator/*"], "actions": ["*"], "keys": ["*"]},
+                {"principals": [f"spiffe://{spec.trust_domain}/operator/*"], "actions": ["*"], "keys": ["*"]},
                 {
-                    "principals": [f"spiffe://{plan.trust_domain}/auditor/*"],
+                    "principals": [f"spiffe://{spec.trust_domain}/auditor/*"],
                     "actions": _AUDITOR_ACTIONS,
                     "keys": ["*"],
                 },
@@ -192,12 +192,12 @@ def node_table(plan: Plan, founder: Founder, *, signs: bool) -> dict[str, Any]:
     }
     if signs:
         table["ca"] = {"key_file": KEY, "passphrase_file": PASSPHRASE}
-    if url := plan.kmes.get(founder.id):
-        table["qkd"] = {"kme_id": plan.kme_ids[url], "kme_url": url}
+    if url := spec.kmes.get(node.id):
+        table["qkd"] = {"kme_id": spec.kme_ids[url], "kme_url": url}
     return table
 
 
-def _identity(home: Path, name: str, authority: Authority | None, subject: Subject) -> None:
+def _write_identity(home: Path, name: str, authority: Authority | None, subject: Subject) -> None:
     """Writes a certificate, or a request for one, and the key."""
     home.mkdir(mode=0o700)
     if authority is None:

@@ -1,14 +1,14 @@
-"""Implements `qkms-node join`: exchanges a one-time token for a folder that `qkms-node serve` can run.
+"""Joins a cluster (`qkms-node join`): exchanges a one-time token for a folder that `qkms-node serve` can run.
 
     DIR/ca.pem  node.pem  node.key     the cluster's CAs, and this node's certificate and key
     DIR/node.toml                      the configuration of the new node
-    DIR/join.json                      the request, until it is answered
+    DIR/join.json                      the request, until the response arrives
 
 The server is identified by the fingerprint of the cluster's CA. The first connection only reads the certificates
 that the server presents, without trusting it or sending anything. One of them must be a CA with this fingerprint.
 Only then is the token sent, over a connection that trusts that CA alone and checks the host name.
 
-The request is stored before it is sent. If the answer is lost, running the command again repeats the same request
+The request is stored before it is sent. If the response is lost, running the command again sends the same request
 and returns the same certificate. If node.toml already exists, only the files that its section [tls] names are
 replaced: this brings back a node whose certificate has expired. A missing [qkd] is added if a KME is named.
 """
@@ -44,19 +44,26 @@ from qkms_node.config.kme_checks import derive_kme_id, find_kme_errors, find_kme
 from qkms_node.config.node import load
 from qkms_node.pki.csr import make_csr
 from qkms_node.pki.tls_files import TlsFilesInvalid, TlsPaths, replace_pair, settle
-from qkms_node.setup.join_input import JoinFailed, issued, parse_token, shared_sections, trusted_ca, with_ca
+from qkms_node.setup.join_input import (
+    JoinFailed,
+    find_trusted_ca,
+    parse_shared_config,
+    parse_token,
+    verify_bundle,
+    verify_issued,
+)
 from qkms_qkd.unreadable import UNREADABLE
 
-CONNECT_S = 5.0
-CALL_S = 20.0
-ATTEMPTS = {
+CONNECT_TIMEOUT_S = 5.0
+CALL_TIMEOUT_S = 20.0
+RETRY_POLICY = {
     "maxAttempts": 5,
     "initialBackoff": "0.5s",
     "maxBackoff": "5s",
     "backoffMultiplier": 2,
     "retryableStatusCodes": ["UNAVAILABLE"],
 }
-"""gRPC repeats a request that a node could not serve, for example during an election; it takes effect once."""
+"""gRPC retries a request that a node could not serve, for example during an election; it takes effect once."""
 
 
 @dataclass(frozen=True)
@@ -83,7 +90,7 @@ class _Files:
     private_key: Path
 
 
-class _Pending(Redacted, msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _PendingRequest(Redacted, msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A pending request: `csr` is DER, `private_key` PEM. Does not contain the token."""
 
     request_id: str
@@ -92,31 +99,31 @@ class _Pending(Redacted, msgspec.Struct, frozen=True, forbid_unknown_fields=True
     private_key: bytes
 
 
-def join(token: str, server: str, fingerprint: str, place: Place) -> Path:
+def join(token: str, server: str, fingerprint: str, options: Place) -> Path:
     """Creates the folder, or renews its certificate; returns the path of node.toml. Raises JoinFailed."""
     node_id, secret = parse_token(token)
-    if place.kme_url and not is_kme_url(place.kme_url):
-        raise JoinFailed(f"--kme-url: {redact(place.kme_url)!r} is not https://HOST[:PORT]")
-    files = check_folder(place.folder / "node.toml", node_id)
-    shown = _shown(server)
-    ca, trust_domain = trusted_ca(server, shown, fingerprint)
-    place.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    pending = _pending(place, node_id, trust_domain)
-    response = _enrol(server, ssl.DER_cert_to_PEM_cert(shown[0]), pending, secret)
-    return _settle(server, place, pending, response, files, ca, trust_domain)
+    if options.kme_url and not is_kme_url(options.kme_url):
+        raise JoinFailed(f"--kme-url: {redact(options.kme_url)!r} is not https://HOST[:PORT]")
+    files = check_folder(options.folder / "node.toml", node_id)
+    presented = _fetch_certificates(server)
+    ca, trust_domain = find_trusted_ca(server, presented, fingerprint)
+    options.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    pending = _load_or_create_request(options, node_id, trust_domain)
+    response = _enrol(server, ssl.DER_cert_to_PEM_cert(presented[0]), pending, secret)
+    return _install(server, options, pending, response, files, ca, trust_domain)
 
 
-def review_config(path: Path, place: Place) -> Iterator[str]:
+def review_config(path: Path, options: Place) -> Iterator[str]:
     """Yields warnings about a joined node's file: options that it does not reflect, and unusable KME settings."""
     config = load(path)
     kmes = config.qkd.sources if config.qkd else ()
     for option, given, configured in (
-        ("--raft-listen", place.raft_listen, [config.raft.listen]),
-        ("--rpc-listen", place.rpc_listen, [config.rpc.listen]),
-        ("--crypto-listen", place.crypto_listen, [config.rpc.crypto_listen or ""]),
-        ("--enrol-listen", place.enrol_listen, [config.enrol.listen] if config.enrol else []),
-        ("--kme-id", place.kme_id, [kme.kme_id for kme in kmes]),
-        ("--kme-url", place.kme_url, [kme.kme_url for kme in kmes]),
+        ("--raft-listen", options.raft_listen, [config.raft.listen]),
+        ("--rpc-listen", options.rpc_listen, [config.rpc.listen]),
+        ("--crypto-listen", options.crypto_listen, [config.rpc.crypto_listen or ""]),
+        ("--enrol-listen", options.enrol_listen, [config.enrol.listen] if config.enrol else []),
+        ("--kme-id", options.kme_id, [kme.kme_id for kme in kmes]),
+        ("--kme-url", options.kme_url, [kme.kme_url for kme in kmes]),
     ):
         if given and given not in configured:
             yield f"{option} {redact(given)} was not applied; set it in this file"
@@ -131,85 +138,85 @@ def check_folder(config: Path, node_id: str) -> TlsPaths:
         return _Files(*(folder / name for name in NAMES.values()))
     try:
         table = tomllib.loads(plain(config.read_bytes()).decode())
-        found, tls = table["node"]["id"], table["tls"]
+        configured_id, tls = table["node"]["id"], table["tls"]
         files = _Files(*(configured_path(folder, tls[field]) for field in NAMES))
     except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise JoinFailed(f"{config} cannot be read; correct or remove it") from None
-    if found != node_id:
-        raise JoinFailed(f"{config} belongs to {found}; choose another folder with --dir for {node_id}")
+    if configured_id != node_id:
+        raise JoinFailed(f"{config} belongs to {configured_id}; choose another folder with --dir for {node_id}")
     return files
 
 
-def _shown(server: str) -> list[bytes]:
+def _fetch_certificates(server: str) -> list[bytes]:
     """Returns the certificates (DER) that a TLS server presents. Verifies nothing and sends nothing."""
     try:
         host, port = split_address(server)
         session = Session(unverified_context(alpn=["h2"]), host, check_host=False)
-        with socket.create_connection((host, port), CONNECT_S) as sock:
+        with socket.create_connection((host, port), CONNECT_TIMEOUT_S) as sock:
             shake_hands_over(sock, session)
     except (OSError, ValueError) as error:
         raise JoinFailed(f"--server: {server} cannot be reached over TLS: {error}") from None
     return session.unverified_certificates
 
 
-def read_pending(path: Path) -> _Pending:
+def read_pending(path: Path) -> _PendingRequest:
     """Reads the stored request. Raises JoinFailed."""
     try:
-        return msgspec.json.decode(path.read_bytes(), type=_Pending)
+        return msgspec.json.decode(path.read_bytes(), type=_PendingRequest)
     except (OSError, *UNREADABLE):
         raise JoinFailed(f"{path} cannot be read; remove it, and request a new token") from None
 
 
-def _pending(place: Place, node_id: str, trust_domain: str) -> _Pending:
+def _load_or_create_request(options: Place, node_id: str, trust_domain: str) -> _PendingRequest:
     """Returns the pending request of this node, or creates and stores a new one."""
-    path = place.folder / "join.json"
+    path = options.folder / "join.json"
     if path.exists():
-        known = read_pending(path)
-        if known.node_id != node_id:
-            raise JoinFailed(f"{path} belongs to {known.node_id}; choose another folder with --dir for {node_id}")
-        return known
+        stored = read_pending(path)
+        if stored.node_id != node_id:
+            raise JoinFailed(f"{path} belongs to {stored.node_id}; choose another folder with --dir for {node_id}")
+        return stored
     private_key, csr = make_csr(trust_domain, node_id)
-    pending = _Pending(str(uuid.uuid4()), node_id, csr, private_key)
+    pending = _PendingRequest(str(uuid.uuid4()), node_id, csr, private_key)
     write_durably(path, msgspec.json.encode(pending), 0o600)
     return pending
 
 
-def _enrol(server: str, node: str, pending: _Pending, secret: bytes) -> pb.EnrolResponse:
+def _enrol(server: str, node: str, pending: _PendingRequest, secret: bytes) -> pb.EnrolResponse:
     """Sends the token to the node with this certificate (PEM), and to no other."""
     request = pb.EnrolRequest(
         request_id=pending.request_id, node_id=pending.node_id, token=secret, csr=pending.csr
     )
-    repeated = json.dumps({"methodConfig": [{"name": [{}], "retryPolicy": ATTEMPTS}]})
-    options = (*DIRECT, ("grpc.service_config", repeated))
+    service_config = json.dumps({"methodConfig": [{"name": [{}], "retryPolicy": RETRY_POLICY}]})
+    options = (*DIRECT, ("grpc.service_config", service_config))
     with grpc.secure_channel(server, grpc.ssl_channel_credentials(node.encode()), options) as channel:
         try:
-            return enrol_pb2_grpc.EnrolServiceStub(channel).Enrol(request, timeout=CALL_S)
+            return enrol_pb2_grpc.EnrolServiceStub(channel).Enrol(request, timeout=CALL_TIMEOUT_S)
         except grpc.RpcError as error:
             # The error of a failed call is also a grpc.Call, which its type does not show.
             failed: Any = error
             raise JoinFailed(f"{server}: {failed.details()}") from None
 
 
-def _settle(
+def _install(
     server: str,
-    place: Place,
-    pending: _Pending,
+    options: Place,
+    pending: _PendingRequest,
     response: pb.EnrolResponse,
     files: TlsPaths,
     ca: bytes,
     trust_domain: str,
 ) -> Path:
-    trusted = with_ca(server, normalize_pem(response.ca_certificate), ca)
-    certificate = issued(server, response.certificate, trusted)
-    config = place.folder.resolve() / "node.toml"
+    trusted = verify_bundle(server, normalize_pem(response.ca_certificate), ca)
+    certificate = verify_issued(server, response.certificate, trusted)
+    config = options.folder.resolve() / "node.toml"
     try:
         settle(files)
         replace_durably(files.ca.resolve(), trusted, 0o644)
         replace_pair(files, certificate, pending.private_key)
         if not config.exists():
-            table = _table(server, place, pending.node_id, trust_domain, response.shared_config)
+            table = _build_config(server, options, pending.node_id, trust_domain, response.shared_config)
             write_durably(config, tomli_w.dumps(table).encode(), 0o600)
-        _add_kme(config, place, pending.node_id)
+        _add_kme(config, options, pending.node_id)
         load(config)
     except OSError as error:
         raise JoinFailed(f"{error.filename}: {error.strerror}; run the same command again afterwards") from None
@@ -218,30 +225,30 @@ def _settle(
     except ConfigError as error:
         retry = "run the same command again with --kme-url URL, or " if "needs a [qkd]" in str(error) else ""
         raise JoinFailed(f"the certificate was installed, but {error}; {retry}correct the file") from None
-    (place.folder / "join.json").unlink(missing_ok=True)
+    (options.folder / "join.json").unlink(missing_ok=True)
     return config
 
 
-def _add_kme(config: Path, place: Place, node_id: str) -> None:
+def _add_kme(config: Path, options: Place, node_id: str) -> None:
     """Appends [qkd] to node.toml, if a KME is named and the file has none."""
     text = plain(config.read_bytes()).decode()
-    if place.kme_url and "qkd" not in tomllib.loads(text):
-        qkd = {"kme_id": place.kme_id or derive_kme_id(node_id), "kme_url": place.kme_url}
+    if options.kme_url and "qkd" not in tomllib.loads(text):
+        qkd = {"kme_id": options.kme_id or derive_kme_id(node_id), "kme_url": options.kme_url}
         replace_durably(config.resolve(), f"{text}\n{tomli_w.dumps({'qkd': qkd})}".encode())
 
 
-def _table(server: str, place: Place, node_id: str, trust_domain: str, shared: str) -> dict[str, Any]:
+def _build_config(server: str, options: Place, node_id: str, trust_domain: str, shared: str) -> dict[str, Any]:
     """Merges the shared sections with this machine's own. Raises JoinFailed."""
-    table, raft_address, rpc_address = shared_sections(server, shared, node_id)
+    table, raft_address, rpc_address = parse_shared_config(server, shared, node_id)
     own: dict[str, Any] = {
         "node": {"id": node_id, "data_dir": "data"},
-        "raft": {"listen": place.raft_listen or raft_address},
-        "rpc": {"listen": place.rpc_listen or rpc_address},
+        "raft": {"listen": options.raft_listen or raft_address},
+        "rpc": {"listen": options.rpc_listen or rpc_address},
         "tls": {**NAMES, "trust_domain": trust_domain},
         "seal": {"mode": "keyfile", "key_file": "seal.key"},
     }
-    if place.crypto_listen:
-        own["rpc"]["crypto_listen"] = place.crypto_listen
-    if place.enrol_listen:
-        own["enrol"] = {"listen": place.enrol_listen}
+    if options.crypto_listen:
+        own["rpc"]["crypto_listen"] = options.crypto_listen
+    if options.enrol_listen:
+        own["enrol"] = {"listen": options.enrol_listen}
     return {name: table.get(name, {}) | own.get(name, {}) for name in (*own, *(set(table) - set(own)))}

@@ -38,7 +38,7 @@ def parse_token(token: str) -> tuple[str, bytes]:
     return node_id, secret
 
 
-def trusted_ca(server: str, shown: Sequence[bytes], fingerprint: str) -> tuple[bytes, str]:
+def find_trusted_ca(server: str, presented: Sequence[bytes], fingerprint: str) -> tuple[bytes, str]:
     """Finds the CA with this fingerprint among the certificates (DER) that the server presents, its own first.
     Returns the CA (PEM) and the trust domain of the server, which must be a node. Raises JoinFailed.
     """
@@ -48,7 +48,7 @@ def trusted_ca(server: str, shown: Sequence[bytes], fingerprint: str) -> tuple[b
             "--ca-fingerprint: must be SHA-256, 64 hexadecimal digits, as printed by qkms cluster add"
         )
     try:
-        certificates = [x509.load_der_x509_certificate(der) for der in shown]
+        certificates = [x509.load_der_x509_certificate(der) for der in presented]
     except UNREADABLE as error:
         raise JoinFailed(
             f"{server} presents an unreadable certificate ({type(error).__name__}); nothing was sent to it"
@@ -63,15 +63,15 @@ def trusted_ca(server: str, shown: Sequence[bytes], fingerprint: str) -> tuple[b
     )
 
 
-def issued(server: str, certificate: bytes, ca: bytes) -> bytes:
+def verify_issued(server: str, certificate: bytes, ca: bytes) -> bytes:
     """Converts the issued certificate from DER to PEM, if one of the CAs (PEM) signed it. Raises JoinFailed."""
     try:
-        given = x509.load_der_x509_certificate(certificate)
-        sound = any(authority.issued(given, by) for by in x509.load_pem_x509_certificates(ca))
-        pem = given.public_bytes(serialization.Encoding.PEM)
+        leaf = x509.load_der_x509_certificate(certificate)
+        is_signed = any(authority.issued(leaf, by) for by in x509.load_pem_x509_certificates(ca))
+        pem = leaf.public_bytes(serialization.Encoding.PEM)
     except UNREADABLE:
-        sound = False
-    if not sound:
+        is_signed = False
+    if not is_signed:
         raise JoinFailed(
             f"{server} returned no certificate signed by the cluster's CA; no file was replaced; run the same "
             "command again, or join at another node"
@@ -79,18 +79,18 @@ def issued(server: str, certificate: bytes, ca: bytes) -> bytes:
     return pem
 
 
-def with_ca(server: str, given: bytes, ca: bytes) -> bytes:
-    """Returns the CAs (PEM) that a server gave, if `ca`, which the operator named, is one. Raises JoinFailed."""
+def verify_bundle(server: str, bundle: bytes, ca: bytes) -> bytes:
+    """Returns the CAs (PEM) that a server sent, if `ca`, which the operator named, is one. Raises JoinFailed."""
     try:
-        known = x509.load_pem_x509_certificate(ca) in x509.load_pem_x509_certificates(given)
+        known = x509.load_pem_x509_certificate(ca) in x509.load_pem_x509_certificates(bundle)
     except UNREADABLE:
         known = False
     if not known:
         raise JoinFailed(f"{server} does not name the CA with this fingerprint among those of the cluster")
-    return given
+    return bundle
 
 
-def shared_sections(server: str, shared: str, node_id: str) -> tuple[dict[str, Any], str, str]:
+def parse_shared_config(server: str, shared: str, node_id: str) -> tuple[dict[str, Any], str, str]:
     """Parses the shared configuration (TOML) and this node's Raft and RPC addresses in it. Raises JoinFailed."""
     try:
         table = tomllib.loads(shared)

@@ -44,8 +44,8 @@ def qkms_chaos() -> NoReturn:
 
 
 def missing_extra(program: str, extra: str, error: ModuleNotFoundError) -> str:
-    """Says how to install what a program needs."""
-    return f"{program} needs the package {error.name}: pip install 'qkms[{extra}]'"
+    """Explains how to install the extra. Names the source, because `qkms` on a package index is not ours."""
+    return f"{program} needs the package {error.name}: in the qkms source folder, run pip install '.[{extra}]'"
 
 
 def _refuse_secret_arguments() -> None:
@@ -63,8 +63,8 @@ def _refuse_secret_arguments() -> None:
 
 def _run(module: str, program: str = "", extra: str = "") -> NoReturn:
     # The parent process may have set SIGINT to be ignored, as shells do for background jobs.
-    heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    if heard:
+    handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    if handles_sigint:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     _refuse_secret_arguments()
     try:
@@ -73,10 +73,10 @@ def _run(module: str, program: str = "", extra: str = "") -> NoReturn:
         if not extra:
             raise
         sys.exit(missing_extra(program, extra, error))
-    if heard:
+    if handles_sigint:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         sys.exit(main())
     finally:
-        if heard:
+        if handles_sigint:
             signal.signal(signal.SIGINT, signal.SIG_DFL)

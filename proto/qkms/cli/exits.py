@@ -19,13 +19,13 @@ FAILED = 1
 INTERRUPTED = 130
 """128 plus the number of SIGINT, as shells report it."""
 
-_PLACES = 4
-_OF_STREAMS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF, errno.EIO)
+_SHOWN_FRAMES = 4
+_STREAM_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF, errno.EIO)
 
 
 def ended(program: str, command: Callable[[], object]) -> int:
     """Runs `command` and returns its exit status; reports any exception except SystemExit on stderr."""
-    mend_streams()
+    repair_streams()
     try:
         try:
             status = command()
@@ -35,22 +35,22 @@ def ended(program: str, command: Callable[[], object]) -> int:
         # A second Ctrl-C ends the process at once, even where Python would print a traceback.
         with suppress(ValueError):  # only the main thread may
             signal.signal(signal.SIGINT, signal.SIG_DFL)
-        status = _told(f"{program}: interrupted", INTERRUPTED)
+        status = _report(f"{program}: interrupted", INTERRUPTED)
     except OSError as error:
-        drop_output()
+        discard_output()
         quiet = error.errno == errno.EPIPE  # the reader of the output has closed it
-        status = FAILED if quiet else _told(f"{program}: {system_fault(error)}", FAILED)
+        status = FAILED if quiet else _report(f"{program}: {system_fault(error)}", FAILED)
     except Exception as error:
-        status = _told(f"{program}: {fault(error)}", FAILED)
+        status = _report(f"{program}: {fault(error)}", FAILED)
     return status if isinstance(status, int) else 0
 
 
 def system_fault(error: OSError) -> str:
     """Describes an error of the operating system, with the file if it is known."""
-    what = error.strerror or str(error)
+    reason = error.strerror or str(error)
     if isinstance(error.filename, str | bytes):
-        return f"{os.fsdecode(error.filename)}: {what}"
-    return f"cannot read or write: {what}" if error.errno in _OF_STREAMS else what
+        return f"{os.fsdecode(error.filename)}: {reason}"
+    return f"cannot read or write: {reason}" if error.errno in _STREAM_ERRORS else reason
 
 
 def fault(error: BaseException) -> str:
@@ -58,12 +58,12 @@ def fault(error: BaseException) -> str:
     location are shown, because its message may contain a secret."""
     if type(error).__module__.startswith("qkms"):
         return str(error)
-    frames = traceback.extract_tb(error.__traceback__)[-_PLACES:]
-    places = ", ".join(f"{'/'.join(Path(f.filename).parts[-2:])}:{f.lineno}" for f in frames)
-    return f"internal error: {type(error).__name__} at {places}; please report this line"
+    frames = traceback.extract_tb(error.__traceback__)[-_SHOWN_FRAMES:]
+    locations = ", ".join(f"{'/'.join(Path(f.filename).parts[-2:])}:{f.lineno}" for f in frames)
+    return f"internal error: {type(error).__name__} at {locations}; please report this line"
 
 
-def mend_streams() -> None:
+def repair_streams() -> None:
     """Replaces stdin, stdout and stderr if the process was started without them (`<&-`).
 
     Otherwise the next file or connection would get the free descriptor, and output for the stream would go there.
@@ -91,16 +91,16 @@ def stdout_is_closed() -> bool:
     return getattr(sys.stdout, "name", None) == os.devnull
 
 
-def drop_output() -> None:
+def discard_output() -> None:
     """Discards unwritten output; otherwise Python would try to flush it again at exit and print a traceback."""
     with suppress(OSError, ValueError):
         number = sys.stdout.fileno()
-        nowhere = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(nowhere, number)
-        os.close(nowhere)
+        null = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(null, number)
+        os.close(null)
 
 
-def _told(line: str, status: int) -> int:
+def _report(line: str, status: int) -> int:
     with suppress(OSError, ValueError):
         print(line, file=sys.stderr, flush=True)
     return status

@@ -37,18 +37,34 @@ class Program(click.Group):
             if isinstance(error, OSError):
                 with suppress(OSError, ValueError):
                     sys.stdout.flush()
-                exits.drop_output()
+                exits.discard_output()
             if text:
                 click.echo(text, err=True)
             ctx.exit(status)
 
     def ending(self, ctx: click.Context, error: BaseException) -> tuple[str, int]:
         """Returns the message and the exit code for an error that no command has handled."""
-        return f"{ctx.info_name}: {told(error)}" if told(error) else "", status_of(error)
+        reason = told(error)
+        return f"{ctx.info_name}: {reason}" if reason else "", status_of(error)
+
+
+class ServerProgram(Program):
+    """A program that runs a server: `qkms-node` and `qkms-kme`."""
+
+    def main(self, *args: Any, **extra: Any) -> Any:
+        """Runs the program under its own name, also when started with `python -m`."""
+        return super().main(*args, **{"prog_name": self.name, **extra})
+
+    def ending(self, ctx: click.Context, error: BaseException) -> tuple[str, int]:
+        """Reports an OSError as it is: here it comes from a socket or a store more often than from stdout."""
+        text, status = super().ending(ctx, error)
+        if text and isinstance(error, OSError):
+            text = f"{self.name}: {exits.system_fault(error)}"
+        return text, status
 
 
 def told(error: BaseException) -> str:
-    """Describes why a command was cut short; empty if the reader of its output closed the pipe."""
+    """Describes why a command stopped; empty if the reader of its output closed the pipe."""
     if isinstance(error, KeyboardInterrupt | click.Abort):
         return "interrupted"
     if isinstance(error, OSError):
@@ -59,5 +75,5 @@ def told(error: BaseException) -> str:
 
 
 def status_of(error: BaseException) -> int:
-    """The exit code of a command that was cut short."""
+    """The exit code of a command that failed or was interrupted."""
     return INTERRUPTED if isinstance(error, KeyboardInterrupt | click.Abort) else exits.FAILED

@@ -1,6 +1,8 @@
-"""Lets a program shut down cleanly when it is asked to stop."""
+"""The life cycle of a long-running program: stop signals, and its state for systemd (sd_notify(3))."""
 
+import os
 import signal
+import socket
 import threading
 from types import FrameType
 
@@ -8,10 +10,20 @@ from types import FrameType
 def set_on_signals(stop: threading.Event) -> None:
     """Lets SIGINT and SIGTERM set the event from now on, instead of interrupting the program."""
 
-    def asked(_: int, __: FrameType | None) -> None:
+    def handle(_: int, __: FrameType | None) -> None:
         # In another thread, because the interrupted one may hold the event's lock.
         if not stop.is_set():
             threading.Thread(target=stop.set).start()
 
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, asked)
+        signal.signal(number, handle)
+
+
+def notify(state: str) -> None:
+    """Sends a state such as READY=1 to systemd; does nothing unless the unit has Type=notify. Raises OSError."""
+    address = os.environ.get("NOTIFY_SOCKET", "")
+    if address.startswith("@"):  # an abstract socket
+        address = "\0" + address[1:]
+    if address:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            sender.sendto(state.encode(), address)

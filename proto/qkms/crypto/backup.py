@@ -1,7 +1,7 @@
 """The backup file format, version 1: a plaintext header, then encrypted chunks in a STREAM.
 
     file   = "QKMSBKUP" || 0x01 || header length (4, big-endian) || header || chunks
-    header = BackupHeader of cluster.proto, with the file key sealed to the backup key
+    header = BackupHeader of cluster.proto, with the file key wrapped to the backup key
     k      = HKDF-Expand(file key, LP(label, SHA-256(all bytes before the chunks)), 32)
     chunk  = AES-256-GCM(k, nonce = counter (11, big-endian) || last (1), up to 64 KiB)
 
@@ -34,7 +34,7 @@ FILE_KEY_BYTES = 32
 MAX_HEADER_BYTES = 16 * 1024
 MAX_RECORD_BYTES = 64 * 1024 * 1024
 _PREFIX = len(MAGIC) + 4
-_SEALED_CHUNK = CHUNK_BYTES + TAG_BYTES
+_ENCRYPTED_CHUNK = CHUNK_BYTES + TAG_BYTES
 
 
 def preamble(header: bytes) -> bytes:
@@ -59,9 +59,9 @@ def read_preamble(start: bytes) -> tuple[bytes, bytes]:
     return start[_PREFIX : _PREFIX + size], start[: _PREFIX + size]
 
 
-def seal_chunks(file_key: bytes, before: bytes, payload: Iterable[bytes]) -> Iterator[bytes]:
-    """Encrypts `payload` into chunks while the iterator is consumed; `before` is the preamble."""
-    cipher = _cipher(file_key, before)
+def seal_chunks(file_key: bytes, preamble: bytes, payload: Iterable[bytes]) -> Iterator[bytes]:
+    """Encrypts `payload` into chunks while the iterator is consumed."""
+    cipher = _cipher(file_key, preamble)
     buffer = bytearray()
     counter = 0
     for part in payload:
@@ -76,25 +76,25 @@ def seal_chunks(file_key: bytes, before: bytes, payload: Iterable[bytes]) -> Ite
 class ChunkOpener:
     """Decrypts chunks as their bytes arrive, in pieces of any size."""
 
-    def __init__(self, file_key: bytes, before: bytes) -> None:
-        self._cipher = _cipher(file_key, before)
+    def __init__(self, file_key: bytes, preamble: bytes) -> None:
+        self._cipher = _cipher(file_key, preamble)
         self._buffer = bytearray()
         self._counter = 0
 
     def feed(self, data: bytes) -> bytes:
         """Returns the plaintext of all chunks completed by `data`, except the last. Raises BackupRejected."""
         self._buffer += data
-        opened = bytearray()
-        while len(self._buffer) > _SEALED_CHUNK:
-            opened += self._open(bytes(self._buffer[:_SEALED_CHUNK]), last=False)
-            del self._buffer[:_SEALED_CHUNK]
-        return bytes(opened)
+        plaintext = bytearray()
+        while len(self._buffer) > _ENCRYPTED_CHUNK:
+            plaintext += self._decrypt(bytes(self._buffer[:_ENCRYPTED_CHUNK]), last=False)
+            del self._buffer[:_ENCRYPTED_CHUNK]
+        return bytes(plaintext)
 
     def finish(self) -> bytes:
         """Returns the plaintext of the last chunk, after all bytes have been fed. Raises BackupRejected."""
-        return self._open(bytes(self._buffer), last=True)
+        return self._decrypt(bytes(self._buffer), last=True)
 
-    def _open(self, chunk: bytes, last: bool) -> bytes:
+    def _decrypt(self, chunk: bytes, last: bool) -> bytes:
         try:
             plaintext = self._cipher.decrypt(_nonce(self._counter, last), chunk, None)
         except InvalidTag as error:
@@ -105,8 +105,8 @@ class ChunkOpener:
         return plaintext
 
 
-def _cipher(file_key: bytes, before: bytes) -> AESGCM:
-    info = labels.lp(labels.BACKUP_STREAM, hashlib.sha256(before).digest())
+def _cipher(file_key: bytes, preamble: bytes) -> AESGCM:
+    info = labels.lp(labels.BACKUP_STREAM, hashlib.sha256(preamble).digest())
     return AESGCM(expand(file_key, info, FILE_KEY_BYTES))
 
 
@@ -125,17 +125,17 @@ def passphrase_backup_key(passphrase: bytes, parameters: Argon2Parameters) -> Hy
 
 
 def seal_file_key(public: HybridPublicKey, file_key: bytes, cluster_id: str, recovery_set: str) -> bytes:
-    """Seals a file key to a backup key; `recovery_set` is empty if the backup key comes from a passphrase."""
+    """Wraps a file key to a backup key; `recovery_set` is empty if the backup key comes from a passphrase."""
     return seal_to(public, file_key, (labels.BACKUP_KEY, cluster_id, recovery_set))
 
 
-def open_file_key(private: HybridPrivateKey, sealed: bytes, cluster_id: str, recovery_set: str) -> bytes:
+def open_file_key(private: HybridPrivateKey, wrapped: bytes, cluster_id: str, recovery_set: str) -> bytes:
     """The inverse of `seal_file_key`. Raises SealedRejected."""
-    return open_sealed_to(private, sealed, (labels.BACKUP_KEY, cluster_id, recovery_set))
+    return open_sealed_to(private, wrapped, (labels.BACKUP_KEY, cluster_id, recovery_set))
 
 
 def handover(cluster_id: str, node_id: str, restore_id: str) -> Purpose:
-    """The purpose that a file key is bound to when it is sealed to the restoring node."""
+    """The purpose that a file key is bound to when it is wrapped to the restoring node."""
     return (labels.RESTORE_HANDOVER, cluster_id, node_id, restore_id)
 
 

@@ -48,14 +48,14 @@ def ciphertext_version(ciphertext: bytes) -> int:
 
 
 class Cipher:
-    """Encrypts and decrypts under one key, of which it keeps what all messages share."""
+    """Encrypts and decrypts under one key, whose HMAC state it reuses for every message."""
 
     __slots__ = ("_keys",)
 
     def __init__(self, key: Octets) -> None:
         self._keys = Expander(key)
 
-    def seal(self, version: int, plaintext: bytes, aad: bytes, r: bytes) -> bytes:
+    def encrypt(self, version: int, plaintext: bytes, aad: bytes, r: bytes) -> bytes:
         """Encrypts `plaintext`; the result is 77 bytes longer. `r` is 24 fresh random bytes.
 
         Raises InvalidInput if `r` has another length or the version is outside 1 to 2^32 - 1.
@@ -68,7 +68,7 @@ class Cipher:
         message_key, commit = self._keys.two_blocks(_KEY_INFO + r)
         return header + commit + AESGCM(message_key).encrypt(_NONCE, plaintext, _HEADER_AAD + header + aad)
 
-    def open(self, ciphertext: bytes, aad: bytes) -> bytes:
+    def decrypt(self, ciphertext: bytes, aad: bytes) -> bytes:
         """Decrypts `ciphertext`. The key belongs to the version that the ciphertext names.
 
         Raises CiphertextMalformed or CiphertextRejected. The latter never says whether the key, the
@@ -83,3 +83,6 @@ class Cipher:
             return AESGCM(message_key).decrypt(_NONCE, ciphertext[_COMMIT_END:], _HEADER_AAD + header + aad)
         except InvalidTag as error:
             raise CiphertextRejected("the ciphertext does not verify") from error
+
+    seal = encrypt
+    open = decrypt

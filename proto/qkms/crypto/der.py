@@ -11,13 +11,13 @@ BIT_STRING = 0x03
 OCTET_STRING = 0x04
 OBJECT_IDENTIFIER = 0x06
 SEQUENCE = 0x30
-_LONGEST = 0xFFFF
+_MAX_LENGTH = 0xFFFF
 
 
 def tlv(tag: int, content: bytes) -> bytes:
     """Encodes one element. Raises InvalidInput for content of more than 65535 bytes."""
     size = len(content)
-    if size > _LONGEST:
+    if size > _MAX_LENGTH:
         raise InvalidInput(f"an element has {size} bytes; the maximum is 65535")
     if size < 0x80:
         return bytes([tag, size]) + content

@@ -37,21 +37,21 @@ def expand_into(prk: Octets, info: bytes, buffer: bytearray) -> int:
 class Expander:
     """HKDF-Expand for many calls with one `prk`, which is hashed only once. Raises InvalidInput like `expand`."""
 
-    __slots__ = ("_begun",)
+    __slots__ = ("_new_mac",)
 
     def __init__(self, prk: Octets) -> None:
         _require_key(prk)
-        self._begun = HMAC(bytes(prk), SHA256()).copy
+        self._new_mac = HMAC(bytes(prk), SHA256()).copy
 
     def first_block(self, info: bytes) -> bytes:
         """The first 32 bytes of the output."""
-        mac = self._begun()
+        mac = self._new_mac()
         mac.update(info + b"\x01")
         return mac.finalize()
 
     def two_blocks(self, info: bytes) -> tuple[bytes, bytes]:
         """The first 64 bytes of the output, in two halves."""
-        first, mac = self.first_block(info), self._begun()
+        first, mac = self.first_block(info), self._new_mac()
         mac.update(first + info + b"\x02")
         return first, mac.finalize()
 

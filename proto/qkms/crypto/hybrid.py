@@ -45,7 +45,7 @@ def hybrid_encapsulate(public_key: bytes) -> tuple[bytes, bytes]:
         raise KemRejected(f"the X25519MLKEM768 public key has {len(public_key)} bytes, not {PUBLIC_BYTES}")
     public = HybridPublicKey(public_key[:MLKEM_PUBLIC_BYTES], public_key[MLKEM_PUBLIC_BYTES:])
     ciphertext, secrets = encapsulate(public)
-    return ciphertext.mlkem + ciphertext.x25519, _combined(secrets, public, ciphertext)
+    return ciphertext.mlkem + ciphertext.x25519, _combine(secrets, public, ciphertext)
 
 
 def hybrid_decapsulate(private: HybridPrivateKey, ciphertext: bytes) -> bytes:
@@ -57,10 +57,10 @@ def hybrid_decapsulate(private: HybridPrivateKey, ciphertext: bytes) -> bytes:
     if len(ciphertext) != CIPHERTEXT_BYTES:
         raise KemRejected(f"the X25519MLKEM768 ciphertext has {len(ciphertext)} bytes, not {CIPHERTEXT_BYTES}")
     parts = HybridCiphertext(ciphertext[:MLKEM_CIPHERTEXT_BYTES], ciphertext[MLKEM_CIPHERTEXT_BYTES:])
-    return _combined(private.decapsulate(parts), private.public, parts)
+    return _combine(private.decapsulate(parts), private.public, parts)
 
 
-def _combined(secrets: SharedSecrets, public: HybridPublicKey, ciphertext: HybridCiphertext) -> bytes:
+def _combine(secrets: SharedSecrets, public: HybridPublicKey, ciphertext: HybridCiphertext) -> bytes:
     prk = extract(b"", secrets.mlkem + secrets.x25519)
     # X25519 ignores the top bit of a public key: without this binding, two ciphertexts would give the same secret.
     exchange = hashlib.sha256(labels.lp(public.mlkem, public.x25519, ciphertext.mlkem, ciphertext.x25519)).digest()

@@ -1,11 +1,11 @@
-"""Seals bytes to a hybrid public key: ML-KEM-768 and X25519 together.
+"""Encrypts data to a hybrid public key: ML-KEM-768 and X25519 together.
 
     PRK    = HKDF-Extract(salt = 32 zero bytes, IKM = ss_MLKEM768 || ss_X25519)
     k      = HKDF-Expand(PRK, LP(label, SHA-256(LP(both public keys, both ciphertexts)), purpose...), 32)
-    sealed = ML-KEM ciphertext (1088) || X25519 public key (32) || AES-256-GCM(k, nonce 0, payload)
+    output = ML-KEM ciphertext (1088) || X25519 public key (32) || AES-256-GCM(k, nonce 0, payload)
 
-Each `k` is used once, so the fixed nonce is safe. The purpose is bound: bytes sealed for
-one purpose cannot be opened for another. They stay secret as long as ML-KEM-768 or X25519
+Each `k` is used once, so the fixed nonce is safe. The purpose is bound: data encrypted for
+one purpose cannot be decrypted for another. It stays secret as long as ML-KEM-768 or X25519
 is secure. The sender is not authenticated, so the recipient must validate the content.
 """
 
@@ -30,15 +30,15 @@ from qkms.errors import KemRejected, SealedRejected
 Purpose = tuple[bytes | str | int, ...]
 
 OVERHEAD = MLKEM_CIPHERTEXT_BYTES + X25519_BYTES + 16
-"""The number of bytes that sealing adds to the payload: 1136."""
+"""The number of bytes that encryption adds to the payload: 1136."""
 _X25519_END = MLKEM_CIPHERTEXT_BYTES + X25519_BYTES
 _NONCE = bytes(12)
 
 
 def seal_to(public: HybridPublicKey, payload: bytes | memoryview, purpose: Purpose) -> bytes:
-    """Seals `payload` to `public`. Generates randomness. Raises KemRejected for an invalid key."""
+    """Encrypts `payload` to `public`. Generates randomness. Raises KemRejected for an invalid key."""
     ciphertext, secrets = encapsulate(public)
-    key = _key(secrets, public, ciphertext, purpose)
+    key = _derive_key(secrets, public, ciphertext, purpose)
     return ciphertext.mlkem + ciphertext.x25519 + AESGCM(key).encrypt(_NONCE, payload, None)
 
 
@@ -46,15 +46,15 @@ def open_sealed_to(private: HybridPrivateKey, sealed: bytes, purpose: Purpose) -
     """The inverse of `seal_to`. Raises SealedRejected if the key or purpose differs or `sealed` was altered."""
     try:
         ciphertext = HybridCiphertext(sealed[:MLKEM_CIPHERTEXT_BYTES], sealed[MLKEM_CIPHERTEXT_BYTES:_X25519_END])
-        key = _key(private.decapsulate(ciphertext), private.public, ciphertext, purpose)
+        key = _derive_key(private.decapsulate(ciphertext), private.public, ciphertext, purpose)
         return AESGCM(key).decrypt(_NONCE, sealed[_X25519_END:], None)
     except (InvalidTag, KemRejected) as error:
-        raise SealedRejected(
-            "it cannot be opened: it was sealed to another key or for another purpose, or was altered"
-        ) from error
+        raise SealedRejected("it cannot be decrypted: it is for another key or purpose, or was altered") from error
 
 
-def _key(secrets: SharedSecrets, public: HybridPublicKey, ciphertext: HybridCiphertext, purpose: Purpose) -> bytes:
+def _derive_key(
+    secrets: SharedSecrets, public: HybridPublicKey, ciphertext: HybridCiphertext, purpose: Purpose
+) -> bytes:
     exchange = hashlib.sha256(labels.lp(public.mlkem, public.x25519, ciphertext.mlkem, ciphertext.x25519)).digest()
     prk = extract(bytes(32), secrets.mlkem + secrets.x25519)
     return expand(prk, labels.lp(labels.SEALED_TO, exchange, *purpose), 32)

@@ -12,22 +12,8 @@ from dataclasses import dataclass
 from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PrivateKey, MLKEM768PublicKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
-from qkms.errors import KemRejected
+from qkms.errors import KemRejected as KemRejected
 from qkms.redacted import Redacted
-
-__all__ = [
-    "MLKEM_CIPHERTEXT_BYTES",
-    "MLKEM_PUBLIC_BYTES",
-    "MLKEM_SEED_BYTES",
-    "X25519_BYTES",
-    "HybridCiphertext",
-    "HybridPrivateKey",
-    "HybridPublicKey",
-    "KemRejected",
-    "SharedSecrets",
-    "encapsulate",
-    "try_out",
-]
 
 MLKEM_PUBLIC_BYTES = 1184
 MLKEM_CIPHERTEXT_BYTES = 1088
@@ -43,8 +29,8 @@ class HybridPublicKey:
     x25519: bytes
 
     def __post_init__(self) -> None:
-        _sized("ML-KEM-768 encapsulation key", self.mlkem, MLKEM_PUBLIC_BYTES)
-        _sized("X25519 public key", self.x25519, X25519_BYTES)
+        _require_size("ML-KEM-768 encapsulation key", self.mlkem, MLKEM_PUBLIC_BYTES)
+        _require_size("X25519 public key", self.x25519, X25519_BYTES)
 
 
 @dataclass(frozen=True)
@@ -55,8 +41,8 @@ class HybridCiphertext:
     x25519: bytes
 
     def __post_init__(self) -> None:
-        _sized("ML-KEM-768 ciphertext", self.mlkem, MLKEM_CIPHERTEXT_BYTES)
-        _sized("X25519 public key", self.x25519, X25519_BYTES)
+        _require_size("ML-KEM-768 ciphertext", self.mlkem, MLKEM_CIPHERTEXT_BYTES)
+        _require_size("X25519 public key", self.x25519, X25519_BYTES)
 
 
 @dataclass(frozen=True, repr=False, eq=False)
@@ -85,7 +71,7 @@ class HybridPrivateKey(Redacted):
     @classmethod
     def from_bytes(cls, data: bytes) -> "HybridPrivateKey":
         """The inverse of `to_bytes`. Raises KemRejected."""
-        _sized("private key", data, MLKEM_SEED_BYTES + X25519_BYTES)
+        _require_size("private key", data, MLKEM_SEED_BYTES + X25519_BYTES)
         return cls(
             MLKEM768PrivateKey.from_seed_bytes(data[:MLKEM_SEED_BYTES]),
             X25519PrivateKey.from_private_bytes(data[MLKEM_SEED_BYTES:]),
@@ -99,7 +85,7 @@ class HybridPrivateKey(Redacted):
         """Returns the shared secrets of `ciphertext`. Raises KemRejected for an X25519 key of small order.
 
         A ciphertext for another key gives different secrets, not an error (implicit rejection,
-        FIPS 203); data sealed under the right ones then cannot be opened.
+        FIPS 203); data encrypted under the right ones then cannot be decrypted.
         """
         return SharedSecrets(self._mlkem.decapsulate(ciphertext.mlkem), _exchange(self._x25519, ciphertext.x25519))
 
@@ -123,7 +109,7 @@ def encapsulate(public: HybridPublicKey) -> tuple[HybridCiphertext, SharedSecret
 
 
 def try_out(public: HybridPublicKey) -> None:
-    """Raises KemRejected if nothing can be sealed to this key, although its length is right."""
+    """Raises KemRejected if nothing can be encrypted to this key, although its length is right."""
     encapsulate(public)
 
 
@@ -136,6 +122,6 @@ def _exchange(private: X25519PrivateKey, public: bytes) -> bytes:
         raise KemRejected("the X25519 public key is a point of small order") from error
 
 
-def _sized(what: str, data: bytes, size: int) -> None:
+def _require_size(what: str, data: bytes, size: int) -> None:
     if len(data) != size:
         raise KemRejected(f"the {what} has {len(data)} bytes, not {size}")

@@ -38,7 +38,7 @@ PASSPHRASE_SEAL = b"qkms/passphrase-seal/v1"
 HSM_SEAL = b"qkms/hsm-seal/v1"
 # Passphrases (qkms.crypto.passphrase)
 PASSPHRASE_KEYS = b"qkms/passphrase-keys/v1"
-# Data sealed to a hybrid key (qkms.crypto.hybrid_encryption), and its purposes
+# Data encrypted to a hybrid key (qkms.crypto.hybrid_encryption), and its purposes
 SEALED_TO = b"qkms/sealed-to/v1"
 RECOVERY_ROOT = b"qkms/recovery-root/v1"
 RECOVERY_HANDOVER = b"qkms/recovery-handover/v1"

@@ -64,7 +64,7 @@ class Argon2Parameters:
 
 @dataclass(frozen=True, repr=False, eq=False)
 class PassphraseKeys(Redacted):
-    """`key` (32 bytes) is for sealing; `check` (32 bytes) is public."""
+    """`key` (32 bytes) is for encryption; `check` (32 bytes) is public."""
 
     key: bytes
     check: bytes

@@ -7,7 +7,7 @@
     text    = "qkmsr1-" || base32 in groups of 8 of
               (set id (8) || threshold (1) || x (1) || share (48) || checksum (6))
 
-The public key is in the ledger, and the root of every epoch is sealed to it. The checksum
+The public key is in the ledger, and the root of every epoch is wrapped to it. The checksum
 detects typing errors in one share. The tag detects shares that do not belong together,
 before the result is used. Randomness is an argument.
 """
@@ -56,12 +56,12 @@ class RecoveryKey(Redacted):
 
 
 def sealed_root(cluster_id: str, set_id: str, epoch: int) -> Purpose:
-    """The purpose that a root is bound to when it is sealed to the recovery key for the ledger."""
+    """The purpose that a root is bound to when it is wrapped to the recovery key for the ledger."""
     return (labels.RECOVERY_ROOT, cluster_id, set_id, epoch)
 
 
 def handover(cluster_id: str, set_id: str, epoch: int, node_id: str) -> Purpose:
-    """The purpose that a root is bound to when it is opened with the recovery key and sealed to a node."""
+    """The purpose that a root is bound to when it is rewrapped from the recovery key to a node."""
     return (labels.RECOVERY_HANDOVER, cluster_id, set_id, epoch, node_id)
 
 
@@ -127,8 +127,8 @@ def read_share(text: str) -> RecoveryShare:
         raise SharesRejected("this recovery share has an invalid character; type it again") from None
     body, checksum = data[:-_CHECKSUM_BYTES], data[-_CHECKSUM_BYTES:]
     # The last character has unused bits. Accept only one spelling, so that every typing error is detected.
-    spelt = base64.b32encode(data).decode().rstrip("=") == encoded
-    if not spelt or len(data) != _BINARY or not hmac.compare_digest(checksum, _checksum(body)):
+    is_canonical = base64.b32encode(data).decode().rstrip("=") == encoded
+    if not is_canonical or len(data) != _BINARY or not hmac.compare_digest(checksum, _checksum(body)):
         raise SharesRejected("this recovery share has a typing error or is incomplete; type it again")
     threshold, x = body[SET_ID_BYTES], body[SET_ID_BYTES + 1]
     if x == 0 or threshold < 2:

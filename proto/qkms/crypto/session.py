@@ -88,7 +88,7 @@ class Offer:
     nonce: bytes
 
     def __post_init__(self) -> None:
-        _nonce("offer", self.nonce)
+        _check_nonce("offer", self.nonce)
 
 
 @dataclass(frozen=True)
@@ -99,7 +99,7 @@ class Answer:
     nonce: bytes
 
     def __post_init__(self) -> None:
-        _nonce("answer", self.nonce)
+        _check_nonce("answer", self.nonce)
 
 
 @dataclass(frozen=True)
@@ -243,6 +243,6 @@ class Responder(Redacted):
         return derive_keys(psk, self._secrets, parameters.suite, th), th
 
 
-def _nonce(message: str, nonce: bytes) -> None:
+def _check_nonce(message: str, nonce: bytes) -> None:
     if len(nonce) != NONCE_BYTES:
         raise SessionRejected(f"the nonce of the {message} has {len(nonce)} bytes; it must have {NONCE_BYTES}")

@@ -117,9 +117,9 @@ class WrappingPrivateKey(Redacted):
         try:
             if isinstance(self._key, rsa.RSAPrivateKey):
                 return self._unwrap_rsa(self._key, wrapped)
-            ciphertext, sealed = wrapped[:MLKEM_CIPHERTEXT_BYTES], wrapped[MLKEM_CIPHERTEXT_BYTES:]
+            ciphertext, encrypted = wrapped[:MLKEM_CIPHERTEXT_BYTES], wrapped[MLKEM_CIPHERTEXT_BYTES:]
             shared = self._key.decapsulate(ciphertext)
-            return aes_key_unwrap_with_padding(_kwp_key(shared, purpose, self.public, ciphertext), sealed)
+            return aes_key_unwrap_with_padding(_kwp_key(shared, purpose, self.public, ciphertext), encrypted)
         except (ValueError, InvalidUnwrap):
             raise WrappingRejected(
                 "the material cannot be unwrapped: it was wrapped to another key or purpose, or was altered"
@@ -145,17 +145,17 @@ def wrap(method: Method, public: bytes, material: Octets, purpose: str) -> bytes
         raise InvalidInput("there is no material to wrap")
     if method is Method.RSA_OAEP_SHA256_AES_KWP:
         kwp_key = AESGCM.generate_key(8 * _KEY_BYTES)
-        wrapped_key = _oaep_encrypted(_rsa_public(public), kwp_key)
+        wrapped_key = _encrypt_oaep(_load_rsa_public(public), kwp_key)
         return wrapped_key + aes_key_wrap_with_padding(kwp_key, material)
     if method is Method.RSA_OAEP_SHA256:
-        key = _rsa_public(public)
+        key = _load_rsa_public(public)
         room = key.key_size // 8 - 2 * SHA256.digest_size - 2
         if len(material) > room:
             raise InvalidInput(
                 f"the material has {len(material)} bytes; the maximum for RSA-OAEP with this key is {room}; "
                 f"{Method.RSA_OAEP_SHA256_AES_KWP.name} and {Method.MLKEM768_AES_KWP.name} take any length"
             )
-        return _oaep_encrypted(key, material)
+        return _encrypt_oaep(key, material)
     if len(public) != MLKEM_PUBLIC_BYTES:
         raise WrappingRejected(
             f"an ML-KEM-768 encapsulation key must have {MLKEM_PUBLIC_BYTES} bytes, not {len(public)}"
@@ -169,7 +169,7 @@ def wrap(method: Method, public: bytes, material: Octets, purpose: str) -> bytes
     return ciphertext + aes_key_wrap_with_padding(_kwp_key(shared, purpose, public, ciphertext), material)
 
 
-def _rsa_public(public: bytes) -> rsa.RSAPublicKey:
+def _load_rsa_public(public: bytes) -> rsa.RSAPublicKey:
     try:
         key = load_der_public_key(public)
     except UNREADABLE as error:
@@ -179,7 +179,7 @@ def _rsa_public(public: bytes) -> rsa.RSAPublicKey:
     return key
 
 
-def _oaep_encrypted(key: rsa.RSAPublicKey, data: bytes) -> bytes:
+def _encrypt_oaep(key: rsa.RSAPublicKey, data: bytes) -> bytes:
     try:
         return key.encrypt(data, _oaep())
     except ValueError:

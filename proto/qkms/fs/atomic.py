@@ -20,9 +20,9 @@ def write_durably(path: Path, content: bytes, mode: int = 0o600) -> None:
 
 def replace_durably(path: Path, content: bytes, mode: int = 0o600) -> None:
     """Replaces `path` with `content` and `mode`; a crash leaves the old or the new content. Raises OSError."""
-    aside = path.with_name(path.name + ".new")
-    write_durably(aside, content, mode)
-    aside.rename(path)
+    temporary = path.with_name(path.name + ".new")
+    write_durably(temporary, content, mode)
+    temporary.rename(path)
     sync_folder(path.parent)
 
 
@@ -40,15 +40,15 @@ def stamp(*paths: Path) -> Stamp:
 
     So a file is read again once a wrong mode has been corrected. Zeros for a missing file.
     """
-    found = []
+    stamps = []
     for path in paths:
         try:
-            seen = path.stat()
+            status = path.stat()
         except OSError:
-            found.append((0, 0))
+            stamps.append((0, 0))
         else:
-            found.append((seen.st_ino, seen.st_ctime_ns))
-    return tuple(found)
+            stamps.append((status.st_ino, status.st_ctime_ns))
+    return tuple(stamps)
 
 
 def sync_folder(path: Path) -> None:

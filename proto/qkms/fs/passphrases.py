@@ -1,6 +1,6 @@
 """Reads a passphrase or PIN from the content of a file, a pipe or a prompt. Pure.
 
-A new passphrase has one form, whatever saved it. To open existing data, the forms that release 0.1.0 and OpenSSL
+A new passphrase has one form, whatever saved it. To decrypt existing data, the forms that 0.1.0 and OpenSSL
 take from the same content are tried as well.
 """
 
@@ -55,17 +55,17 @@ def list_candidates(content: bytes) -> list[bytes]:
         line = _split_lines(text)[0]
         candidates.append(normalize("NFD", line).encode())  # set by 0.1.0 with decomposed accents
         candidates.append(normalize("NFC", line.replace("\xa0", " ").strip()).encode())  # pasted from a document
-    return _drop_repeats(candidates)
+    return _deduplicate(candidates)
 
 
 def list_windows_candidates(content: bytes) -> list[bytes]:
-    """What 0.1.0 took from a Windows file with this passphrase, so that a backup opens without that file."""
+    """What 0.1.0 took from a Windows file with this passphrase, so that a backup decrypts without it."""
     text = decode_if_text(content)
     if not text:
         return []
     line = "\ufeff" + _split_lines(text)[0]
     files = (line.encode(), line.encode("utf-16-le"), f"{line}\r\n".encode("utf-16-le"))
-    return _drop_repeats(map(cut_first_line, files))
+    return _deduplicate(map(cut_first_line, files))
 
 
 def list_unseal_attempts(content: bytes, *, stored_passphrase: bool, multiline: bool = False) -> list[bytes]:
@@ -75,11 +75,11 @@ def list_unseal_attempts(content: bytes, *, stored_passphrase: bool, multiline: 
     go to a token that locks after a few wrong PINs, so only the form of 0.1.0 follows, if it differs.
     """
     if stored_passphrase and (candidates := list_candidates(content)):
-        return _drop_repeats(candidate[:MAX_SEAL_SECRET_BYTES] for candidate in candidates)
+        return _deduplicate(candidate[:MAX_SEAL_SECRET_BYTES] for candidate in candidates)
     secret = parse_passphrase(content, multiline=multiline)
     if not 1 <= len(secret) <= MAX_SEAL_SECRET_BYTES:
         raise InvalidInput(f"a secret must have 1 to {MAX_SEAL_SECRET_BYTES} bytes; this one has {len(secret)}")
-    return _drop_repeats([secret, cut_first_line(content)])
+    return _deduplicate([secret, cut_first_line(content)])
 
 
 def cut_first_line(content: bytes) -> bytes:
@@ -95,5 +95,5 @@ def _split_lines(text: str) -> list[str]:
     return re.split(r"\r*\n", text.rstrip("\r\n"))
 
 
-def _drop_repeats(candidates: Iterable[bytes]) -> list[bytes]:
+def _deduplicate(candidates: Iterable[bytes]) -> list[bytes]:
     return list(dict.fromkeys(filter(None, candidates)))

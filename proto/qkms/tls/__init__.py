@@ -64,7 +64,7 @@ class TlsFilesError(Exception):
 
 
 class TlsError(ssl.SSLError):
-    """A handshake or a record failed. `reason`: OpenSSL's words, such as "tlsv1 alert unknown ca".
+    """A handshake or a record failed. `reason`: OpenSSL's text, such as "tlsv1 alert unknown ca".
 
     `verify_code`: OpenSSL's X509_V_ERR number if this end refused the peer's certificate, else 0.
     """
@@ -84,7 +84,7 @@ class Chain:
 
     @cached_property
     def leaf(self) -> x509.Certificate:
-        """The peer's certificate. Raises one of `certificates.UNREADABLE`: OpenSSL accepts more."""
+        """The peer's certificate. Raises one of `UNREADABLE`: OpenSSL accepts more."""
         return x509.load_der_x509_certificate(self.certificates[0])
 
     @cached_property
@@ -119,7 +119,7 @@ class Context:
     def verify(self, certificates: Sequence[bytes]) -> Chain | None:
         """Verifies a peer's certificate (DER), followed by any intermediates, against this context's CAs, now.
 
-        Returns None if it is not trusted. Tells whether the chain of an open connection survives a reload.
+        Returns None if it is not trusted. Shows whether the chain of an open connection survives a reload.
         """
         store = self.openssl.get_cert_store()
         assert store is not None
@@ -223,7 +223,7 @@ class Session:
         else:
             connection.set_connect_state()
         if host is not None:
-            self._name_host(host, check_host)
+            self._set_host(host, check_host)
 
     def receive(self, data: bytes) -> bytes:
         """Takes bytes from the peer and returns the plaintext that they complete. Raises TlsError."""
@@ -233,7 +233,7 @@ class Session:
             )
         if data and _lib.BIO_write(self._incoming, data, len(data)) != len(data):
             raise self._build_error()
-        if not self.established and not self._shake_hands():
+        if not self.established and not self._continue_handshake():
             return b""
         parts = []
         while (size := _lib.SSL_read(self._ssl, self._buffer, _BUFFER_BYTES)) > 0:
@@ -304,7 +304,7 @@ class Session:
 
     @property
     def peer(self) -> Chain | None:
-        """The peer's verified chain; None before the handshake has ended, or if it has shown no certificate."""
+        """The peer's verified chain; None before the handshake has ended, or if it sent no certificate."""
         return self._verified_chain if self.established else None
 
     @cached_property
@@ -313,7 +313,7 @@ class Session:
         chain = self._connection.get_verified_chain()
         return _build_chain(chain) if verified and chain else None
 
-    def _name_host(self, host: str, check: bool) -> None:
+    def _set_host(self, host: str, check: bool) -> None:
         try:
             value, expect = ip_address(host).packed, _lib.X509_VERIFY_PARAM_set1_ip
         except ValueError:
@@ -325,7 +325,7 @@ class Session:
             _lib.ERR_clear_error()
             raise TlsError(f"{host!r} is not a valid host name")
 
-    def _shake_hands(self) -> bool:
+    def _continue_handshake(self) -> bool:
         result = _lib.SSL_do_handshake(self._ssl)
         if result == 1:
             self.established = True

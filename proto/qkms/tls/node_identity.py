@@ -46,29 +46,29 @@ def node_certificate(
         # Like gRPC, an intermediate CA is sufficient. gRPC checks the host name on the actual connection.
         context = tls.client_context([PemText(ca)], certificate, private_key, alpn=["h2"], partial_chain=True)
         session = tls.Session(context, host, check_host=False)
-        with _connected(host, port, timeout_s, proxy) as sock:
-            spoke = shake_hands_over(sock, session)
+        with _connect(host, port, timeout_s, proxy) as sock:
+            plaintext = shake_hands_over(sock, session)
             assert session.peer is not None
-            shown = session.peer.certificates[0]
-            require_node(address, shown)
-            if not spoke and not _accepted(sock, session):
-                raise NotANode(f"{address} refuses the certificate {certificate}: {_why_refused(certificate)}")
+            presented = session.peer.certificates[0]
+            require_node(address, presented)
+            if not plaintext and not _is_accepted(sock, session):
+                raise NotANode(f"{address} refuses the certificate {certificate}: {_explain_refusal(certificate)}")
     except (OSError, ValueError, HTTPException, tls.TlsFilesError) as error:
         kind: type[NotANode] = NoConnection
-        why = str(error)
+        reason = str(error)
         if isinstance(error, tls.TlsError) and error.verify_code:
             kind = NotANode
             if error.verify_code == tls.EXPIRED:
-                why = "its certificate has expired; an operator can renew it (docs/operate/certificates.md)"
-        raise kind(f"failed to connect to {address}: {why}") from None
-    return ssl.DER_cert_to_PEM_cert(shown)
+                reason = "its certificate has expired; an operator can renew it (docs/operate/certificates.md)"
+        raise kind(f"failed to connect to {address}: {reason}") from None
+    return ssl.DER_cert_to_PEM_cert(presented)
 
 
-def _accepted(sock: socket.socket, session: tls.Session) -> bool:
+def _is_accepted(sock: socket.socket, session: tls.Session) -> bool:
     """Whether the server accepts the client's certificate.
 
-    In TLS 1.3 the client's handshake ends before the server checks it. A gRPC server then either speaks first,
-    with its HTTP/2 settings, or closes the connection.
+    In TLS 1.3 the client's handshake ends before the server checks it. A gRPC server then either sends
+    its HTTP/2 settings, or closes the connection.
     """
     try:
         while not receive_over(sock, session):
@@ -79,7 +79,7 @@ def _accepted(sock: socket.socket, session: tls.Session) -> bool:
     return True
 
 
-def _why_refused(certificate: PemSource) -> str:
+def _explain_refusal(certificate: PemSource) -> str:
     """The likely reason, from the certificate itself."""
     try:
         end = x509.load_pem_x509_certificate(read_pem(certificate)).not_valid_after_utc
@@ -90,10 +90,10 @@ def _why_refused(certificate: PemSource) -> str:
     return "check that the cluster's CA issued it"
 
 
-def require_node(address: str, shown: bytes) -> None:
-    """Raises NotANode unless `shown`, the certificate (DER) of `address`, belongs to a node."""
+def require_node(address: str, presented: bytes) -> None:
+    """Raises NotANode unless `presented`, the certificate (DER) of `address`, belongs to a node."""
     try:
-        uris = list_uris(x509.load_der_x509_certificate(shown))
+        uris = list_uris(x509.load_der_x509_certificate(presented))
     except UNREADABLE:
         uris = []
     if len(uris) != 1 or NODE.fullmatch(uris[0]) is None:
@@ -103,10 +103,10 @@ def require_node(address: str, shown: bytes) -> None:
         )
 
 
-def _connected(host: str, port: int, timeout_s: float, proxy: str) -> socket.socket:
+def _connect(host: str, port: int, timeout_s: float, proxy: str) -> socket.socket:
     if not proxy:
         return socket.create_connection((host, port), timeout_s)
-    through = HTTPConnection(urlsplit(proxy).netloc, timeout=timeout_s)
-    through.set_tunnel(host, port)
-    through.connect()
-    return through.sock
+    tunnel = HTTPConnection(urlsplit(proxy).netloc, timeout=timeout_s)
+    tunnel.set_tunnel(host, port)
+    tunnel.connect()
+    return tunnel.sock

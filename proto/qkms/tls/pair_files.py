@@ -52,23 +52,23 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
     key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
     if key_file == certificate_file:
         raise NotReplaced(f"{certificate_file} holds certificate and key; only separate files can be replaced")
-    asides = _aside(key_file), _aside(certificate_file)
+    temporaries = _temporary_path(key_file), _temporary_path(certificate_file)
     try:
         _write_like(key_file, private_key, 0o600)
         _write_like(certificate_file, certificate, 0o644)
-        shake_hands(paths.ca, asides[1], asides[0])
+        shake_hands(paths.ca, temporaries[1], temporaries[0])
     except (OSError, tls.TlsFilesError) as error:  # TlsError is an OSError
-        for aside in asides:
+        for temporary in temporaries:
             with suppress(OSError):
-                aside.unlink()
+                temporary.unlink()
         if not isinstance(error, tls.TlsError | tls.TlsFilesError):
             raise
         raise NotReplaced(
             f"{paths.certificate}: other nodes would refuse the new certificate ({error}); the old one stays; "
             f"check {paths.ca}"
         ) from None
-    asides[0].rename(key_file)
-    asides[1].rename(certificate_file)
+    temporaries[0].rename(key_file)
+    temporaries[1].rename(certificate_file)
     for folder in {key_file.parent, certificate_file.parent}:
         sync_folder(folder)
 
@@ -76,17 +76,17 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
 def settle(paths: PairPaths) -> None:
     """Completes a replacement that a crash interrupted between the renames; discards an earlier one."""
     key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
-    aside = _aside(certificate_file)
-    if not aside.exists():
-        _aside(key_file).unlink(missing_ok=True)
+    temporary = _temporary_path(certificate_file)
+    if not temporary.exists():
+        _temporary_path(key_file).unlink(missing_ok=True)
         return
     try:
-        pem_pair.check_pair(aside.read_bytes(), key_file.read_bytes())
+        pem_pair.check_pair(temporary.read_bytes(), key_file.read_bytes())
     except (OSError, pem_pair.PairInvalid):
-        aside.unlink()
-        _aside(key_file).unlink(missing_ok=True)
+        temporary.unlink()
+        _temporary_path(key_file).unlink(missing_ok=True)
     else:
-        aside.rename(certificate_file)
+        temporary.rename(certificate_file)
     sync_folder(certificate_file.parent)
 
 
@@ -101,15 +101,15 @@ def shake_hands(ca: PemSource, certificate: Path, private_key: Path) -> None:
 
 def _write_like(path: Path, content: bytes, mode: int) -> None:
     """Writes the temporary file with owner and mode of `path`, or with `mode` if that does not exist."""
-    aside = _aside(path)
-    write_durably(aside, content)
+    temporary = _temporary_path(path)
+    write_durably(temporary, content)
     with suppress(FileNotFoundError):
-        old, new = path.stat(), aside.stat()
+        old, new = path.stat(), temporary.stat()
         mode = stat.S_IMODE(old.st_mode)
         if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
-            os.chown(aside, old.st_uid, old.st_gid)
-    aside.chmod(mode)
+            os.chown(temporary, old.st_uid, old.st_gid)
+    temporary.chmod(mode)
 
 
-def _aside(path: Path) -> Path:
+def _temporary_path(path: Path) -> Path:
     return path.with_name(path.name + ASIDE)

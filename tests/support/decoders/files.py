@@ -12,7 +12,7 @@ from decoders.table import NO_TOML, Decoder, file, folder, text
 from qkms import audit
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.pki import authority, development, renewal
-from qkms.tls import node_identity
+from qkms.tls import node_identity, pair_files
 from qkms_client.cli.commands import cert
 from qkms_node.api.handlers.audit import record
 from qkms_node.audit import archive, chain_files
@@ -212,8 +212,8 @@ DECODERS = (
     ),
     Decoder(
         "certificate of a renewal that a crash left",
-        ("qkms_node.pki.tls_files",),
-        file(RENEWED.certificate.with_name("node.pem" + tls_files.ASIDE), _settle),
+        ("qkms.tls.pair_files",),
+        file(RENEWED.certificate.with_name("node.pem" + pair_files.ASIDE), _settle),
         LEAF.certificate.read_bytes(),
     ),
     Decoder(
@@ -233,14 +233,14 @@ DECODERS = (
     Decoder(
         "CA that a server shows",
         ("qkms_node.setup.join_input",),
-        lambda raw: join_input.trusted_ca("h:1", [LEAF_DER, raw], FINGERPRINT),
+        lambda raw: join_input.find_trusted_ca("h:1", [LEAF_DER, raw], FINGERPRINT),
         CA_DER,
         (JoinFailed,),
     ),
     Decoder(
         "leaf that a server shows",
         ("qkms_node.setup.join_input",),
-        lambda raw: join_input.trusted_ca("h:1", [raw, CA_DER], FINGERPRINT),
+        lambda raw: join_input.find_trusted_ca("h:1", [raw, CA_DER], FINGERPRINT),
         LEAF_DER,
         (JoinFailed,),
     ),
@@ -260,14 +260,14 @@ DECODERS = (
     Decoder(
         "certificate that a joining node is given",
         ("qkms_node.setup.join_input",),
-        lambda raw: join_input.issued("h:1", raw, CA_PEM),
+        lambda raw: join_input.verify_issued("h:1", raw, CA_PEM),
         LEAF_DER,
         (JoinFailed,),
     ),
     Decoder(
         "configuration that a joining node is given",
         ("qkms_node.setup.join_input",),
-        text(lambda shared: join_input.shared_sections("h:1", shared, "node-1")),
+        text(lambda shared: join_input.parse_shared_config("h:1", shared, "node-1")),
         NODE_TOML.encode(),
         (JoinFailed,),
         regressions=(*NO_TOML, b"", b"cluster = 1", b"[cluster]\nmembers = [1]"),

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from qkms.cli.systemd import notify
+from qkms.cli.signals import notify
 
 
 def test_the_state_reaches_the_socket_that_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
