@@ -1,4 +1,4 @@
-"""Rows for the formats shared by nodes and clients: sealed data, wrapped keys, sessions, backups, audit."""
+"""Rows for the formats shared by nodes and clients: ciphertexts, wrapped keys, sessions, backups, audit."""
 
 from collections.abc import Iterator
 

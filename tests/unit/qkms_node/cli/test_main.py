@@ -1,6 +1,5 @@
-"""`qkms-node`: position of --config, and confirmation of accept-loss."""
+"""`qkms-node`: position of --config, usage errors, help, and what a probe loads."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -9,13 +8,10 @@ import pytest
 from click.testing import CliRunner
 
 from qkms_node.__main__ import main
-from qkms_node.cli.journal import NotChanged, accept_loss
-from qkms_node.consensus.journal.journal import DurableJournal
-from qkms_node.consensus.journal.newcomer import Newcomer
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "expected"),
     [
         (["--config", "here.toml", "check"], "here.toml"),
         (["check", "--config", "here.toml"], "here.toml"),
@@ -31,7 +27,7 @@ from qkms_node.consensus.journal.newcomer import Newcomer
 )
 def test_config_may_precede_or_follow_the_command(
     words: list[str],
-    told: str,
+    expected: str,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -41,7 +37,7 @@ def test_config_may_precede_or_follow_the_command(
     with pytest.raises(SystemExit) as ended:
         main()
     assert ended.value.code == 2
-    assert told in capsys.readouterr().err
+    assert expected in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -87,36 +83,6 @@ def test_command_has_help(name):
     result = CliRunner().invoke(main, [name, "-h"])
     assert result.exit_code == 0
     assert result.stdout.startswith(f"Usage: qkms-node {name} ")
-
-
-def test_a_loss_is_accepted_only_with_confirmation(tmp_path: Path) -> None:
-    with pytest.raises(NotChanged, match="has never run here"):
-        accept_loss(tmp_path, confirmed=True)
-    journal = tmp_path / "raft" / "journal"
-    journal.mkdir(parents=True)
-    Newcomer(journal)  # a node that started on an empty disk
-    with pytest.raises(NotChanged, match="nothing was changed"):
-        accept_loss(tmp_path, confirmed=False)
-    assert Newcomer(journal).active
-    assert accept_loss(tmp_path, confirmed=True) == "the node may vote again; start it"
-    assert accept_loss(tmp_path, confirmed=True) == "this node was already allowed to vote"
-    assert not Newcomer(journal).active
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-@pytest.mark.parametrize("line", ["check", "accept-loss --yes", "continue-alone --yes"])
-def test_root_leaves_no_file_that_the_nodes_user_cannot_open(line, tmp_path):
-    nodes = ["--node=a=127.0.0.1", "--node=b=127.0.0.2"]
-    assert CliRunner().invoke(main, ["init", *nodes, f"--dir={tmp_path / 'new'}"]).exit_code == 0
-    data, user = tmp_path / "new" / "a" / "data", 65532
-    journal = DurableJournal(data / "raft" / "journal", "qkms", "a", 4_096)
-    journal.flush()
-    journal._destroy()
-    for path in (data, *data.rglob("*")):
-        os.chown(path, user, user)
-    result = CliRunner().invoke(main, [*line.split(), f"--config={data.parent / 'node.toml'}"])
-    assert result.exit_code == 0, result.output
-    assert [path for path in data.rglob("*") if path.stat().st_uid != user] == []
 
 
 def test_a_probe_does_not_load_the_node() -> None:

@@ -63,14 +63,14 @@ def test_the_header_is_authenticated_and_damage_is_described() -> None:
         opened(SEALED, before=preamble(b"Header"))
     header, before = read_preamble(BEFORE + SEALED[:100])
     assert (header, before) == (b"header", BEFORE)
-    for start, told in (
+    for start, message in (
         (b"", "not a qkms backup"),
         (b"PK\x03\x04something else", "not a qkms backup"),
         (BEFORE[:8] + b"\x02" + BEFORE[9:], "another format version"),
         (BEFORE[:-1], "truncated"),
         (BEFORE[:9] + b"\xff\xff\xff\xff", "truncated"),
     ):
-        with pytest.raises(BackupRejected, match=told):
+        with pytest.raises(BackupRejected, match=message):
             read_preamble(start)
     with pytest.raises(InvalidInput):
         preamble(bytes(16 * 1024 + 1))

@@ -1,4 +1,4 @@
-"""`qkms-node init` writes everything that the founders of a cluster need, or nothing."""
+"""`qkms-node init` writes everything that the initial nodes of a cluster need, or nothing."""
 
 from pathlib import Path
 from shlex import split
@@ -32,8 +32,8 @@ def init(*options):
     ],
 )
 def test_a_node_is_named_by_id_and_address(text: str, address: str, listen: str) -> None:
-    founder = Founder.parse(text)
-    assert (founder.address(), founder.listen()) == (address, listen)
+    node = Founder.parse(text)
+    assert (node.address(), node.listen()) == (address, listen)
 
 
 @pytest.mark.parametrize(
@@ -44,10 +44,10 @@ def test_an_invalid_node_is_refused(text: str) -> None:
         Founder.parse(text)
 
 
-def test_plans_with_duplicates_or_missing_kmes_are_refused() -> None:
-    for founders in ([], [THREE[0]] * 2, [THREE[0], Founder("other", "10.0.0.1")]):
+def test_clusters_with_duplicates_or_missing_kmes_are_refused() -> None:
+    for nodes in ([], [THREE[0]] * 2, [THREE[0], Founder("other", "10.0.0.1")]):
         with pytest.raises(FoundingFailed, match="--node"):
-            Plan("example", founders, "example")
+            Plan("example", nodes, "example")
     with pytest.raises(FoundingFailed, match="node-2, node-3"):
         Plan("example", THREE, "example", {"node-1": "https://10.0.0.1:9301"})
 
@@ -62,16 +62,16 @@ def test_nodes_on_one_host_need_ports_of_their_own(port: int) -> None:
 
 def test_the_next_steps_are_commands_for_any_address_and_folder(tmp_path: Path) -> None:
     folder = tmp_path / "my cluster"
-    told = init("--node=a=fd00::1", "--node=b=10.0.0.2", f"--dir={folder}").stdout
-    copied = [split(line) for line in told.splitlines() if "scp" in line]
+    steps = init("--node=a=fd00::1", "--node=b=10.0.0.2", f"--dir={folder}").stdout
+    copied = [split(line) for line in steps.splitlines() if "scp" in line]
     assert copied == [["scp", "-r", f"{folder}/a", "[fd00::1]:"], ["scp", "-r", f"{folder}/b", "10.0.0.2:"]]
-    assert split(told.splitlines()[-1]) == ["qkms", "--profile", f"{folder}/operator/profile.toml", "status"]
+    assert split(steps.splitlines()[-1]) == ["qkms", "--profile", f"{folder}/operator/profile.toml", "status"]
 
 
 def test_each_folder_holds_a_valid_configuration(tmp_path: Path) -> None:
-    kmes = {founder.id: f"https://{founder.host}:9301" for founder in THREE}
+    kmes = {node.id: f"https://{node.host}:9301" for node in THREE}
     found(tmp_path / "new", Plan("example", THREE, "example", kmes))
-    configurations = [load(tmp_path / "new" / founder.id / "node.toml") for founder in THREE]
+    configurations = [load(tmp_path / "new" / node.id / "node.toml") for node in THREE]
     assert [config.ca is not None for config in configurations] == [True, True, False]
     assert {config.root.policy for config in configurations} == {"require_qkd"}
     assert configurations[0].cluster == configurations[2].cluster

@@ -1,4 +1,4 @@
-"""Certificates of nodes: requests, replacement, renewal, and warnings."""
+"""A node's certificate: replacement of its files, renewal, and warnings."""
 
 import time
 from collections.abc import Callable
@@ -10,23 +10,20 @@ import msgspec
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from structlog.testing import capture_logs
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from local_node import config as make_config
 from qkms.fs import atomic
-from qkms.pki.authority import Authority, AuthorityUnusable
+from qkms.pki.authority import Authority
 from qkms.pki.development import DevelopmentPki, Identity
-from qkms.pki.leaf import named
 from qkms.tls import pair_files
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
 from qkms_node.pki.ca import load_ca, sign_node
-from qkms_node.pki.csr import CsrRefused, check_csr, hosts_of, make_csr
+from qkms_node.pki.csr import check_csr
 from qkms_node.service.cluster.certificates import Certificates
 
 DOMAIN = "qkms.dev"
-HOSTS = {"10.0.0.4", "node-4.example"}
 LIFETIME = timedelta(days=90)
 
 
@@ -35,113 +32,6 @@ class Paths:
     ca: Path
     certificate: Path
     private_key: Path
-
-
-@pytest.fixture
-def authority(tmp_path: Path) -> DevelopmentPki:
-    return DevelopmentPki(tmp_path / "pki")
-
-
-@pytest.fixture
-def ca(authority: DevelopmentPki, tmp_path: Path) -> Authority:
-    (tmp_path / "pass").touch(mode=0o600)
-    (tmp_path / "pass").write_bytes(b"a passphrase\n")
-    authority.authority.save_key(tmp_path / "ca.key", b"a passphrase")
-    return load_ca(authority.certificate_path, tmp_path / "ca.key", tmp_path / "pass").get_current()
-
-
-def request(
-    *names: x509.GeneralName, common: str = "node-4", key: ec.EllipticCurvePrivateKey | None = None
-) -> bytes:
-    builder = x509.CertificateSigningRequestBuilder().subject_name(named(common))
-    if names:
-        builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-    signed = builder.sign(key or ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
-    return signed.public_bytes(serialization.Encoding.DER)
-
-
-def altered(csr: bytes) -> bytes:
-    """Changes the last byte, which belongs to the signature."""
-    return csr[:-1] + bytes([csr[-1] ^ 1])
-
-
-def uri(name: str = "node/node-4", domain: str = DOMAIN) -> x509.UniformResourceIdentifier:
-    return x509.UniformResourceIdentifier(f"spiffe://{domain}/{name}")
-
-
-def test_a_nodes_request_is_signed_with_the_hosts_it_may_have(ca: Authority, authority: DevelopmentPki) -> None:
-    _, csr = make_csr(DOMAIN, "node-4")
-    leaf = x509.load_der_x509_certificate(
-        sign_node(ca, check_csr(csr, DOMAIN, "node-4", HOSTS), DOMAIN, "node-4", HOSTS, LIFETIME)
-    )
-    leaf.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.certificate_path.read_bytes()))
-    assert hosts_of(leaf.public_bytes(serialization.Encoding.PEM)) == HOSTS
-    left = leaf.not_valid_after_utc - datetime.now(UTC)
-    assert timedelta(days=89) < left <= LIFETIME
-
-
-def test_a_request_may_name_the_nodes_own_hosts() -> None:
-    check_csr(request(uri(), x509.DNSName("node-4.example")), DOMAIN, "node-4", HOSTS)
-
-
-@pytest.mark.parametrize(
-    ("csr", "complaint"),
-    [
-        (lambda: b"", "not a readable PKCS#10 request"),
-        (lambda: bytes(5000), "5000 bytes"),
-        (lambda: altered(request(uri())), "not a readable PKCS#10 request|signature"),
-        (request, "no subject alternative name"),
-        (lambda: request(uri(), common="node-1"), "common name is node-1"),
-        (lambda: request(uri("node/node-1")), "URI names"),
-        (lambda: request(uri("operator/admin")), "URI names"),
-        (lambda: request(uri(), uri("operator/admin")), "URI names"),
-        (lambda: request(uri(domain="other")), "URI names"),
-        (lambda: request(uri(), x509.DNSName("bank.example")), "names bank.example"),
-        (lambda: request(uri(), x509.RFC822Name("a@b.example")), "names a@b.example"),
-        (lambda: request(uri(), key=ec.generate_private_key(ec.SECP384R1())), "not EC P-256"),
-        (lambda: request(uri(), key=rsa.generate_private_key(65537, 2048)), "not EC P-256"),
-    ],
-)
-def test_a_request_for_more_than_the_node_may_have_is_refused(csr: Callable[[], bytes], complaint: str) -> None:
-    with pytest.raises(CsrRefused, match=complaint):
-        check_csr(csr(), DOMAIN, "node-4", HOSTS)
-
-
-def test_an_unencrypted_or_readable_ca_key_is_refused(
-    ca: Authority, authority: DevelopmentPki, tmp_path: Path
-) -> None:
-    passphrase = tmp_path / "pass"
-
-    def opened(key: Path) -> None:
-        load_ca(authority.certificate_path, key, passphrase)
-
-    with pytest.raises(AuthorityUnusable, match="is not encrypted"):
-        opened(authority.key_path)
-    with pytest.raises(AuthorityUnusable, match="cannot be read"):
-        opened(tmp_path / "gone")
-    other = DevelopmentPki(tmp_path / "other")
-    other.authority.save_key(tmp_path / "other.key", b"a passphrase")
-    with pytest.raises(AuthorityUnusable, match="is not the key of"):
-        opened(tmp_path / "other.key")
-    passphrase.write_bytes(b"another")
-    with pytest.raises(AuthorityUnusable, match="cannot be decrypted"):
-        opened(tmp_path / "ca.key")
-    passphrase.chmod(0o644)
-    with pytest.raises(AuthorityUnusable, match="set it to 0600"):
-        opened(tmp_path / "ca.key")
-
-
-def test_previous_ca_signs_until_the_replaced_files_match(tmp_path: Path) -> None:
-    old, new = (Authority.create(tmp_path / name, name) for name in ("old", "new"))
-    names = ("ca.pem", "ca.key", "ca.passphrase")
-    ca = load_ca(*(tmp_path / "old" / name for name in names))
-    with capture_logs() as logs:
-        for name in names:
-            assert ca.get_current().certificate == old.certificate
-            (tmp_path / "new" / name).replace(tmp_path / "old" / name)
-        assert ca.get_current().certificate == new.certificate
-    assert [line["event"] for line in logs] == ["ca.unusable", "ca.unusable", "ca.reloaded"]
-    assert logs[-1]["subject"] == "CN=new"
 
 
 def pair(authority: DevelopmentPki, ends_in: timedelta = LIFETIME) -> Paths:
@@ -224,9 +114,9 @@ async def test_certificates_of_an_external_ca_are_accepted(
 def test_a_certificate_that_peers_would_refuse_is_not_installed(authority: DevelopmentPki, tmp_path: Path) -> None:
     paths = pair(authority)
     before = tls_files.read(paths)
-    stranger = DevelopmentPki(tmp_path / "other").issue(Identity("node", "node-1"))
+    foreign = DevelopmentPki(tmp_path / "other").issue(Identity("node", "node-1"))
     with pytest.raises(tls_files.TlsFilesInvalid, match="other nodes would refuse the new certificate"):
-        tls_files.replace_pair(paths, stranger.certificate.read_bytes(), stranger.private_key.read_bytes())
+        tls_files.replace_pair(paths, foreign.certificate.read_bytes(), foreign.private_key.read_bytes())
     assert tls_files.read(paths) == before
     assert [path.name for path in paths.certificate.parent.iterdir() if path.name.endswith(pair_files.ASIDE)] == []
 

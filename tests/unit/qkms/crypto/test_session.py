@@ -33,7 +33,7 @@ from qkms.crypto.session import (
 )
 from qkms.errors import CryptoError, InvalidInput
 
-VECTORS: list[dict[str, Any]] = json.loads((Path(__file__).parents[2] / "vectors" / "session.json").read_text())[
+VECTORS: list[dict[str, Any]] = json.loads((Path(__file__).parents[3] / "vectors" / "session.json").read_text())[
     "cases"
 ]
 

@@ -64,7 +64,7 @@ def test_too_few_mixed_and_forged_shares_get_distinct_errors() -> None:
     _, others = made()
     forged = replace(SHARES[2], data=bytes([SHARES[2].data[0] ^ 1]) + SHARES[2].data[1:])
     foreign = replace(others[0], set_id=SHARES[0].set_id)
-    for shares, told in (
+    for shares, message in (
         ([], "no recovery shares"),
         (SHARES[:2], "2 different shares .* 3 are required"),
         ([*SHARES[:2], SHARES[1]], "2 different shares"),
@@ -76,7 +76,7 @@ def test_too_few_mixed_and_forged_shares_get_distinct_errors() -> None:
         ([*SHARES[:2], replace(SHARES[2], threshold=2)], "contradict each other"),
         ([replace(s, threshold=2) for s in SHARES[:2]], "do not belong together"),
     ):
-        with pytest.raises(SharesRejected, match=told):
+        with pytest.raises(SharesRejected, match=message):
             join_shares(shares)
 
 

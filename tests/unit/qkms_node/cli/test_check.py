@@ -16,7 +16,7 @@ from qkms_node.setup.bootstrap import Founder, Plan, found
 
 @pytest.fixture
 def home(tmp_path: Path) -> Path:
-    """The folder of a founder on this machine."""
+    """The folder of a new node on this machine."""
     # Between the ports of other tests and those of outgoing connections: the ports above it must be free too.
     [port] = free_ports(1, range(32_000, 32_600))
     nodes = [Founder.parse(f"node-1=127.0.0.1:{port}"), Founder.parse("node-2=10.0.0.2")]
@@ -32,7 +32,7 @@ def changed(home: Path, old: str, new: str) -> Config:
     return load(path)
 
 
-def test_a_new_founder_has_nothing_to_correct(home: Path) -> None:
+def test_a_new_node_has_nothing_to_correct(home: Path) -> None:
     config = load(home / "node.toml")
     assert (list(errors(config)), list(warnings(config))) == ([], [])
     assert not config.node.data_dir.exists(), "a check changes nothing"

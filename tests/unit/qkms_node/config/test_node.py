@@ -99,7 +99,7 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
 
 
 def test_the_documented_file_is_valid_and_documents_every_field_with_its_default(tmp_path: Path) -> None:
-    text = (Path(__file__).parents[3] / "docs" / "node.toml").read_text()
+    text = (Path(__file__).parents[4] / "docs" / "node.toml").read_text()
     for name in ("ca.pem", "node-1.pem", "node-1.key"):
         (tmp_path / name).touch()
     path = tmp_path / "node.toml"
@@ -174,7 +174,7 @@ def test_prefetching_cannot_be_combined_with_mode_peers(tmp_path: Path) -> None:
 
 
 def test_the_commented_out_settings_of_the_documented_file_are_valid(tmp_path: Path) -> None:
-    text = (Path(__file__).parents[3] / "docs" / "node.toml").read_text()
+    text = (Path(__file__).parents[4] / "docs" / "node.toml").read_text()
     for name in ("ca.pem", "node-1.pem", "node-1.key"):
         (tmp_path / name).touch()
     start, end = text.index("# [[qkd.kmes]]"), text.index("[qkd.alarms]")

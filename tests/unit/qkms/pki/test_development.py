@@ -77,11 +77,11 @@ def test_an_expired_certificate_can_be_issued_and_is_replaced_on_the_next_reques
 
 
 def test_a_certificate_of_another_ca_is_replaced(tmp_path: Path) -> None:
-    stranger = DevelopmentPki(tmp_path / "other").issue(NODE)
+    foreign = DevelopmentPki(tmp_path / "other").issue(NODE)
     authority = DevelopmentPki(tmp_path / "ours")
     ours = authority.issue(NODE)
-    ours.certificate.write_bytes(stranger.certificate.read_bytes())
-    ours.private_key.write_bytes(stranger.private_key.read_bytes())
+    ours.certificate.write_bytes(foreign.certificate.read_bytes())
+    ours.private_key.write_bytes(foreign.private_key.read_bytes())
     leaf(authority.issue(NODE)).verify_directly_issued_by(
         x509.load_pem_x509_certificate(authority.certificate_path.read_bytes())
     )
@@ -143,6 +143,6 @@ def test_only_certificates_of_the_ca_complete_a_handshake(tmp_path: Path) -> Non
     authority = DevelopmentPki(tmp_path / "ours")
     server, client = authority.issue(NODE), authority.issue(SERVICE)
     assert handshake(server, client) == SERVICE.uri
-    stranger = DevelopmentPki(tmp_path / "other").issue(SERVICE)
+    foreign = DevelopmentPki(tmp_path / "other").issue(SERVICE)
     with pytest.raises(ssl.SSLError):
-        handshake(server, Material(server.ca, stranger.certificate, stranger.private_key))
+        handshake(server, Material(server.ca, foreign.certificate, foreign.private_key))

@@ -1,0 +1,42 @@
+"""The commands that change the Raft journal need confirmation, and keep the owner of its files."""
+
+import os
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from qkms_node.__main__ import main
+from qkms_node.cli.journal import NotChanged, accept_loss
+from qkms_node.consensus.journal.journal import DurableJournal
+from qkms_node.consensus.journal.newcomer import Newcomer
+
+
+def test_a_loss_is_accepted_only_with_confirmation(tmp_path: Path) -> None:
+    with pytest.raises(NotChanged, match="has never run here"):
+        accept_loss(tmp_path, confirmed=True)
+    journal = tmp_path / "raft" / "journal"
+    journal.mkdir(parents=True)
+    Newcomer(journal)  # a node that started on an empty disk
+    with pytest.raises(NotChanged, match="nothing was changed"):
+        accept_loss(tmp_path, confirmed=False)
+    assert Newcomer(journal).active
+    assert accept_loss(tmp_path, confirmed=True) == "the node may vote again; start it"
+    assert accept_loss(tmp_path, confirmed=True) == "this node was already allowed to vote"
+    assert not Newcomer(journal).active
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.parametrize("line", ["check", "accept-loss --yes", "continue-alone --yes"])
+def test_root_leaves_no_file_that_the_nodes_user_cannot_open(line, tmp_path):
+    nodes = ["--node=a=127.0.0.1", "--node=b=127.0.0.2"]
+    assert CliRunner().invoke(main, ["init", *nodes, f"--dir={tmp_path / 'new'}"]).exit_code == 0
+    data, user = tmp_path / "new" / "a" / "data", 65532
+    journal = DurableJournal(data / "raft" / "journal", "qkms", "a", 4_096)
+    journal.flush()
+    journal._destroy()
+    for path in (data, *data.rglob("*")):
+        os.chown(path, user, user)
+    result = CliRunner().invoke(main, [*line.split(), f"--config={data.parent / 'node.toml'}"])
+    assert result.exit_code == 0, result.output
+    assert [path for path in data.rglob("*") if path.stat().st_uid != user] == []
