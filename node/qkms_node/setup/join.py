@@ -54,8 +54,8 @@ from qkms_node.setup.join_input import (
 )
 from qkms_qkd.unreadable import UNREADABLE
 
-CONNECT_TIMEOUT_S = 5.0
-CALL_TIMEOUT_S = 20.0
+CONNECT_S = 5.0
+CALL_S = 20.0
 RETRY_POLICY = {
     "maxAttempts": 5,
     "initialBackoff": "0.5s",
@@ -110,7 +110,7 @@ def join(token: str, server: str, fingerprint: str, options: Place) -> Path:
     options.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     pending = _load_or_create_request(options, node_id, trust_domain)
     response = _enrol(server, ssl.DER_cert_to_PEM_cert(presented[0]), pending, secret)
-    return _install(server, options, pending, response, files, ca, trust_domain)
+    return _settle(server, options, pending, response, files, ca, trust_domain)
 
 
 def review_config(path: Path, options: Place) -> Iterator[str]:
@@ -152,7 +152,7 @@ def _fetch_certificates(server: str) -> list[bytes]:
     try:
         host, port = split_address(server)
         session = Session(unverified_context(alpn=["h2"]), host, check_host=False)
-        with socket.create_connection((host, port), CONNECT_TIMEOUT_S) as sock:
+        with socket.create_connection((host, port), CONNECT_S) as sock:
             shake_hands_over(sock, session)
     except (OSError, ValueError) as error:
         raise JoinFailed(f"--server: {server} cannot be reached over TLS: {error}") from None
@@ -190,14 +190,14 @@ def _enrol(server: str, node: str, pending: _PendingRequest, secret: bytes) -> p
     options = (*DIRECT, ("grpc.service_config", service_config))
     with grpc.secure_channel(server, grpc.ssl_channel_credentials(node.encode()), options) as channel:
         try:
-            return enrol_pb2_grpc.EnrolServiceStub(channel).Enrol(request, timeout=CALL_TIMEOUT_S)
+            return enrol_pb2_grpc.EnrolServiceStub(channel).Enrol(request, timeout=CALL_S)
         except grpc.RpcError as error:
             # The error of a failed call is also a grpc.Call, which its type does not show.
             failed: Any = error
             raise JoinFailed(f"{server}: {failed.details()}") from None
 
 
-def _install(
+def _settle(
     server: str,
     options: Place,
     pending: _PendingRequest,

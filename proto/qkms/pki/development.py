@@ -87,6 +87,7 @@ class DevelopmentPki:
             self.authority = Authority.load(self.certificate_path, self.key_path, None)
         except AuthorityUnusable as error:
             raise ValueError(f"{error}; delete {KEY} and {CERTIFICATE} to create a new CA") from None
+        self._key, self._certificate = self.authority._key, self.authority.certificate  # read by two tests
 
     def issue(
         self,
