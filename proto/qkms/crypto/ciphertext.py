@@ -84,5 +84,6 @@ class Cipher:
         except InvalidTag as error:
             raise CiphertextRejected("the ciphertext does not verify") from error
 
+    # The names in 0.1.0, where `Lease.cipher` exposed them.
     seal = encrypt
     open = decrypt
