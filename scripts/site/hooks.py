@@ -19,6 +19,7 @@ ROOT = HERE.parents[1]
 PICTURES = (".png", ".svg")
 LINK = re.compile(r"(?<=\]\()(?![a-z]+:|/)[^)#\s]+")
 """The path of a relative link."""
+HTML_PICTURE = re.compile(r'<img [^>]*src="(?![a-z]+:)([^"]+)"')
 DIAGRAM = "*A Mermaid diagram. The offline site shows its source; a forge draws it.*\n\n```text"
 UNSEARCHED = "---\nsearch:\n  exclude: true\n---\n"
 
@@ -47,7 +48,10 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
             file = File.generated(config, uri, content=UNSEARCHED + _show(path), inclusion=inclusion)
         site.append(file)
         if file.is_documentation_page() and (path.is_dir() or path.suffix == ".md"):
-            pending += _list_targets(file.content_string, (ROOT / uri).parent)
+            text, folder = file.content_string, (ROOT / uri).parent
+            pending += _list_targets(text, folder)
+            # MkDocs does not check HTML, so a missing picture fails here.
+            pending += [(folder / source).resolve(strict=True) for source in HTML_PICTURE.findall(text)]
     return site
 
 
