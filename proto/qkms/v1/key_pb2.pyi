@@ -632,7 +632,7 @@ class CreateKeyRequest(_message.Message):
     ALLOW_LEASES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     key_id: _builtins.str
-    """The key's name without `keys/`."""
+    """The key's name is then keys/{key_id}."""
     algorithm: Global___KeyAlgorithm.ValueType
     required_grade: _common_pb2.Grade.ValueType
     """As in Key."""

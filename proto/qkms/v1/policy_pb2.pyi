@@ -418,7 +418,7 @@ class CreatePolicyRequest(_message.Message):
     RULES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     policy_id: _builtins.str
-    """The policy's name without `policies/`."""
+    """The policy's name is then policies/{policy_id}."""
     description: _builtins.str
     @_builtins.property
     def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Rule]:
@@ -689,7 +689,7 @@ class CreateRoleRequest(_message.Message):
     POLICIES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     role_id: _builtins.str
-    """The role's name without `roles/`."""
+    """The role's name is then roles/{role_id}."""
     description: _builtins.str
     @_builtins.property
     def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -974,7 +974,7 @@ class CreateTenantRequest(_message.Message):
     MAX_SESSIONS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     tenant_id: _builtins.str
-    """The tenant's name without `tenants/`."""
+    """The tenant's name is then tenants/{tenant_id}."""
     description: _builtins.str
     max_keys: _builtins.int
     """As in Tenant."""
