@@ -89,7 +89,7 @@ def _do_due(state: State, kind: str, name: str, number: int, due_ms: int) -> boo
             return versions.erase_due(state, name, number, due_ms)
         case key_rules.ROTATE:
             return key_rules.rotation_falls_due(state, name, due_ms)
-        case staging.EXPIRE_IMPORT:
+        case key_rules.EXPIRE_IMPORT:
             return staging.expire_import(state, name, due_ms)
         case session_rules.EXPIRE:
             return session_rules.expire_due(state, name)

@@ -7,11 +7,12 @@ command. `total` is the sum over all records (see tables). The container does no
 locking: callers apply commands one after another.
 """
 
-import heapq
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from typing import Any
+
+from sortedcontainers import SortedList
 
 from qkms.audit import MUTATIONS_GENESIS
 from qkms_node.ledger.access.records import (
@@ -105,7 +106,8 @@ class State:
     audit_keys: Table[str, AuditKeyRecord] = field(default_factory=Table)
     anchors: Table[tuple[str, int], AnchorRecord] = field(default_factory=Table)
     events: deque[EventRecord] = field(default_factory=deque)
-    due: list[Due] = field(default_factory=list)
+    # Scheduled actions. Older nodes read them from a snapshot as a heap, which a sorted list is.
+    due: SortedList[Due] = field(default_factory=SortedList)
     # Deleted keys: their names are never reused.
     tombstones: Names[KeyRecord] = field(default_factory=Names)
     # Versions that some voter has neither confirmed nor rejected yet, with the revision of their staging.
@@ -195,7 +197,7 @@ class State:
     def schedule(self, time_ms: int, kind: str, name: str, number: int = 0) -> None:
         """Schedules an action for when the leader's time reaches `time_ms`."""
         due = (time_ms, kind, name, number)
-        heapq.heappush(self.due, due)
+        self.due.add(due)
         self.total.add(DUE, due)
         self.just_scheduled.append(time_ms)
 
@@ -203,7 +205,7 @@ class State:
         """Removes and returns the earliest scheduled action that is due, or None."""
         if not self.due or self.due[0][0] > self.time_ms:
             return None
-        due = heapq.heappop(self.due)
+        due = self.due.pop(0)
         self.total.remove(DUE, due)
         return due
 

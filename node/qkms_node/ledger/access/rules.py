@@ -27,6 +27,7 @@ from qkms_node.ledger.commands import (
     UpdateTenant,
 )
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.state import Refusal, State
 
 T = TypeVar("T")
@@ -208,6 +209,7 @@ def revoke_grant(state: State, command: RevokeGrant) -> Outcome:
     """Ends a grant before it expires."""
     record = found("grants", state.grants, command.grant_id)
     del state.grants[command.grant_id]
+    cancel(state, record.expire_ms, EXPIRE_GRANT, record.grant_id)
     return _changed(state, grant=record)
 
 

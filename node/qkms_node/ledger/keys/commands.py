@@ -204,6 +204,13 @@ class ConfirmVersion(Command, frozen=True, tag="confirm_version"):
     revision: int
 
 
+class SettleVersion(Command, frozen=True, tag="settle_version"):
+    """Stops waiting for the confirmations of voters that have left the cluster."""
+
+    key_id: str
+    version: int
+
+
 class RejectVersion(Command, frozen=True, tag="reject_version"):
     """Reports that a voter has the root of a staged version but cannot open it, or its check value differs."""
 

@@ -2,7 +2,7 @@
 
 Every rule checks all its conditions before it changes anything, so that a
 refusal leaves the state untouched. Single versions are handled in
-`version_rules`, staged versions in `staging_rules`.
+`versions`, staged versions in `staging`.
 """
 
 from msgspec import UNSET
@@ -37,9 +37,11 @@ from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.provenance import Demands, demands_of, require_root, require_version
+from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.state import Refusal, State
 
 ROTATE = "rotate"
+EXPIRE_IMPORT = "expire_import"
 _SETTINGS = [name for name in KeyRecord.__struct_fields__ if name in CreateKey.__struct_fields__]
 """Fields that a new key copies from the command that creates it."""
 _OMITTED_IF_EMPTY = ("required_context", "allow_leases")
@@ -169,9 +171,9 @@ def delete_key(state: State, command: DeleteKey) -> Outcome:
     del state.keys[key.key_id]
     for number in numbers:
         del state.versions[key.key_id, number]
-    state.rotation_due.pop(key.key_id, None)
+    _cancel_rotation(state, key)
     state.awaiting_qkd.pop(key.key_id, None)
-    state.wrappings.pop(key.key_id, None)
+    drop_wrapping(state, key.key_id)
     state.emit(EventType.KEY_DELETED, f"keys/{key.key_id}")
     return Outcome(state.revision + 1, changed=True, key=tombstone)
 
@@ -191,7 +193,7 @@ def with_next_rotation(state: State, key: KeyRecord) -> KeyRecord:
     due_ms = primary.activate_ms + key.rotation_period_ms if primary is not None and key.rotation_period_ms else 0
     if due_ms == key.next_rotation_ms:
         return key
-    state.rotation_due.pop(key.key_id, None)
+    _cancel_rotation(state, key)
     if due_ms:
         state.schedule(due_ms, ROTATE, key.key_id)
     return replace(key, next_rotation_ms=due_ms)
@@ -209,6 +211,17 @@ def touch(state: State, key: KeyRecord) -> Outcome:
     key = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
     state.emit(EventType.KEY_UPDATED, f"keys/{key.key_id}")
     return Outcome(state.revision + 1, changed=True, key=key)
+
+
+def drop_wrapping(state: State, key_id: str) -> None:
+    """Deletes the wrapping key of a pending import, if there is one."""
+    if (wrapping := state.wrappings.pop(key_id, None)) is not None:
+        cancel(state, wrapping.expire_ms, EXPIRE_IMPORT, key_id)
+
+
+def _cancel_rotation(state: State, key: KeyRecord) -> None:
+    state.rotation_due.pop(key.key_id, None)
+    cancel(state, key.next_rotation_ms, ROTATE, key.key_id)
 
 
 def _rotatable_primary(state: State, key: KeyRecord) -> VersionRecord | None:

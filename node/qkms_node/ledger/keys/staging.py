@@ -22,6 +22,7 @@ from qkms_node.ledger.commands import (
     OpenImport,
     Outcome,
     RejectVersion,
+    SettleVersion,
     StageVersion,
     ValidateVersion,
 )
@@ -35,7 +36,7 @@ from qkms_node.ledger.keys.conditions import (
     usable_root,
 )
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, VersionState, WrappingRecord
-from qkms_node.ledger.keys.rules import make_primary
+from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, drop_wrapping, make_primary
 from qkms_node.ledger.keys.transitions import Step
 from qkms_node.ledger.keys.versions import allowed, end_staging, erase, store
 from qkms_node.ledger.registry import applies
@@ -48,8 +49,6 @@ from qkms_node.ledger.roots.provenance import (
 )
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import Refusal, State
-
-EXPIRE_IMPORT = "expire_import"
 
 
 @applies(StageVersion)
@@ -75,6 +74,7 @@ def open_import(state: State, command: OpenImport) -> Outcome:
         create_ms=state.time_ms,
         expire_ms=state.time_ms + command.ttl_ms,
     )
+    drop_wrapping(state, key.key_id)
     state.wrappings[key.key_id] = wrapping
     state.schedule(wrapping.expire_ms, EXPIRE_IMPORT, key.key_id)
     return Outcome(state.revision + 1, changed=True, key=key, wrapping=replace(wrapping, sealed=b""))
@@ -88,7 +88,7 @@ def import_version(state: State, command: ImportVersion) -> Outcome:
     under = state.roots[wrapping(state, key.key_id, command.import_id).epoch]
     require_root(f"keys/{key.key_id}", under, demands_of(key))
     outcome = _stage(state, key, command.new, command.voters, under)
-    del state.wrappings[key.key_id]
+    drop_wrapping(state, key.key_id)
     return outcome
 
 
@@ -142,6 +142,29 @@ def reject_version(state: State, command: RejectVersion) -> Outcome:
         return Outcome(state.revision, note="already settled", key=key, version=public(version))
     rejected = dict(sorted({**staging.rejected, command.node_id: command.reason}.items()))
     return _record(state, key, version, replace(staging, rejected=rejected))
+
+
+@applies(SettleVersion)
+def settle_version(state: State, command: SettleVersion) -> Outcome:
+    """Stops waiting for confirmations that can no longer arrive; otherwise changes nothing."""
+    if not awaits_only_removed_voters(state, command.key_id, command.version):
+        return Outcome(state.revision, note="nothing to settle")
+    del state.unconfirmed[command.key_id, command.version]
+    return Outcome(state.revision + 1, changed=True)
+
+
+def awaits_only_removed_voters(state: State, key_id: str, number: int) -> bool:
+    """Whether a version has its quorum, and every voter that has not reported has left the cluster.
+
+    A version without a quorum keeps waiting, because a node may join again under the same id.
+    """
+    if (key_id, number) not in state.unconfirmed or not state.members:
+        return False
+    staging = state.versions[key_id, number].staging
+    if staging is None or len(staging.confirmed) < quorum(staging):
+        return False
+    silent = set(staging.voters) - {*staging.confirmed, *staging.rejected}
+    return not any(node_id in state.members for node_id in silent)
 
 
 @applies(ValidateVersion)

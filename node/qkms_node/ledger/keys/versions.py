@@ -21,6 +21,7 @@ from qkms_node.ledger.keys.rules import deactivated
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.state import Refusal, State
 
 DESTROY = "destroy"
@@ -90,9 +91,12 @@ def destroy_version(state: State, command: DestroyVersion) -> Outcome:
 @applies(RestoreVersion)
 def restore_version(state: State, command: RestoreVersion) -> Outcome:
     """Cancels a scheduled destruction: the version is then suspended, or compromised if it was before."""
-    compromised = state.version(command.key_id, command.version).compromise_ms
-    step = Step.RESTORE_COMPROMISED if compromised else Step.RESTORE
-    return _step(state, command.key_id, command.version, step, destroy_ms=0)
+    version = state.version(command.key_id, command.version)
+    step = Step.RESTORE_COMPROMISED if version.compromise_ms else Step.RESTORE
+    outcome = _step(state, command.key_id, command.version, step, destroy_ms=0)
+    if outcome.changed:
+        cancel(state, version.destroy_ms, DESTROY, command.key_id, command.version)
+    return outcome
 
 
 def erase_due(state: State, key_id: str, number: int, due_ms: int) -> bool:

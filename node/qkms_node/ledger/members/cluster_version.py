@@ -7,12 +7,12 @@ entry or snapshot that it cannot read.
 
 | version | release | adds |
 |--:|---|---|
-| 1 | `c338fb7` | |
+| 1 | 0.1.0-preview | |
 | 2 | | messages between members: clocks, starts, disk space. Never recorded |
 | 3 | | the cluster version, `required_context`, ForgetEpochs; scheduled actions run in bounded parts |
 | 4 | 0.1.0 | `allow_leases` |
 | 5 | 0.1.0 | access tokens |
-| 6 | | DeactivateVersion, `Request.forget`, token limits; logins are evicted; expiries are not scheduled |
+| 6 | 0.2.0 | DeactivateVersion, SettleVersion, `Request.forget`, token limits and evictions; `schedule.cancel` |
 """
 
 from qkms_node.ledger.commands import (
@@ -27,6 +27,7 @@ from qkms_node.ledger.commands import (
     RaiseVersion,
     RenewToken,
     RevokeToken,
+    SettleVersion,
     UnknownCommand,
     UpdateKey,
 )
@@ -36,7 +37,7 @@ from qkms_node.ledger.state import State
 FIRST_RECORDED = 3
 SUPPORTED = 6
 RESTORES = 5
-"""The version that any restore needs. A backup of a higher version needs that one (`restore_rules`)."""
+"""The version that any restore needs. A backup of a higher version needs that one (`roots.restore`)."""
 
 
 def cluster_version(state: State) -> int:
@@ -62,7 +63,7 @@ def needed(command: AnyCommand) -> int:
             return 5
         case FinishRestore():
             return RESTORES
-        case DeactivateVersion():
+        case DeactivateVersion() | SettleVersion():
             return 6
         case _:
             return 1

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from qkms_node.ledger.commands import Outcome, RedeemToken
 from qkms_node.ledger.members.records import JoinTokenRecord
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.state import Refusal, State
 
 FORGET = "forget_token"
@@ -25,8 +26,15 @@ MEMORY_MS = 24 * 3600 * 1000
 def invite(state: State, node_id: str, token_hash: bytes, ttl_ms: int) -> None:
     """Stores a join token for a node, replacing any earlier one."""
     token = JoinTokenRecord(node_id, token_hash, state.time_ms + ttl_ms)
+    drop_token(state, node_id)
     state.join_tokens[node_id] = token
     state.schedule(token.expire_ms + MEMORY_MS, FORGET, node_id)
+
+
+def drop_token(state: State, node_id: str) -> None:
+    """Deletes the join token of a node, if it has one."""
+    if (token := state.join_tokens.pop(node_id, None)) is not None:
+        cancel(state, token.expire_ms + MEMORY_MS, FORGET, node_id)
 
 
 def check_token(state: State, node_id: str, token_hash: bytes, csr_hash: bytes, time_ms: int) -> JoinTokenRecord:

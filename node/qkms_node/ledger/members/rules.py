@@ -17,7 +17,7 @@ from qkms_node.ledger.commands import (
     SettleHandover,
     TransferLeadership,
 )
-from qkms_node.ledger.members.joining import invite
+from qkms_node.ledger.members.joining import drop_token, invite
 from qkms_node.ledger.members.records import HandoverRecord, MemberRecord, MemberRole
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
@@ -104,7 +104,7 @@ def remove_member(state: State, command: RemoveMember) -> Outcome:
     if voters(state) == {member.node_id}:
         raise Refusal("LAST_VOTER", f"{member.node_id} is the last voter; a cluster has at least one")
     del state.members[member.node_id]
-    state.join_tokens.pop(member.node_id, None)
+    drop_token(state, member.node_id)
     forget_alarms_of(state, member.node_id)
     held_the_root = state.nodes.pop(member.node_id, None) is not None
     # A node that rejoins under this id has an empty disk and gets new root envelopes.

@@ -126,7 +126,7 @@ def _replace(state: State, backup: State) -> None:
     state.time_ms = max(state.time_ms, backup.time_ms)
     # Past events belong to another history, so they are dropped. The cluster's own scheduled actions stay, for
     # the tables that it keeps; an action whose record is gone does nothing.
-    own = state.due.copy()
+    own = list(state.due)
     state.forget_history()
     for due in sorted({*own, *backup.due}):
         state.schedule(*due)

@@ -15,6 +15,7 @@ from qkms_node.ledger.commands import (
     Outcome,
 )
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.sessions.records import SessionRecord, SessionState
 from qkms_node.ledger.state import SESSION_MEMORY_MS, Refusal, State
 
@@ -100,6 +101,7 @@ def close_session(state: State, command: CloseSession) -> Outcome:
     session = state.session(command.session_id, command.request.principal)
     if session.state in (SessionState.CLOSED, SessionState.EXPIRED):
         return Outcome(state.revision, note=f"already {session.state.name}", session=session)
+    cancel(state, session.expire_ms, EXPIRE, session.session_id)
     return _store(state, replace(session, state=SessionState.CLOSED))
 
 

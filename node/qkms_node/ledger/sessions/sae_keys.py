@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from qkms_node.ledger.commands import CollectSaeKeys, DrawSaeKeys, Outcome
 from qkms_node.ledger.registry import applies
+from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.sessions.records import SaeKeyRecord
 from qkms_node.ledger.state import Refusal, State
 
@@ -72,6 +73,7 @@ def collect_sae_keys(state: State, command: CollectSaeKeys) -> Outcome:
     for record in collectable(state, command.master, command.slave, command.key_ids):
         given = replace(record, collected=record.collected | {command.slave: request_id})
         if len(given.collected) == len(given.slaves):
+            cancel(state, given.expire_ms, EXPIRE, given.key_id)
             given = _erased(state, given)
         state.sae_keys[given.key_id] = given
     return Outcome(state.revision + 1, changed=True)

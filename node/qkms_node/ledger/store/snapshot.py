@@ -147,7 +147,7 @@ def snapshot(state: State) -> Iterator[bytes]:
     captured: list[tuple[str, Iterator[Any]]] = [(name, getattr(state, name).capture()) for name in TABLES]
     captured += [
         ("events", iter(list(state.events))),
-        ("due", iter(state.due.copy())),
+        ("due", iter(list(state.due))),
         ("audit", iter(list(state.audit))),
     ]
     return _stream(header, captured)
@@ -203,6 +203,8 @@ def restore(chunks: Iterable[bytes], keep: Keep = in_memory) -> State:
                 state.total.add_encoded(prefix_of(name), _raw_rows.decode(encoded))
             if name in TABLES:
                 getattr(state, name).fill(rows)
+            elif name == "due":
+                state.due.update(rows)
             else:
                 getattr(state, name).extend(rows)
     except (msgspec.MsgspecError, KeyError, TypeError, ValueError, StopIteration, RecursionError) as error:

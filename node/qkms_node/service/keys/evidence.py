@@ -3,7 +3,7 @@
 For each staged version that awaits this node's evidence: opens it under the root that this node holds, compares
 the check value, and proposes a confirmation or a rejection. Repeating a step after a crash changes nothing. If the
 root is not held yet, the node waits. Material that cannot be opened under the right root is rejected, which aborts
-the version.
+the version. Once a voter has left the cluster, the others stop the wait for its evidence.
 """
 
 import time
@@ -12,8 +12,10 @@ from collections.abc import Callable, Iterable, Iterator
 import structlog
 
 from qkms_node.keys.errors import CheckValueMismatch, WrapRejected
-from qkms_node.ledger.commands import ConfirmVersion, RejectVersion
+from qkms_node.ledger.commands import ConfirmVersion, RejectVersion, SettleVersion
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.keys.staging import awaits_only_removed_voters
+from qkms_node.ledger.members.cluster_version import cluster_version, needed
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.key_material import Materials
@@ -52,7 +54,9 @@ class Witness:
             if not state.unconfirmed or self._search.rests:
                 return
         for owed in await self._search.run(lambda state: state.unconfirmed, self._owed, PER_PASS):
-            await self._settle(*owed)
+            await self._validate(*owed)
+        for command in await self._search.run(lambda state: state.unconfirmed, _find_abandoned, PER_PASS):
+            await self._proposer.submit(command)
 
     def _owed(
         self, state: State, staged: Iterable[tuple[str, int]]
@@ -70,7 +74,7 @@ class Witness:
             return False
         return self._node_id not in staging.confirmed and self._node_id not in staging.rejected
 
-    async def _settle(self, key: KeyRecord, version: VersionRecord, root: RootRecord, revision: int) -> None:
+    async def _validate(self, key: KeyRecord, version: VersionRecord, root: RootRecord, revision: int) -> None:
         name = f"keys/{key.key_id}/versions/{version.version}"
         problem = ""
         try:
@@ -85,3 +89,11 @@ class Witness:
             ConfirmVersion(key.key_id, version.version, self._node_id, version.check_value, revision)
         )
         log.info("version.confirmed", version=name, note=outcome.note, refused=outcome.code)
+
+
+def _find_abandoned(state: State, staged: Iterable[tuple[str, int]]) -> Iterator[SettleVersion]:
+    """The commands for the versions that wait only for voters that have left."""
+    for key_id, number in staged:
+        command = SettleVersion(key_id, number)
+        if awaits_only_removed_voters(state, key_id, number) and cluster_version(state) >= needed(command):
+            yield command

@@ -11,6 +11,7 @@ from ledger_machine import FEW_AND_MANY, run_alike
 from ledger_world import NODES, World, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.usage import Use, version_for
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
@@ -30,7 +31,7 @@ class KeysInAnyOrder(RuleBasedStateMachine):
             *(c.CreateKey, c.UpdateKey, c.DisableKey, c.EnableKey, c.DeleteKey, c.RotateKey, c.StageVersion),
             *(c.ValidateVersion, c.ActivateVersion, c.AbortVersion, c.ConfirmVersion, c.RejectVersion),
             *(c.DisableVersion, c.EnableVersion, c.CompromiseVersion, c.DestroyVersion, c.RestoreVersion),
-            *(c.DeactivateVersion, c.OpenImport, c.ImportVersion, c.AdvanceTime),
+            *(c.DeactivateVersion, c.OpenImport, c.ImportVersion, c.SettleVersion, c.AdvanceTime),
         }
     )
 
@@ -78,6 +79,10 @@ class KeysInAnyOrder(RuleBasedStateMachine):
     def key(self, key_id: str) -> Key:
         """The key in the model; changes to a missing key do not affect the model."""
         return self.keys.get(key_id) or Key()
+
+    @initialize(version=st.sampled_from((5, 6)))
+    def raise_cluster_version(self, version: int) -> None:
+        self.world.do(c.RaiseVersion(version), 0)
 
     @initialize(rotated=st.booleans(), period_ms=st.sampled_from((0, PERIOD_MS)))
     def first_key(self, rotated: bool, period_ms: int) -> None:
@@ -135,6 +140,19 @@ class KeysInAnyOrder(RuleBasedStateMachine):
     def reject(self, key_id: str, number: int) -> None:
         code = self.expect(key_id, self.key(key_id).reject(number))
         assert self.world.do(c.RejectVersion(key_id, number, "node-2", "no"), 0).code == code
+
+    @rule(key_id=names, number=numbers, members=st.sampled_from((NODES, NODES[:2], NODES[:1])))
+    def settle(self, key_id: str, number: int, members: tuple[str, ...]) -> None:
+        self.at(0)
+        state = self.world.state
+        state.members.become({n: MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in members})
+        settles = waited = (key_id, number) in state.unconfirmed
+        if waited:
+            staging = state.versions[key_id, number].staging
+            confirmed = self.keys[key_id].versions[number - 1].confirmed
+            settles = len(staging.confirmed) >= 2 and set(members) <= {*confirmed, *staging.rejected}
+        assert self.world.do(c.SettleVersion(key_id, number), 0).changed == settles
+        assert ((key_id, number) in state.unconfirmed) == (waited and not settles)
 
     @rule(key_id=names, number=numbers)
     def validate(self, key_id: str, number: int) -> None:

@@ -6,6 +6,8 @@ from ledger_world import HOUR_MS, NODES, World, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.members.cluster_version import needed
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
@@ -305,3 +307,19 @@ def test_staging_survives_a_snapshot() -> None:
     world.witness(2, "node-2")
     assert world.validate(2).changed
     assert world.state.wrappings["payments"].import_id == "i1"
+
+
+@pytest.mark.parametrize(
+    ("confirmed", "removed", "settles"), [(2, "node-3", True), (2, "node-2", False), (1, "node-3", False)]
+)
+def test_wait_ends_if_only_removed_voters_are_silent(confirmed: int, removed: str, settles: bool) -> None:
+    world = staged()
+    world.do(c.FoundMembers(tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in NODES)))
+    world.witness(2, *NODES[:confirmed])
+    command = c.SettleVersion("payments", 2)
+    assert not world.do(command).changed
+    assert world.do(c.RemoveMember(request(), removed)).changed
+    assert world.do(command).changed == settles
+    assert bool(world.state.unconfirmed) != settles
+    assert not world.do(command).changed
+    assert needed(command) == 6

@@ -47,7 +47,7 @@ def test_periodic_token_lives_while_it_is_renewed_and_schedules_nothing(issued_a
     world.do(c.RaiseVersion(6))
     for _ in range(50):
         assert world.do(c.RenewToken(request(), "t", 0), 900).changed
-    assert world.state.due == []
+    assert not world.state.due
     world.state = restore(snapshot(world.state))
     assert world.state.next_due_ms() == world.time_ms + 1_000
     world.do(c.AdvanceTime(), 1_000)
