@@ -126,7 +126,7 @@ class Guard:
         return decide(rules, Call(principal, action, key_id, grade=grade or primary_grade), now_ms).allowed
 
     def holds(self, principal: str, action: str, key_id: str, context: Collection[str]) -> bool:
-        """Whether rules, not a grant, allow the action to `principal`, so that it may lend the right."""
+        """Whether rules, not a grant, allow the action to `principal`, so that it may delegate it."""
         rules, grade, _ = self._current(principal, key_id)
         return holds(rules, Call(principal, action, key_id, frozenset(context), grade))
 

@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class PatternIndex(Generic[T]):
-    """Holds `items` by their `patterns` (`ledger.patterns`).
+    """Holds `items` by their `patterns` (`ledger.access.patterns`).
 
     Exact patterns and those that end in their only `*` are looked up; only others are tried one by one.
     """

@@ -71,7 +71,8 @@ class Rule:
 
 @dataclass(frozen=True)
 class Grant:
-    """Rights that `grantor` lends to `grantee` until `expire_ms`; actions and key_ids are exact, not patterns."""
+    """Permissions that `grantor` delegates to `grantee` until `expire_ms`; actions and key_ids are exact, not
+    patterns."""
 
     name: str
     grantor: str
@@ -175,7 +176,7 @@ def decide(rules: Rules, call: Call, now_ms: int = 0) -> Decision:
 
 
 def holds(rules: Rules, call: Call) -> bool:
-    """Whether rules alone allow the call, so that the principal may lend the right."""
+    """Whether rules alone allow the call, so that the principal may delegate it."""
     return _by_rules(rules, call).reason is Reason.ALLOWED
 
 
@@ -214,7 +215,8 @@ def rule_mismatch(rule: Rule, call: Call) -> str:
 
 
 def grant_mismatch(rules: Rules, grant: Grant, call: Call, now_ms: int) -> str:
-    """Returns why a grant does not allow a call; empty: it does. A grant never exceeds its grantor's rights."""
+    """Returns why a grant does not allow a call; empty: it does. A grant never exceeds its grantor's
+    permissions."""
     if grant.grantee != call.principal:
         return f"is for {grant.grantee}"
     if call.action not in grant.actions:

@@ -1,7 +1,7 @@
 """Audit log of calls: one record for each call to this node, durable before the call is answered.
 
 Records wait in a queue. One thread writes all waiting records and syncs the file once, so that many calls share
-one fsync; a quick disk is written at once (`_at_once`). While the file cannot be written, `failure` says
+one fsync; a fast disk is written at once (`_at_once`). While the file cannot be written, `failure` says
 why, and the thread retries every second. With `refuse`, calls are then refused with AUDIT_UNAVAILABLE. Otherwise
 they are served, their records are lost, and the next record written says how many.
 
@@ -27,7 +27,7 @@ log = structlog.get_logger(__name__)
 PROBE_S = 1.0
 MAX_WAITING = 20_000
 QUICK_S = 0.0005
-"""Up to this time for its last sync, a disk is quick; for many records, up to MAX_QUICK times as long."""
+"""Up to this time for its last sync, a disk is fast; for many records, up to MAX_QUICK times as long."""
 MAX_QUICK, RECORDS_PER_QUICK = 4, 8
 
 Record = Mapping[str, Any]
@@ -102,7 +102,7 @@ class CallLog:
         return written
 
     def _at_once(self, records: Sequence[Record]) -> bool:
-        """Writes records on the event loop if nothing else is to be written and the disk is quick.
+        """Writes records on the event loop if nothing else is to be written and the disk is fast.
 
         The other thread would contend with the loop for the GIL, which takes longer than the sync of such a disk.
         """

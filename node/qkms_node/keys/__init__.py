@@ -1,4 +1,4 @@
-"""The cryptography of the KMS: secrets, key hierarchy, sealing, root mixing. Pure.
+"""The cryptography of the KMS: secrets, key hierarchy, wrapping, root mixing. Pure.
 
 Randomness, nonces and times are arguments. The exceptions are operations whose
 randomness the libraries generate themselves: encapsulation, OAEP, signatures, and

@@ -16,7 +16,8 @@ class CommitmentMismatch(CryptoError):
 
 
 class EnvelopeRejected(CryptoError):
-    """A root envelope cannot be opened: it is for another node or epoch, was altered, or uses another QKD key."""
+    """A root envelope cannot be unwrapped: it is for another node or epoch, was altered, or uses another QKD
+    key."""
 
     code = "SHARE_REJECTED"
 
@@ -67,6 +68,6 @@ class LocalSealRejected(CryptoError):
 
 
 class LinkRecordRejected(CryptoError):
-    """A record of a node link cannot be opened; the connection must be closed."""
+    """A record of a node link cannot be decrypted; the connection must be closed."""
 
     code = "LINK_RECORD_REJECTED"

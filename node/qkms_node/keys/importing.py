@@ -1,10 +1,10 @@
-"""Seals the private key of an import for the ledger, and converts material from and to its external encoding.
+"""Wraps the private key of an import for the ledger, and converts material from and to its external encoding.
 
     k      = HKDF-Expand(KEK_e, LP(label, key, import id, method, e), 32)
-    sealed = AES-256-GCM(k, nonce 0, private key)
+    wrapped = AES-256-GCM(k, nonce 0, private key)
 
 Each import id is new, so each `k` is used once and the fixed nonce is safe. Key and
-import are bound: a sealed key that is moved to another record cannot be opened.
+import are bound: a wrapped key that is moved to another record cannot be unwrapped.
 """
 
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ _NONCE = bytes(12)
 
 @dataclass(frozen=True)
 class ImportBinding:
-    """The parameters that a sealed import key is bound to. `import_id` is a new UUID."""
+    """The parameters that a wrapped import key is bound to. `import_id` is a new UUID."""
 
     key_id: str
     import_id: str
@@ -40,7 +40,7 @@ class ImportBinding:
 
 
 def seal_import_key(kek: KeyEncryptionKey, private: WrappingPrivateKey, bound: ImportBinding) -> bytes:
-    """Seals a private key; the result is 16 bytes longer than its encoding."""
+    """Wraps a private key; the result is 16 bytes longer than its encoding."""
     return _cipher(kek, bound).encrypt(_NONCE, private.to_bytes(), None)
 
 
@@ -49,7 +49,9 @@ def open_import_key(kek: KeyEncryptionKey, sealed: bytes, bound: ImportBinding) 
     try:
         return WrappingPrivateKey.from_bytes(bound.method, _cipher(kek, bound).decrypt(_NONCE, sealed, None))
     except InvalidTag as error:
-        raise WrapRejected(f"{bound.purpose}: the key cannot be opened under root epoch {bound.epoch}") from error
+        raise WrapRejected(
+            f"{bound.purpose}: the key cannot be unwrapped under root epoch {bound.epoch}"
+        ) from error
 
 
 @holds_gil

@@ -1,4 +1,4 @@
-"""Seals the traffic between two nodes, one direction at a time, inside TLS under a key from their QKD link.
+"""Encrypts the traffic between two nodes, one direction at a time, inside TLS under a key from their QKD link.
 
     PRK    = HKDF-Extract(salt = QKD key, IKM = nonce of the sender (32) || nonce of the receiver (32))
     k      = HKDF-Expand(PRK, LP(label, cluster, sender, receiver, key_ID), 32)
@@ -7,10 +7,10 @@
                          LP(proof label, cluster, sender, receiver, key_ID), 32)
 
 Both nonces are new for each connection, so that one QKD key can serve several connections without repeating a
-(k, nonce) pair. The record number is not sent, so records must be opened in the order in which they were sealed; a
-repeated or reordered record, or one after a lost record, is rejected. The proof shows the receiver that both nodes
-hold the same key before anything is sealed under it. Otherwise a KME that delivers a different key would cut the
-nodes off from each other. There is no forward secrecy within the lifetime of a QKD key. See
+(k, nonce) pair. The record number is not sent, so records must be decrypted in the order in which they were
+encrypted; a repeated or reordered record, or one after a lost record, is rejected. The proof shows the receiver
+that both nodes hold the same key before anything is encrypted under it. Otherwise a KME that delivers a different
+key would cut the nodes off from each other. There is no forward secrecy within the lifetime of a QKD key. See
 `consensus.net.sealed_frames` for the framing of records.
 """
 
@@ -42,7 +42,7 @@ def key_proof(
 
 
 class LinkCipher:
-    """Seals or opens the records of one direction of a connection."""
+    """Encrypts or decrypts the records of one direction of a connection."""
 
     def __init__(
         self,
@@ -64,18 +64,18 @@ class LinkCipher:
         self._number = 0
 
     def seal(self, plain: bytes) -> bytes:
-        """Seals the next record, 16 bytes longer than `plain`. Raises InvalidInput after 2^32 records."""
+        """Encrypts the next record, 16 bytes longer than `plain`. Raises InvalidInput after 2^32 records."""
         return self._cipher.encrypt(self._next(), plain, _AAD)
 
     def open(self, record: bytes) -> bytes:
-        """The inverse of `seal`, in the same order. After LinkRecordRejected, no further record can be opened."""
+        """The inverse of `seal`, in the same order. After LinkRecordRejected, every further record fails."""
         try:
             return self._cipher.decrypt(self._next(), record, _AAD)
         except InvalidTag as error:
             self._number = MAX_RECORDS
             raise LinkRecordRejected(
-                "a record sealed under the QKD key cannot be opened: it was altered or repeated, an earlier one "
-                "was lost, or the peer uses another key"
+                "a record encrypted under the QKD key cannot be decrypted: it was altered or repeated, an earlier "
+                "one was lost, or the peer uses another key"
             ) from error
 
     def _next(self) -> bytes:

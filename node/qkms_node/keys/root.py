@@ -62,7 +62,7 @@ def commitment(root: RootSecret, cluster_id: str, epoch: int) -> bytes:
 def check_commitment(root: RootSecret, cluster_id: str, epoch: int, expected: bytes) -> None:
     """Raises CommitmentMismatch unless `root` matches the commitment `expected`. Constant time."""
     if not hmac.compare_digest(commitment(root, cluster_id, epoch), expected):
-        raise CommitmentMismatch(f"the root opened for epoch {epoch} does not match its commitment")
+        raise CommitmentMismatch(f"the root unwrapped for epoch {epoch} does not match its commitment")
 
 
 def derive_kek(root: RootSecret, epoch: int) -> KeyEncryptionKey:

@@ -1,9 +1,9 @@
-"""Root envelopes: the root of an epoch sealed for one node under QKD, ML-KEM-768 and X25519.
+"""Root envelopes: the root of an epoch wrapped for one node under QKD, ML-KEM-768 and X25519.
 
     PRK = HKDF-Extract(salt = psk or 32 zero bytes, IKM = ss_MLKEM768 || ss_X25519)
     k   = HKDF-Expand(PRK, LP(label, cluster, epoch, leader, node, key_ID,
                               SHA-256(LP(both public keys, both ciphertexts))), 32)
-    sealed = AES-256-GCM(k, nonce 0, root)
+    wrapped = AES-256-GCM(k, nonce 0, root)
 
 Each `k` is used once, so the fixed nonce is safe. The root stays secret as long as
 the QKD key, ML-KEM-768 or X25519 is unbroken. The envelope does not authenticate its
@@ -42,7 +42,7 @@ class Binding:
 
 @dataclass(frozen=True)
 class RootEnvelope:
-    """The ciphertexts of both key agreements and the sealed root (48 bytes: root and GCM tag). Public."""
+    """The ciphertexts of both key agreements and the wrapped root (48 bytes: root and GCM tag). Public."""
 
     ciphertext: HybridCiphertext
     sealed: bytes
@@ -51,7 +51,7 @@ class RootEnvelope:
 def seal_envelope(
     root: RootSecret, bound: Binding, public: HybridPublicKey, psk: QkdSecret | None
 ) -> RootEnvelope:
-    """Seals `root` to the holder of `public`; `psk` is the QKD key between leader and node.
+    """Wraps `root` to the holder of `public`; `psk` is the QKD key between leader and node.
 
     Generates randomness (`qkms.crypto.kem.encapsulate`). Raises KemRejected for an invalid public key,
     and InvalidInput unless `psk` is given exactly when `bound` names a QKD key.
@@ -65,7 +65,7 @@ def seal_envelope(
 def open_envelope(
     envelope: RootEnvelope, bound: Binding, private: HybridPrivateKey, psk: QkdSecret | None
 ) -> RootSecret:
-    """Opens `envelope` and returns the root. Raises EnvelopeRejected, and InvalidInput like `seal_envelope`.
+    """Unwraps `envelope` and returns the root. Raises EnvelopeRejected, and InvalidInput like `seal_envelope`.
 
     The key_ID of the QKD key is bound, so removing it (a downgrade to PQC) makes the envelope
     unreadable.
@@ -77,14 +77,14 @@ def open_envelope(
         return RootSecret.filled(lambda buffer: cipher.decrypt_into(_NONCE, envelope.sealed, None, buffer))
     except (InvalidTag, KemRejected, ValueError) as error:
         raise EnvelopeRejected(
-            f"the root envelope of epoch {bound.epoch} for node {bound.node_id} cannot be opened: "
+            f"the root envelope of epoch {bound.epoch} for node {bound.node_id} cannot be unwrapped: "
             "leader and node hold different keys, or it was altered"
         ) from error
 
 
 def _check_pair(bound: Binding, psk: QkdSecret | None) -> None:
     if (psk is None) != (bound.qkd_key_id == ""):
-        raise InvalidInput("a root envelope must name a QKD key exactly when it is sealed under one")
+        raise InvalidInput("a root envelope must name a QKD key exactly when it is wrapped under one")
 
 
 def _envelope_key(

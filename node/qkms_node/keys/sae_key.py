@@ -1,10 +1,11 @@
-"""Seals SAE keys under the root of an epoch, for the ledger.
+"""Wraps SAE keys under the root of an epoch, for the ledger.
 
     k      = HKDF-Expand(KEK_e, LP(label, key_ID, master, LP(slave, ...), e), 32)
-    sealed = AES-256-GCM(k, nonce 0, key)
+    wrapped = AES-256-GCM(k, nonce 0, key)
 
-The key is random and not derived, so erasing its sealed form destroys it. Each key_ID is new, so each `k` is used
-once and the fixed nonce is safe. The parties are bound: a key moved to a record of other parties cannot be opened.
+The key is random and not derived, so erasing its wrapped form destroys it. Each key_ID is new, so each `k` is used
+once and the fixed nonce is safe. The parties are bound: a key moved to a record of other parties cannot be
+unwrapped.
 """
 
 from dataclasses import dataclass
@@ -19,12 +20,12 @@ from qkms_node.keys.secret import KeyEncryptionKey
 
 _NONCE = bytes(12)
 OVERHEAD = 16
-"""The number of bytes that sealing adds to the key."""
+"""The number of bytes that wrapping adds to the key."""
 
 
 @dataclass(frozen=True)
 class SaeKeyBinding:
-    """The parameters that a sealed SAE key is bound to. `key_id` is a new UUID; the parties are SAE ids."""
+    """The parameters that a wrapped SAE key is bound to. `key_id` is a new UUID; the parties are SAE ids."""
 
     key_id: str
     master: str
@@ -33,7 +34,7 @@ class SaeKeyBinding:
 
 
 def seal_sae_key(kek: KeyEncryptionKey, key: bytes, bound: SaeKeyBinding) -> bytes:
-    """Seals a key; the result is 16 bytes longer."""
+    """Wraps a key; the result is 16 bytes longer."""
     return _cipher(kek, bound).encrypt(_NONCE, key, None)
 
 
@@ -42,7 +43,7 @@ def open_sae_key(kek: KeyEncryptionKey, sealed: bytes, bound: SaeKeyBinding) -> 
     try:
         return _cipher(kek, bound).decrypt(_NONCE, sealed, None)
     except InvalidTag as error:
-        raise WrapRejected(f"saeKeys/{bound.key_id} cannot be opened under root epoch {bound.epoch}") from error
+        raise WrapRejected(f"saeKeys/{bound.key_id} cannot be unwrapped under root epoch {bound.epoch}") from error
 
 
 def _cipher(kek: KeyEncryptionKey, bound: SaeKeyBinding) -> AESGCM:

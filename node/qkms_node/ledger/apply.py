@@ -1,7 +1,7 @@
 """Applies one command: time, deduplication, dispatch.
 
 The order is guaranteed: (1) the ledger's time advances, and a bounded number of
-the actions that are due happen; (2) a repeated request is answered from memory
+the actions that are due happen; (2) a retried request is answered from memory
 before any precondition is checked; (3) the rule runs; (4) its outcome is
 remembered in the same log entry as its effect, so that no crash can separate the
 two. Refusals are not remembered: they changed nothing, and the same request may
@@ -131,5 +131,5 @@ def _replay(state: State, request: c.Request) -> c.Outcome | None:
         raise Refusal(
             "OUTCOME_UNKNOWN",
             f"request_id {request.request_id} was answered before, and the answer that was kept cannot be read; "
-            "look at what the request was about",
+            "check the resource that the request names",
         ) from None

@@ -1,8 +1,8 @@
 """Base types of all commands: the request a command answers, and the encoding.
 
 Commands are msgpack-encoded tagged structs: a command is a map with its tag
-under `t`. The commands themselves are in `key_commands`, `root_commands` and
-`session_commands`; `commands` gathers them.
+under `t`. The commands themselves are in the folders of their subjects;
+`commands` gathers them.
 """
 
 import msgspec
@@ -34,4 +34,4 @@ class Asked(Command, frozen=True):
 
 
 class Mutation(Asked, frozen=True):
-    """A command whose outcome is remembered, so that a repeated request is answered from memory."""
+    """A command whose outcome is remembered, so that a retried request is answered from memory."""

@@ -45,7 +45,7 @@ class EventRecord(Record, frozen=True):
 
 
 class RequestRecord(Record, frozen=True):
-    """An applied mutation, remembered to answer repetitions of the same request."""
+    """An applied mutation, remembered to answer retries of the same request."""
 
     time_ms: int
     fingerprint: bytes

@@ -2,7 +2,7 @@
 
 Each record is written in the same log entry as its effect, so that no crash can
 separate the two. The head of the chain is kept forever; records are on every
-node's disk (access.spool) before they leave the window. `qkms.audit` defines
+node's disk (`audit.spool`) before they leave the window. `qkms.audit` defines
 the format.
 """
 
@@ -147,7 +147,7 @@ def anchor_audit(state: State, command: AnchorAudit) -> Outcome:
     anchor = command.anchor
     key = state.audit_keys.get(anchor.key_id)
     if key is None or key.node_id != anchor.node_id:
-        raise Refusal("AUDIT_KEY_UNKNOWN", f"{anchor.key_id} is no audit key of {anchor.node_id}")
+        raise Refusal("AUDIT_KEY_UNKNOWN", f"{anchor.key_id} is not an audit key of {anchor.node_id}")
     lengths = [length for key_id, length in state.anchors if key_id == anchor.key_id]
     last = max(lengths, default=0)
     known = state.anchors.get((anchor.key_id, anchor.length))

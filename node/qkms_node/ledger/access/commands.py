@@ -87,7 +87,7 @@ class DeleteTenant(Mutation, frozen=True, tag="delete_tenant"):
 
 
 class CreateGrant(Mutation, frozen=True, tag="create_grant"):
-    """Delegates some of the caller's rights to `grantee` for `ttl_ms`."""
+    """Delegates some of the caller's permissions to `grantee` for `ttl_ms`."""
 
     grant_id: str
     grantee: str

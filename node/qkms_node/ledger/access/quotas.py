@@ -3,7 +3,7 @@
 They are exact, because every addition passes here. A key belongs to the tenant
 whose id precedes the first dot of its key_id, a session to every tenant whose
 patterns match its initiator. A repeated command that adds nothing passes; its
-own rule reports the repetition.
+own rule reports the retry.
 """
 
 from qkms_node.ledger.access.patterns import any_matches

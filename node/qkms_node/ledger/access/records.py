@@ -61,7 +61,7 @@ class TenantRecord(Record, frozen=True):
 
 
 class GrantRecord(Record, frozen=True):
-    """Rights that `grantor` delegates to `grantee` until `expire_ms`; no wildcards."""
+    """Permissions that `grantor` delegates to `grantee` until `expire_ms`; no wildcards."""
 
     grant_id: str
     grantor: str

@@ -179,14 +179,15 @@ def delete_tenant(state: State, command: DeleteTenant) -> Outcome:
 
 @applies(CreateGrant)
 def create_grant(state: State, command: CreateGrant) -> Outcome:
-    """Delegates the caller's rights for `ttl_ms` from now, by the ledger's time."""
+    """Delegates the caller's permissions for `ttl_ms` from now, by the ledger's time."""
     name, grantor = f"grants/{command.grant_id}", command.request.principal
     if command.grant_id in state.grants:
         raise Refusal("GRANT_EXISTS", f"{name} exists already; choose another grant_id", name=name)
     own = state.grants.counts["grantor"][grantor]
     if own >= MAX_GRANTS_OF_ONE or len(state.grants) >= MAX_GRANTS:
+        holder, limit = (grantor, MAX_GRANTS_OF_ONE) if own >= MAX_GRANTS_OF_ONE else ("the cluster", MAX_GRANTS)
         raise Refusal(
-            "QUOTA_EXCEEDED", f"there are {own} grants of {grantor}; revoke some, or give a role instead"
+            "QUOTA_EXCEEDED", f"{holder} has reached its limit of {limit} grants; revoke some, or use a role"
         )
     record = GrantRecord(
         command.grant_id,

@@ -195,7 +195,7 @@ class AbortVersion(Mutation, frozen=True, tag="abort_version"):
 
 
 class ConfirmVersion(Command, frozen=True, tag="confirm_version"):
-    """Reports that a voter, having applied `revision`, opened a staged version and computed `check_value`."""
+    """Reports that a voter, having applied `revision`, unwrapped a staged version and computed `check_value`."""
 
     key_id: str
     version: int
@@ -212,7 +212,7 @@ class SettleVersion(Command, frozen=True, tag="settle_version"):
 
 
 class RejectVersion(Command, frozen=True, tag="reject_version"):
-    """Reports that a voter has the root of a staged version but cannot open it, or its check value differs."""
+    """Reports that a voter has the root of a staged version but cannot unwrap it, or its check value differs."""
 
     key_id: str
     version: int

@@ -1,6 +1,6 @@
 """Rules for staged versions: stage or import, confirm by the voters, validate, activate, abort.
 
-    stage ----> every voter opens it: ConfirmVersion  --quorum, validate--> activate: primary
+    stage ----> every voter unwraps it: ConfirmVersion  --quorum, validate--> activate: primary
         \\                        \\--- RejectVersion: erased
          \\--- abort: erased
 
@@ -131,9 +131,9 @@ def confirm_version(state: State, command: ConfirmVersion) -> Outcome:
 
 @applies(RejectVersion)
 def reject_version(state: State, command: RejectVersion) -> Outcome:
-    """Erases a staged version that a voter cannot open, and records the reason.
+    """Erases a staged version that a voter cannot unwrap, and records the reason.
 
-    A version that is already active stays, since a quorum can open it; the rejection is recorded.
+    A version that is already active stays, since a quorum can unwrap it; the rejection is recorded.
     """
     key, version, staging = _witnessed(state, command)
     if version.state is VersionState.PRE_ACTIVATION:
@@ -169,7 +169,8 @@ def awaits_only_removed_voters(state: State, key_id: str, number: int) -> bool:
 
 @applies(ValidateVersion)
 def validate_version(state: State, command: ValidateVersion) -> Outcome:
-    """Marks a staged version as valid if a quorum of its voters opened it and it meets the key's requirements."""
+    """Marks a staged version as valid if a quorum of its voters unwrapped it and it meets the key's
+    requirements."""
     key = state.key(command.key_id)
     version = state.version(key.key_id, command.version)
     allowed(key, version, Step.ACTIVATE)
@@ -184,7 +185,7 @@ def validate_version(state: State, command: ValidateVersion) -> Outcome:
         missing = sorted(set(staging.voters) - set(staging.confirmed))
         raise Refusal(
             "VERSION_NOT_VALIDATED",
-            f"version {version.version} of keys/{key.key_id} was opened by {len(staging.confirmed)} of the "
+            f"version {version.version} of keys/{key.key_id} was confirmed by {len(staging.confirmed)} of the "
             f"{needed} nodes that are needed; missing {', '.join(missing)}; retry when they have caught up",
             confirmed=",".join(staging.confirmed),
             missing=",".join(missing),
@@ -231,7 +232,7 @@ def abort_version(state: State, command: AbortVersion) -> Outcome:
 
 
 def quorum(staging: StagingRecord) -> int:
-    """The number of voters that must have opened a version before it is valid."""
+    """The number of voters that must have unwrapped a version before it is valid."""
     return len(staging.voters) // 2 + 1
 
 
@@ -280,5 +281,5 @@ def _witnessed(
     key = state.key(command.key_id)
     version = state.version(key.key_id, command.version)
     if version.staging is None or command.node_id not in version.staging.voters:
-        raise Refusal("NOT_A_VOTER", f"node {command.node_id} is no voter of version {version.version}")
+        raise Refusal("NOT_A_VOTER", f"node {command.node_id} is not a voter of version {version.version}")
     return key, version, version.staging

@@ -1,7 +1,7 @@
 """The life cycle of a key version as a table; a missing pair is an illegal transition.
 
 The states follow NIST SP 800-57 Part 1 Rev. 5, section 7.3. A pair that leads to
-the same state is a repetition: it is allowed and changes nothing.
+the same state is a retry: it is allowed and changes nothing.
 """
 
 from enum import Enum

@@ -1,7 +1,7 @@
 """Rules for commands on single versions: deactivate, disable, mark as compromised, destroy, restore.
 
 `transitions` defines which steps a state allows. A step that leads to the version's
-current state is a repetition: it changes nothing, and the outcome notes that.
+current state is a retry: it changes nothing, and the outcome notes that.
 """
 
 from msgspec.structs import replace

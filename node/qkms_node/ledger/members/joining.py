@@ -43,7 +43,7 @@ def check_token(state: State, node_id: str, token_hash: bytes, csr_hash: bytes, 
     if token is None or not hmac.compare_digest(token.token_hash, token_hash):
         raise Refusal(
             "JOIN_TOKEN_INVALID",
-            f"this is no token for {node_id}: it was given for another node, or replaced by a newer one; "
+            f"this token is not valid for {node_id}: it was given for another node, or replaced by a newer one; "
             "ask the operator for one (qkms cluster add)",
             node_id=node_id,
         )

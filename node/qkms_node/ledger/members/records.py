@@ -16,7 +16,7 @@ class MemberRecord(Record, frozen=True):
     """The operator's intent: this node is a member, in this role.
 
     Addresses are host:port; `sae_id` identifies the node to its KMEs. `added_by` is the principal that
-    added it, empty for a founding member.
+    added it, empty for a initial member.
     """
 
     node_id: str

@@ -1,7 +1,7 @@
 """Rules for commands on members: they record the operator's intent, which the leader carries out.
 
 The leader changes the Raft configuration to match these records, one change at a
-time (service.cluster.reconciler). So a repeated request changes nothing, and a new
+time (service.cluster.reconciler). So a retried request changes nothing, and a new
 leader continues where the old one stopped. These rules do not check what only the
 Raft engine knows: which nodes are connected or have caught up.
 """
@@ -34,7 +34,7 @@ HANDOVER_MS = 30_000
 
 @applies(FoundMembers)
 def found_members(state: State, command: FoundMembers) -> Outcome:
-    """Records the founding members of the cluster; changes nothing if members are recorded already."""
+    """Records the initial members of the cluster; changes nothing if members are recorded already."""
     if state.members:
         return Outcome(state.revision, note="already recorded")
     state.members.become({m.node_id: m for m in command.members})
@@ -90,7 +90,7 @@ def promote_member(state: State, command: PromoteMember) -> Outcome:
             node_id=member.node_id,
         )
     if len(voters(state)) >= MAX_VOTERS:
-        raise Refusal("MEMBER_LIMIT", f"the cluster has {MAX_VOTERS} voters, that are the most")
+        raise Refusal("MEMBER_LIMIT", f"the cluster has reached its limit of {MAX_VOTERS} voters")
     member = replace(member, role=MemberRole.VOTER)
     state.members[member.node_id] = member
     _emit(state, member)
@@ -124,7 +124,7 @@ def transfer_leadership(state: State, command: TransferLeadership) -> Outcome:
     """Records a leadership transfer; the leader hands over when it can, or gives up after HANDOVER_MS."""
     if command.target and command.target not in voters(state):
         _member(state, command.target)
-        raise Refusal("MEMBER_NOT_READY", f"{command.target} is no voter; promote it first")
+        raise Refusal("MEMBER_NOT_READY", f"{command.target} is not a voter; promote it first")
     if command.target and command.target == command.source:
         return Outcome(state.revision, note=f"{command.target} leads already")
     if voters(state) <= {command.source}:
@@ -147,7 +147,7 @@ def settle_handover(state: State, command: SettleHandover) -> Outcome:
 
 def _check_free(state: State, command: AddMember) -> None:
     if len(state.members) >= MAX_MEMBERS:
-        raise Refusal("MEMBER_LIMIT", f"the cluster has {MAX_MEMBERS} members, that are the most")
+        raise Refusal("MEMBER_LIMIT", f"the cluster has reached its limit of {MAX_MEMBERS} members")
     for other in state.members.values():
         for field in ("raft_address", "rpc_address", "sae_id"):
             if getattr(command, field) == getattr(other, field):
@@ -162,7 +162,7 @@ def _member(state: State, node_id: str) -> MemberRecord:
     _require_founded(state)
     member = state.members.get(node_id)
     if member is None:
-        raise Refusal("MEMBER_NOT_FOUND", f"{node_id} is no member of this cluster", node_id=node_id)
+        raise Refusal("MEMBER_NOT_FOUND", f"{node_id} is not a member of this cluster", node_id=node_id)
     return member
 
 

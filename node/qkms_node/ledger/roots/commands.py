@@ -14,7 +14,7 @@ class RequestRoot(Mutation, frozen=True, tag="request_root"):
 
 
 class RegisterNode(Command, frozen=True, tag="register_node"):
-    """Registers a node's current public keys, to which root envelopes are sealed."""
+    """Registers a node's current public keys, to which root envelopes are wrapped."""
 
     node_id: str
     mlkem_public: bytes
@@ -39,7 +39,7 @@ class StageRoot(Command, frozen=True, tag="stage_root"):
 
 
 class ConfirmRoot(Command, frozen=True, tag="confirm_root"):
-    """Reports that a node opened its envelope, checked the commitment and stored the root durably."""
+    """Reports that a node unwrapped its envelope, checked the commitment and stored the root durably."""
 
     epoch: int
     node_id: str
@@ -47,7 +47,8 @@ class ConfirmRoot(Command, frozen=True, tag="confirm_root"):
 
 
 class RejectEnvelope(Command, frozen=True, tag="reject_share"):
-    """Reports that a node could not open its envelope; `reason` says why, and names the KME if it is at fault."""
+    """Reports that a node could not unwrap its envelope; `reason` says why, and names the KME if it is at
+    fault."""
 
     epoch: int
     node_id: str
@@ -56,7 +57,7 @@ class RejectEnvelope(Command, frozen=True, tag="reject_share"):
 
 
 class ReplaceEnvelope(Command, frozen=True, tag="replace_share"):
-    """Replaces the envelope of an epoch in use, for a node that has none or cannot open it."""
+    """Replaces the envelope of an epoch in use, for a node that has none or cannot unwrap it."""
 
     epoch: int
     share: EnvelopeRecord
@@ -122,7 +123,7 @@ class SetRecovery(Mutation, frozen=True, tag="set_recovery"):
 
 
 class SealToRecovery(Command, frozen=True, tag="seal_to_recovery"):
-    """Stores the root of an epoch, sealed to the recovery key of `set_id`."""
+    """Stores the root of an epoch, wrapped to the recovery key of `set_id`."""
 
     epoch: int
     set_id: str

@@ -155,7 +155,7 @@ def _qber_too_high(name: str, demands: Demands, what: str, qber: float, **of: in
 
 
 def _said(qber: float) -> str:
-    return "was not told by a KME" if qber == QBER_UNTOLD else f"was {qber:.2%}"
+    return "was not reported by a KME" if qber == QBER_UNTOLD else f"was {qber:.2%}"
 
 
 def would_worsen(

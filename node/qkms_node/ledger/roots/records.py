@@ -20,7 +20,7 @@ class EpochState(IntEnum):
 
 
 class EnvelopeRecord(Record, frozen=True):
-    """A root envelope: the root of an epoch, sealed by `leader_id` for one node (see keys.root_envelope).
+    """A root envelope: the root of an epoch, wrapped by `leader_id` for one node (see keys.root_envelope).
 
     `relays`: the KMEs that relayed its QKD key and saw it in clear, sorted. `qber`: of the link that delivered its
     QKD key, as a fraction; QBER_UNTOLD if the KME does not report it, 0 without a QKD key.
@@ -40,9 +40,9 @@ class RootRecord(Record, frozen=True):
     """One root epoch: ids, ciphertext and commitment, never the root itself.
 
     `shares`: the root envelopes, by node.
-    `recovery_sealed`: the root sealed to the recovery key of set `recovery_set`; both are empty without one.
+    `recovery_sealed`: the root wrapped to the recovery key of set `recovery_set`; both are empty without one.
     `fallback`: why the epoch has no QKD although it is preferred; empty if it did not fall back.
-    `relays`: every KME that has seen in clear a QKD key that sealed one of its envelopes; sorted.
+    `relays`: every KME that has seen in clear a QKD key that wrapped one of its envelopes; sorted.
     `qber`: the highest QBER of the links that delivered those QKD keys, as in EnvelopeRecord.
     """
 
@@ -96,7 +96,7 @@ class RestoreRecord(Record, frozen=True):
 
 
 class NodeRecord(Record, frozen=True):
-    """A node's public keys, to which root envelopes are sealed."""
+    """A node's public keys, to which root envelopes are wrapped."""
 
     node_id: str
     mlkem_public: bytes

@@ -1,6 +1,6 @@
-"""Rules for commands on the recovery key and the roots sealed to it.
+"""Rules for commands on the recovery key and the roots wrapped to it.
 
-There is one recovery key at a time. Setting a new one deletes the roots sealed to
+There is one recovery key at a time. Setting a new one deletes the roots wrapped to
 the old one in the same log entry, so shares of a replaced set open nothing in the
 current ledger. They still open backups and old copies of the journal.
 """
@@ -23,7 +23,7 @@ def present_set(state: State) -> str:
 
 @applies(SetRecovery)
 def set_recovery(state: State, command: SetRecovery) -> Outcome:
-    """Sets the recovery key; the leader then seals the root of every epoch to it."""
+    """Sets the recovery key; the leader then wraps the root of every epoch to it."""
     present = present_set(state)
     if present == command.set_id:
         return Outcome(state.revision, note="already set")
@@ -31,7 +31,7 @@ def set_recovery(state: State, command: SetRecovery) -> Outcome:
         raise Refusal(
             "RECOVERY_CONFLICT",
             f"the present recovery set is {present or 'none'}, not {command.expected_set or 'none'}; "
-            "look at it and decide again",
+            "check it and decide again",
             expected=command.expected_set,
             actual=present,
         )
@@ -51,7 +51,7 @@ def set_recovery(state: State, command: SetRecovery) -> Outcome:
 
 @applies(SealToRecovery)
 def seal_to_recovery(state: State, command: SealToRecovery) -> Outcome:
-    """Stores a root sealed to the current recovery key, unless there is one already."""
+    """Stores a root wrapped to the current recovery key, unless there is one already."""
     root = state.roots.get(command.epoch)
     if root is None or root.state not in NEEDED or command.set_id != present_set(state):
         return Outcome(state.revision, note="not wanted any more", root=root)

@@ -141,7 +141,7 @@ def _own_roots(state: State, command: FinishRestore, record: RestoreRecord) -> N
                 root, state=EpochState.ABORTED, reason="staged when the backup was made", shares={}
             )
         elif root.state in _IN_USE:
-            # A root sealed to the recovery key is bound to the id of the cluster that sealed it.
+            # A root wrapped to the recovery key is bound to the id of the cluster that wrapped it.
             kept = command.same_cluster
             state.roots[epoch] = replace(
                 root,

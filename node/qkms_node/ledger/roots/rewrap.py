@@ -35,9 +35,9 @@ def uses(state: State, epoch: int) -> str:
     if number := state.sessions.counts["epoch"][epoch]:
         found.append(f"{number} open sessions are bound to it")
     if number := state.sae_keys.counts["epoch"][epoch]:
-        found.append(f"{number} SAE keys are sealed under it")
+        found.append(f"{number} SAE keys are wrapped under it")
     if number := sum(wrapping.epoch == epoch for wrapping in state.wrappings.values()):
-        found.append(f"{number} import keys are sealed under it")
+        found.append(f"{number} import keys are wrapped under it")
     if any(r.base_epoch == epoch and r.state is EpochState.STAGED for r in state.roots.values()):
         found.append("the staged epoch is based on it")
     return ", ".join(found)

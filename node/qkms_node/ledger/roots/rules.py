@@ -3,7 +3,7 @@
 Epoch numbers are never reused: an aborted epoch leaves a gap. At most one epoch
 is staged at a time. A QKD key id is used only once in the whole cluster, so a KME
 that delivers a key again cannot seed a second epoch with it. The epoch records the
-relays that its QKD keys passed and the QBER of their links (`provenance_rules`).
+relays that its QKD keys passed and the QBER of their links (`provenance`).
 """
 
 from msgspec.structs import replace
@@ -111,7 +111,7 @@ def stage_root(state: State, command: StageRoot) -> Outcome:
     for share in command.shares.values():
         _check_envelope(command.grade, share)
         if share.qkd_key_id and share.qkd_key_id not in command.qkd_key_ids:
-            raise Refusal("SHARE_BELOW_GRADE", f"QKD key {share.qkd_key_id} seals a share and is no seed")
+            raise Refusal("SHARE_BELOW_GRADE", f"QKD key {share.qkd_key_id} wraps an envelope but is not a seed")
     root = RootRecord(
         epoch=command.epoch,
         base_epoch=command.base_epoch,
@@ -156,7 +156,7 @@ def confirm_root(state: State, command: ConfirmRoot) -> Outcome:
 
 @applies(RejectEnvelope)
 def reject_envelope(state: State, command: RejectEnvelope) -> Outcome:
-    """Records that a node cannot open its envelope or has lost the root. In the latter case `sealed` is that of
+    """Records that a node cannot unwrap its envelope or has lost the root. In the latter case `sealed` is that of
     the envelope it once had, or empty. If the envelope has been replaced since, nothing changes."""
     root = _root(state, command.epoch)
     share = root.shares.get(command.node_id)
@@ -171,7 +171,7 @@ def reject_envelope(state: State, command: RejectEnvelope) -> Outcome:
 
 @applies(ReplaceEnvelope)
 def replace_envelope(state: State, command: ReplaceEnvelope) -> Outcome:
-    """Gives a node a new envelope for an epoch in use, if it has none or could not open it."""
+    """Gives a node a new envelope for an epoch in use, if it has none or could not unwrap it."""
     root = _root(state, command.epoch)
     node_id = command.share.node_id
     wanted = node_id in root.rejected or (node_id not in root.shares and node_id not in root.confirmed)
@@ -212,7 +212,7 @@ def activate_root(state: State, command: ActivateRoot) -> Outcome:
         raise Refusal("NOT_CONFIRMED", f"root epoch {root.epoch} was rejected by {sorted(root.rejected)}")
     recovery = present_set(state)
     if recovery and root.recovery_set != recovery:
-        raise Refusal("NOT_RECOVERABLE", f"root epoch {root.epoch} is not sealed to recovery key {recovery} yet")
+        raise Refusal("NOT_RECOVERABLE", f"root epoch {root.epoch} is not wrapped to recovery key {recovery} yet")
     previous = state.roots.get(state.active_epoch)
     if previous is not None:
         state.roots[previous.epoch] = replace(previous, state=EpochState.RETIRED)
@@ -260,7 +260,7 @@ def _check_envelope(grade: Grade, share: EnvelopeRecord) -> None:
     if grade is not Grade.PQC and not share.qkd_key_id:
         raise Refusal(
             "SHARE_BELOW_GRADE",
-            f"the share for node {share.node_id} is sealed without a QKD key in an epoch of grade {grade.name}",
+            f"the envelope for node {share.node_id} has no QKD key, in an epoch of grade {grade.name}",
         )
 
 

@@ -43,14 +43,14 @@ class CloseSession(Mutation, frozen=True, tag="close_session"):
 
 
 class NewSaeKey(msgspec.Struct, frozen=True):
-    """A new key_ID (UUID) and its sealed key."""
+    """A new key_ID (UUID) and its wrapped key."""
 
     key_id: str
     sealed: bytes
 
 
 class DrawSaeKeys(Asked, frozen=True, tag="draw_sae_keys"):
-    """Stores new keys for `slaves`; the first is the one named in the URL path. `epoch`: seals the keys.
+    """Stores new keys for `slaves`; the first is the one named in the URL path. `epoch`: wraps the keys.
 
     `max_waiting`: the limit of uncollected keys for the pair of master and first slave, including these.
     `ttl_ms`: how long the keys can be collected.

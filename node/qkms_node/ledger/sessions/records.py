@@ -54,9 +54,9 @@ class SessionRecord(Record, frozen=True):
 class SaeKeyRecord(Record, frozen=True):
     """A key that `master` drew for `slaves`; ids are SAE ids, `key_id` is a UUID.
 
-    `collected`: the slaves that have collected it, each with the id of the request. `sealed`: the key sealed under
-    the root of `epoch` (keys.sae_key). Once every slave has collected the key or it has expired, `sealed` is empty
-    and the record is a tombstone.
+    `collected`: the slaves that have collected it, each with the id of the request. `sealed`: the key wrapped
+    under the root of `epoch` (keys.sae_key). Once every slave has collected the key or it has expired, `sealed` is
+    empty and the record is a tombstone.
     """
 
     key_id: str

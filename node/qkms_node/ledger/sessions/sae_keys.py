@@ -2,7 +2,7 @@
 
 The master receives a key in the response to its draw, each slave when its
 collection is committed. The log entry of the last collection also erases the
-sealed key, so that no node can deliver it again. The record without its key stays
+wrapped key, so that no node can deliver it again. The record without its key stays
 for a while as a tombstone, so that a proposal repeated because its outcome was
 unknown is recognised.
 """
@@ -33,7 +33,7 @@ def draw_sae_keys(state: State, command: DrawSaeKeys) -> Outcome:
     if command.epoch != root.epoch:
         raise Refusal(
             "EPOCH_CONFLICT",
-            f"root epoch {root.epoch} is active, not {command.epoch}; seal the keys under that one",
+            f"root epoch {root.epoch} is active, not {command.epoch}; wrap the keys under that one",
             expected=command.epoch,
             actual=root.epoch,
         )

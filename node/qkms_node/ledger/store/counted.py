@@ -202,7 +202,7 @@ def grant_tally() -> Tally[str, GrantRecord]:
 
 
 def sae_key_tally() -> Tally[str, SaeKeyRecord]:
-    """Counts SAE keys that are held, by master and first slave, and by the epoch that they are sealed under."""
+    """Counts SAE keys that are held, by master and first slave, and by the epoch that they are wrapped under."""
     return Tally(
         pair=lambda _, key: (key.master, key.slaves[0]) if key.sealed else None,
         epoch=lambda _, key: key.epoch if key.sealed else None,

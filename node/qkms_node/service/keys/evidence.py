@@ -1,9 +1,9 @@
 """Validates staged key versions as a voter and reports the result.
 
-For each staged version that awaits this node's evidence: opens it under the root that this node holds, compares
+For each staged version that awaits this node's evidence: unwraps it under the root that this node holds, compares
 the check value, and proposes a confirmation or a rejection. Repeating a step after a crash changes nothing. If the
-root is not held yet, the node waits. Material that cannot be opened under the right root is rejected, which aborts
-the version. Once a voter has left the cluster, the others stop the wait for its evidence.
+root is not held yet, the node waits. Material that cannot be unwrapped under the right root is rejected, which
+aborts the version. Once a voter has left the cluster, the others stop the wait for its evidence.
 """
 
 import time
@@ -61,7 +61,7 @@ class Witness:
     def _owed(
         self, state: State, staged: Iterable[tuple[str, int]]
     ) -> Iterator[tuple[KeyRecord, VersionRecord, RootRecord, int]]:
-        """The staged versions that this node can open, with their revision of the ledger."""
+        """The staged versions that this node can unwrap, with their revision of the ledger."""
         for key_id, number in staged:
             version = state.versions[key_id, number]
             root = state.roots[version.epoch]

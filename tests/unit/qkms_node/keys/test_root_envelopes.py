@@ -36,7 +36,7 @@ def test_envelope_round_trip(psk: QkdSecret | None, key_id: str) -> None:
     ids=str,
 )
 def test_an_envelope_opens_only_with_its_binding(change: dict[str, Any]) -> None:
-    with pytest.raises(EnvelopeRejected, match="cannot be opened"):
+    with pytest.raises(EnvelopeRejected, match="cannot be unwrapped"):
         open_envelope(SHARE, replace(SHARE_BOUND, **change), PRIVATE, PSK)
 
 

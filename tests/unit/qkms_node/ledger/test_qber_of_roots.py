@@ -78,7 +78,7 @@ def test_a_qber_requires_a_qkd_key() -> None:
     assert world.do(c.StageRoot(2, 1, Grade.PQC, "node-1", b"c", (), NODES, shares)).code == "QBER_MALFORMED"
 
 
-@pytest.mark.parametrize(("qber", "said"), [(0.0301, "was 3.01%"), (QBER_UNTOLD, "was not told by a KME")])
+@pytest.mark.parametrize(("qber", "said"), [(0.0301, "was 3.01%"), (QBER_UNTOLD, "was not reported by a KME")])
 def test_a_key_gets_no_version_under_an_epoch_over_its_qber_limit(qber: float, said: str) -> None:
     world = seeded()
     world.root(2, qber=qber)
