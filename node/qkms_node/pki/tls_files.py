@@ -72,7 +72,7 @@ def moves(paths: TlsPaths) -> bool:
 
 
 def replace_pair(paths: TlsPaths, certificate: bytes, private_key: bytes) -> None:
-    """Installs a new certificate and key (PEM). `settle` can complete this after a crash at any point.
+    """Installs a new certificate and key (PEM). `settle` can complete this after a crash.
 
     Raises OSError, and TlsFilesInvalid if other nodes would refuse the certificate; the old pair then stays.
     """

@@ -59,7 +59,8 @@ class ServerProgram(Program):
         """Reports an OSError as it is: here it comes from a socket or a store more often than from stdout."""
         text, status = super().ending(ctx, error)
         if text and isinstance(error, OSError):
-            text = f"{self.name}: {exits.system_fault(error)}"
+            reason = exits.system_fault(error)
+            text = f"{self.name}: {reason}"
         return text, status
 
 

@@ -1,8 +1,10 @@
 """Replaces the files of a certificate and its private key, even during a crash or while others read them.
 
 They are two files, and a crash may occur between their renames. Both are therefore first written under temporary
-names and made durable, and the key is renamed first. `settle` completes an interrupted replacement: a temporary
-certificate that matches the installed key belongs to it. Symbolic links stay: the files they name are replaced.
+names and made durable, and the key is renamed first. Symbolic links stay: the files they name are replaced.
+
+`settle` completes an interrupted replacement: a temporary certificate that matches the
+installed key belongs to it.
 """
 
 import os
@@ -46,8 +48,8 @@ class TlsPaths(PairPaths, Protocol):
 def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> None:
     """Installs a new certificate and key (PEM) with the owners and modes of the old ones.
 
-    `settle` can complete this after a crash at any point. Raises OSError, and NotReplaced if nodes would refuse
-    the new certificate.
+    `settle` can complete this after a crash at any point.
+    Raises OSError, and NotReplaced if nodes would refuse the new certificate.
     """
     key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
     if key_file == certificate_file:
