@@ -16,7 +16,7 @@ from qkms_node.config.listeners import ListenerSettings, TlsSettings
 from qkms_node.frontends.connection import Served
 from qkms_node.frontends.connection_limit import ConnectionLimit
 from qkms_node.frontends.listener import Listener
-from qkms_node.telemetry.connections import ConnectionMetrics
+from qkms_node.telemetry.metrics import ConnectionMetrics
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 

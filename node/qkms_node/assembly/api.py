@@ -42,8 +42,8 @@ from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.kem import Encapsulation
 from qkms_node.service.crypto.leasing import Leasing
 from qkms_node.service.crypto.macs import Macs
-from qkms_node.service.crypto.message_keys import MessageKeys
 from qkms_node.service.crypto.signing import Signing
+from qkms_node.service.crypto.xks import MessageKeys
 from qkms_node.service.keys.import_export import ImportExport
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.object_names import ObjectNames

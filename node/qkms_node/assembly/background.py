@@ -29,10 +29,9 @@ from qkms_node.service.maintenance.tasks import (
 )
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
 from qkms_node.service.qkd.prefetch_key import PrefetchUnlocking
-from qkms_node.service.root_epochs.pruning import EpochPruner
 from qkms_node.service.root_epochs.recovery import Recovery
 from qkms_node.service.root_epochs.redistribution import Redistribution
-from qkms_node.service.root_epochs.rewrapper import Rewrapper
+from qkms_node.service.root_epochs.rewrapper import EpochPruner, Rewrapper
 from qkms_node.service.root_epochs.seeder import Seeder
 from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.telemetry.state import CacheState, RootPolicyState

@@ -19,25 +19,24 @@ from qkms_node.service.audit.anchoring import FOLDER as AUDIT_FOLDER
 from qkms_node.service.audit.reader import CALLS
 from qkms_node.service.capacity import Capacity
 from qkms_node.service.cluster.member_file import load_members
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.rejoining import Rejoining
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.freshness import Freshness
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.links import Links
-from qkms_node.service.qkd.monitoring.scraped import scraped
+from qkms_node.service.qkd.monitoring.monitor import scraped
 from qkms_node.service.refusals import RefusalCheck
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.root_store.seals.factory import SealMaker
 from qkms_node.service.work.queue import WorkQueue
 from qkms_node.telemetry.audit import AuditState
 from qkms_node.telemetry.links import LinkState
 from qkms_node.telemetry.measured import MeasuredReplica
 from qkms_node.telemetry.metrics import Metrics
-from qkms_node.telemetry.state import CapacityState, NodeState
+from qkms_node.telemetry.state import CapacityState, NodeState, WorkState
 from qkms_node.telemetry.traces import NoSpans, OtlpSpans, Spans
-from qkms_node.telemetry.work import WorkState
 
 
 class Foundation:

@@ -36,8 +36,8 @@ from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.keys.watch import Watch
 from qkms_node.service.maintenance.loop import supervise
 from qkms_node.telemetry.audit import ArchiveState
-from qkms_node.telemetry.connections import ConnectionMetrics
 from qkms_node.telemetry.files import FileState
+from qkms_node.telemetry.metrics import ConnectionMetrics
 
 log = structlog.get_logger(__name__)
 

@@ -24,8 +24,8 @@ from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
 from qkms_node.service.cluster.enrolment import Application
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
 
 log = structlog.get_logger(__name__)
 

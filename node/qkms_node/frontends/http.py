@@ -20,7 +20,7 @@ from qkms.tls import Chain
 from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
 from qkms_node.errors import QkmsError, fault
-from qkms_node.frontends.conversation import ARRIVAL_S, UNAUTHENTICATED_BYTES, Conversation
+from qkms_node.frontends.request_response import ARRIVAL_S, UNAUTHENTICATED_BYTES, Conversation
 
 log = structlog.get_logger(__name__)
 

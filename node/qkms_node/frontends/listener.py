@@ -22,7 +22,7 @@ from qkms_node.config.listeners import ListenerSettings
 from qkms_node.errors import Unidentified
 from qkms_node.frontends.connection import Connection, Served
 from qkms_node.frontends.connection_limit import ConnectionLimit
-from qkms_node.telemetry.connections import ConnectionMetrics
+from qkms_node.telemetry.metrics import ConnectionMetrics
 
 log = structlog.get_logger(__name__)
 

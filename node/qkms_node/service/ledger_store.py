@@ -7,8 +7,10 @@ loop and are coalesced: many applied commands cause one.
 
 import asyncio
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
+from heapq import heappop, heappush
 from pathlib import Path
 from types import TracebackType
 
@@ -20,8 +22,42 @@ from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.state import REQUEST_MEMORY_MS, Refusal, State
 from qkms_node.ledger.store.queues import Keep, Queue, in_memory
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
-from qkms_node.service.holdings import Holdings
 from qkms_node.service.scratch_files import Scratch
+
+HOUR_MS = 3_600_000
+
+
+class Holdings:
+    """Counts each principal's remembered requests or scheduled actions in the ledger.
+
+    Every node counts the commands that it applies, whichever node proposed them. The counts are not replicated:
+    they miss what a node has only from a snapshot, and an entry counts until the end of the hour of its expiry.
+    """
+
+    def __init__(self) -> None:
+        self._totals: Counter[str] = Counter()
+        self._by_end: dict[tuple[int, str], int] = {}
+        self._ends: list[tuple[int, str]] = []  # a heap
+
+    def add(self, principal: str, until_ms: int) -> None:
+        """Counts one entry."""
+        end = until_ms - until_ms % HOUR_MS + HOUR_MS, principal
+        if end not in self._by_end:
+            heappush(self._ends, end)
+        self._by_end[end] = self._by_end.get(end, 0) + 1
+        self._totals[principal] += 1
+
+    def expire(self, now_ms: int) -> None:
+        """Stops counting the entries whose time has passed."""
+        while self._ends and self._ends[0][0] <= now_ms:
+            _, principal = end = heappop(self._ends)
+            self._totals[principal] -= self._by_end.pop(end)
+            if not self._totals[principal]:
+                del self._totals[principal]
+
+    def of(self, principal: str) -> int:
+        """The number of a principal's entries."""
+        return self._totals[principal]
 
 
 class _View(AbstractContextManager[State]):

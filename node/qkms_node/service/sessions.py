@@ -17,7 +17,7 @@ from qkms_node.ledger.commands import (
     Request,
 )
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord, SessionRecord, SessionState
-from qkms_node.service.authorization import EXACT, admit, decided_twice
+from qkms_node.service.access.authorization import EXACT, admit, decided_twice
 from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer

@@ -1,10 +1,10 @@
-"""Gauges that are read when scraped: consensus as this node sees it, and the contents of the ledger.
+"""Gauges that are read when scraped: consensus, the ledger's contents, caches, and the work queue.
 
 Runs on the endpoint's thread. The ledger maintains the counts itself, so a scrape reads no records, however large
 the ledger is.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
@@ -195,3 +195,43 @@ def _of_root(root: RootRecord | None) -> Samples:
     if root is not None:
         what = "Unix time at which the active root epoch was activated."
         yield gauge("qkms_root_activated_timestamp_seconds", what, root.activate_ms / 1000)
+
+
+@dataclass(frozen=True)
+class LaneUse:
+    """The estimated CPU time of a lane's unfinished jobs, and how many jobs it has refused."""
+
+    name: str
+    queued_s: float
+    refused: int
+
+
+@dataclass(frozen=True)
+class WorkUse:
+    """The use of all lanes, and how many worker processes have been started."""
+
+    lanes: Sequence[LaneUse]
+    processes_started: int
+
+
+class WorkState(Collector):
+    """Collects the use of the work queue."""
+
+    def __init__(self, read: Callable[[], WorkUse]) -> None:
+        self._read = read
+
+    def collect(self) -> Iterator[Metric]:
+        """Yields the metrics of one scrape."""
+        use = self._read()
+        what = "Estimated CPU time of slow work that is waiting or running."
+        queued = GaugeMetricFamily("qkms_work_queued_seconds", what, labels=("lane",))
+        what = "Calls refused because their principal had too much slow work queued."
+        refused = CounterMetricFamily("qkms_work_refused", what, labels=("lane",))
+        for lane in use.lanes:
+            queued.add_metric((lane.name,), lane.queued_s)
+            refused.add_metric((lane.name,), lane.refused)
+        yield queued
+        yield refused
+        yield CounterMetricFamily(
+            "qkms_work_processes_started", "Worker processes started.", use.processes_started
+        )

@@ -14,7 +14,7 @@ from qkms_node.frontends.vault import api as vault_api
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.xks import api as xks_api
 from qkms_node.frontends.xks import credentials, signature
-from qkms_node.service.crypto import xks_cipher as cipher
+from qkms_node.service.crypto import xks as cipher
 
 SIGNATURE = (
     f"AWS4-HMAC-SHA256 Credential={'A' * 20}/20260101/eu-west-1/kms-xks-proxy/aws4_request, "
@@ -78,7 +78,7 @@ DECODERS = (
     ),
     Decoder(
         "metadata of a ciphertext in AWS",
-        ("qkms_node.service.crypto.xks_cipher",),
+        ("qkms_node.service.crypto.xks",),
         cipher.version_and_salt,
         cipher.metadata(1, bytes(cipher.SALT_BYTES)),
         (cipher.Altered,),

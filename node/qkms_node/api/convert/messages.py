@@ -1,15 +1,19 @@
-"""Ledger records as protocol messages; nothing is decided here."""
+"""Converts keys, sessions, root epochs and members to protocol messages."""
+
+from functools import lru_cache
 
 from google.protobuf.duration_pb2 import Duration
 
-from qkms.v1 import cluster_pb2, key_pb2, session_pb2
+from qkms.v1 import cluster_pb2, common_pb2, key_pb2, session_pb2
 from qkms_node.api.convert.mapping import MessageOf, timestamp
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, WrappingRecord
+from qkms_node.ledger.members.records import MemberRecord
 from qkms_node.ledger.records import EventRecord
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.sessions.records import SessionRecord
+from qkms_node.service.cluster.roster import MemberView
 from qkms_node.service.cluster.status import EpochUse
-from qkms_node.service.keys.watch import OF_LINKS
+from qkms_node.service.keys.watch import MAX_BATCH, OF_LINKS, Delivery
 
 
 def _duration(time_ms: int) -> Duration:
@@ -129,4 +133,50 @@ def epoch_use(use: EpochUse) -> cluster_pb2.EpochUse:
         recoverable=use.recoverable,
         relays=use.root.relays,
         qber=use.root.qber,
+    )
+
+
+def encode_delivery(header: common_pb2.ResponseHeader, delivery: Delivery) -> bytes:
+    """Serializes a WatchKeysResponse, and each event only once for all watchers.
+
+    In protobuf's encoding, concatenated messages of one type are one message, with repeated fields appended.
+    """
+    head = key_pb2.WatchKeysResponse(header=header, resume_token=delivery.resume_token).SerializeToString()
+    return b"".join((head, *map(_encode_event, delivery.events)))
+
+
+@lru_cache(maxsize=2 * MAX_BATCH)
+def _encode_event(record: EventRecord) -> bytes:
+    return key_pb2.WatchKeysResponse(events=[event(record)]).SerializeToString()
+
+
+def member(view: MemberView) -> cluster_pb2.Member:
+    """Converts a member with its current state, as seen by this node."""
+    message = member_record(view.record)
+    message.id = view.node_id
+    message.raft_address = view.raft_address
+    message.connected = view.connected
+    message.acting_role = int(view.acting_role or 0)  # type: ignore[assignment]
+    message.joined = view.joined
+    message.holds_root = view.holds_root
+    message.trouble = view.trouble
+    if view.qkd_sealed is not None:
+        message.qkd_sealed = view.qkd_sealed
+    if view.behind is not None:
+        message.behind = view.behind
+    return message
+
+
+def member_record(record: MemberRecord | None) -> cluster_pb2.Member:
+    """Converts a member record, without its current state."""
+    if record is None:
+        return cluster_pb2.Member()
+    return cluster_pb2.Member(
+        id=record.node_id,
+        rpc_address=record.rpc_address,
+        raft_address=record.raft_address,
+        sae_id=record.sae_id,
+        role=int(record.role),  # type: ignore[arg-type]
+        added_by=record.added_by,
+        add_time=timestamp(record.add_ms),
     )

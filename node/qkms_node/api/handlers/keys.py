@@ -7,7 +7,6 @@ from qkms.v1 import key_pb2 as pb
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, key_fields, key_settings, messages, paging
 from qkms_node.api.convert.header import Headers, mutation_request
-from qkms_node.api.convert.watch_encoding import encoded
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
@@ -189,7 +188,7 @@ class KeyHandlers(Handlers):
         # Serialized responses, which the server passes on as they are.
         key_id = fields.key_name("name", request.name) if request.name else ""
         async for delivery in self._watch.watch(caller.principal, key_id, request.resume_token):
-            yield encoded(self._headers.make(self._watch.consistency), delivery)
+            yield messages.encode_delivery(self._headers.make(self._watch.consistency), delivery)
 
     async def _change(
         self,

@@ -2,7 +2,7 @@
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.api.caller import Caller
-from qkms_node.api.convert import fields, member_messages
+from qkms_node.api.convert import fields, messages
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.ledger.commands import AddMember
@@ -30,7 +30,7 @@ class MemberHandlers(Handlers):
         wanted = fields.wanted(request.consistency, request.HasField("consistency")) or MEMBERS_FRESH
         views = await self._roster.list(caller.principal, wanted)
         return pb.ListMembersResponse(
-            header=self._headers.make(wanted), members=[member_messages.member(view) for view in views]
+            header=self._headers.make(wanted), members=[messages.member(view) for view in views]
         )
 
     @write("cluster.add")
@@ -51,7 +51,7 @@ class MemberHandlers(Handlers):
         outcome = await self._roster.add(command)
         return pb.AddMemberResponse(
             header=self._headers.make(),
-            member=member_messages.recorded(outcome.member),
+            member=messages.member_record(outcome.member),
             replayed=outcome.replayed,
         )
 
@@ -61,7 +61,7 @@ class MemberHandlers(Handlers):
         outcome = await self._roster.promote(identity, fields.node_id("node_id", request.node_id))
         return pb.PromoteMemberResponse(
             header=self._headers.make(),
-            member=member_messages.recorded(outcome.member),
+            member=messages.member_record(outcome.member),
             replayed=outcome.replayed,
         )
 

@@ -3,7 +3,7 @@
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
 from qkms_node.api.caller import Caller
-from qkms_node.api.convert import member_messages, messages
+from qkms_node.api.convert import messages
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.convert.mapping import timestamp
 from qkms_node.api.handlers.roots import seal_status
@@ -51,7 +51,7 @@ class StatusHandlers(Handlers):
             seal=seal_status(self._sealing.view()),
             epoch_uses=[messages.epoch_use(use) for use in view.epoch_uses],
             recovery_set_id=view.recovery_set,
-            members=[member_messages.member(view) for view in self._roster.seen()],
+            members=[messages.member(view) for view in self._roster.seen()],
             warnings=view.warnings,
             cluster_version=view.cluster_version,
             certificate_expire_time=timestamp(view.certificate_expire_ms),

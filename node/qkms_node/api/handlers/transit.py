@@ -6,14 +6,13 @@ from dataclasses import dataclass
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.operations import Handlers, read
-from qkms_node.hashes import HASHES
 from qkms_node.keys import algorithms
 from qkms_node.keys.encoding import ENCODINGS
 from qkms_node.keys.forms import Pkcs8
 from qkms_node.keys.scheme import Manner
 from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.crypto.exportable import ExportableKeys
-from qkms_node.service.crypto.macs import Macs
+from qkms_node.service.crypto.macs import HASHES, Macs
 from qkms_node.service.crypto.signing import Signing
 
 _RSA = {name for name in algorithms.ALGORITHMS if name.startswith("RSA_")}  # in Vault, these sign and encrypt
@@ -24,6 +23,7 @@ EXPORTS = {
     "public-key": {*algorithms.WITH_PUBLIC_KEY},
 }
 """The algorithms that have each type of export."""
+HASH_NAMES = tuple(HASHES)
 IN_PKCS8 = {name for name, encoding in ENCODINGS.items() if isinstance(encoding, Pkcs8)}
 """The algorithms whose material is exported as PKCS #8."""
 
@@ -36,7 +36,7 @@ class Message:
     version: int
     data: bytes
     hash_name: str
-    """One of HASHES; for signatures it may be empty."""
+    """One of HASH_NAMES; for signatures it may be empty."""
     proof: bytes = b""
     prehashed: bool = False
     p1363: bool = False

@@ -11,8 +11,8 @@ from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.operations import Audited, Handlers, read
 from qkms_node.errors import QkmsError
 from qkms_node.service.cluster.roster import MemberView
-from qkms_node.service.crypto import xks_cipher as cipher
-from qkms_node.service.crypto.message_keys import MessageKeys
+from qkms_node.service.crypto import xks as cipher
+from qkms_node.service.crypto.xks import MessageKeys
 
 CONTEXT = {"purpose": "aws-xks"}
 

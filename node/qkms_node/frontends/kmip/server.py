@@ -6,8 +6,8 @@ import structlog
 
 from qkms_node.api.limiter import Budget
 from qkms_node.errors import QkmsError
-from qkms_node.frontends.conversation import UNAUTHENTICATED_BYTES, Conversation
 from qkms_node.frontends.kmip.api import KmipApi
+from qkms_node.frontends.request_response import UNAUTHENTICATED_BYTES, Conversation
 
 log = structlog.get_logger(__name__)
 

@@ -12,8 +12,8 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
 from qkms_node.errors import InvalidField, QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
-from qkms_node.frontends.vault import answers, auth, encryption, hashes, keys, signing
-from qkms_node.frontends.vault.answers import Answer
+from qkms_node.frontends.vault import auth, encryption, hashes, keys, responses, signing
+from qkms_node.frontends.vault.responses import Answer
 
 MAX_VALUES = 32_768
 """JSON values in a request. Each takes twenty times the memory of its text."""
@@ -76,7 +76,9 @@ class VaultApi:
         if caller.principal:
             await self._api.pipeline.refuse(caller, "vault/none", error)
         return (
-            answers.errors(error.status, error.message) if isinstance(error, HttpError) else answers.refused(error)
+            responses.errors(error.status, error.message)
+            if isinstance(error, HttpError)
+            else responses.refused(error)
         )
 
     async def serve(self, caller: Caller, request: Request) -> Response:
@@ -97,23 +99,25 @@ class VaultApi:
                 refusal = Unidentified(caller.problem)
                 raise await self._api.pipeline.refuse(caller, "PolicyService/Authenticate", refusal)
             if (own := auth.ROUTES.get(path)) is not None and (method in WRITES or own is auth.look_up):
-                return answers.respond(await own(self._api, caller, request, _body(request.body)))
+                return responses.respond(await own(self._api, caller, request, _body(request.body)))
             for methods, pattern, serve in ROUTES:
                 if method in methods and (found := pattern.fullmatch(path)) is not None:
-                    return answers.respond(await serve(self._api, caller, _body(request.body), *found.groups("")))
-            return answers.errors(404, f"there is no {method} {path}: this is the transit engine alone")
+                    return responses.respond(
+                        await serve(self._api, caller, _body(request.body), *found.groups(""))
+                    )
+            return responses.errors(404, f"there is no {method} {path}: this is the transit engine alone")
         except QkmsError as error:
-            return answers.refused(error)
+            return responses.refused(error)
 
     def _open(self, request: Request, path: str) -> Response | None:
         """What needs no authentication."""
         if path == "sys/health":
             return _health(self._standing(), request)
         if path == "sys/seal-status":
-            return answers.said(_seal_status(self._standing()))
+            return responses.said(_seal_status(self._standing()))
         if path == "sys/leader":
             # Every node serves every request, so clients need not look for another.
-            return answers.said({"ha_enabled": False, "is_self": True, "leader_address": ""})
+            return responses.said({"ha_enabled": False, "is_self": True, "leader_address": ""})
         return None
 
 
@@ -141,7 +145,7 @@ def _health(standing: Standing, request: Request) -> Response:
         "cluster_name": standing.cluster_id,
         "cluster_id": standing.cluster_id,
     }
-    return answers.said(said, status if 200 <= status < 600 else 503)
+    return responses.said(said, status if 200 <= status < 600 else 503)
 
 
 def _seal_status(standing: Standing) -> dict[str, Any]:

@@ -15,8 +15,8 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
 from qkms_node.frontends.http import Request
 from qkms_node.frontends.vault import fields
-from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
+from qkms_node.frontends.vault.responses import Answer
 
 LOGIN = "auth/cert/login"
 

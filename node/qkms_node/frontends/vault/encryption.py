@@ -13,10 +13,10 @@ from qkms_node.api.catalog import Api
 from qkms_node.api.handlers.transit import DataKeyRequest
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
-from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.items import build_answer, call_each
 from qkms_node.frontends.vault.keys import DEFAULT_TYPE, TYPES, key_name
+from qkms_node.frontends.vault.responses import Answer
 
 DATA_KEY_BITS = (128, 256, 512)
 

@@ -3,12 +3,11 @@
 from qkms.v1 import crypto_pb2 as pb
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
-from qkms_node.api.handlers.transit import Message
+from qkms_node.api.handlers.transit import HASH_NAMES, Message
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.vault import fields
-from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.hashes import HASHES
+from qkms_node.frontends.vault.responses import Answer
 
 DEFAULT = "sha2-256"
 MAX_RANDOM, MAX_DRAWN = 128 * 1024, 64 * 1024
@@ -18,8 +17,8 @@ SOURCES = ("", "platform", "seal", "all")
 
 def known(field: str, name: str) -> str:
     """The name of a hash. Raises InvalidField."""
-    if name not in HASHES:
-        raise InvalidField(field, f"must be one of {', '.join(HASHES)}")
+    if name not in HASH_NAMES:
+        raise InvalidField(field, f"must be one of {', '.join(HASH_NAMES)}")
     return name
 
 

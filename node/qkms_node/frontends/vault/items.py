@@ -9,8 +9,8 @@ from qkms_node.api.operations import Operation, Request, Response
 from qkms_node.api.pipeline import Pipeline
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
-from qkms_node.frontends.vault.answers import Answer, status_of
 from qkms_node.frontends.vault.fields import Body
+from qkms_node.frontends.vault.responses import Answer, status_of
 
 MAX_ITEMS = 1_000
 

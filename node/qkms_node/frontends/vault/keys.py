@@ -16,8 +16,8 @@ from qkms_node.api.catalog import Api
 from qkms_node.api.handlers.transit import EXPORTS, IN_PKCS8, ExportRequest
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
-from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
+from qkms_node.frontends.vault.responses import Answer
 
 DEFAULT_TYPE = "aes256-gcm96"
 TYPES: Mapping[str, Any] = {

@@ -11,10 +11,10 @@ from qkms_node.api.catalog import Api
 from qkms_node.api.handlers.transit import Message
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.vault import fields, hashes
-from qkms_node.frontends.vault.answers import Answer
 from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.items import build_answer, call_each, items_of
 from qkms_node.frontends.vault.keys import key_name
+from qkms_node.frontends.vault.responses import Answer
 
 _URL_SAFE = str.maketrans("-_", "+/")
 

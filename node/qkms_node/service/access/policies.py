@@ -18,7 +18,7 @@ from qkms_node.ledger.access.records import GrantRecord, PolicyRecord, RoleRecor
 from qkms_node.ledger.access.rules import found
 from qkms_node.ledger.commands import AnyCommand, CreateGrant, Mutation, Outcome, RevokeGrant
 from qkms_node.ledger.state import State
-from qkms_node.service.authorization import admit
+from qkms_node.service.access.authorization import admit
 from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer

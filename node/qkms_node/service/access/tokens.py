@@ -24,7 +24,7 @@ from qkms_node.ledger.access.records import TokenRecord
 from qkms_node.ledger.access.tokens import expiry_after, found
 from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
 from qkms_node.ledger.members.cluster_version import cluster_version
-from qkms_node.service.authorization import admit
+from qkms_node.service.access.authorization import admit
 from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer, accepted

@@ -9,10 +9,10 @@ from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.ledger.commands import Outcome, Request
+from qkms_node.service.access.authorization import admit
 from qkms_node.service.audit.anchoring import FOLDER, Anchorer, signed
 from qkms_node.service.audit.reader import CALLS, Filter, Page, Window, call_page, mutation_page
 from qkms_node.service.audit.verifier import Verdict, unreadable, verify_calls, verify_mutations
-from qkms_node.service.authorization import admit
 from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.work.queue import WorkQueue

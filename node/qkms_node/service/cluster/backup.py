@@ -21,7 +21,7 @@ from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.store.snapshot import snapshot
-from qkms_node.service.authorization import admit
+from qkms_node.service.access.authorization import admit
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore

@@ -32,9 +32,9 @@ from qkms_node.ledger.members.joining import check_token
 from qkms_node.ledger.members.records import MemberRecord
 from qkms_node.pki.ca import CaUnusable, SigningCa
 from qkms_node.pki.csr import CsrRefused, check_csr, check_renewal, hosts_of, node_uri
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer
 
 log = structlog.get_logger(__name__)

@@ -20,8 +20,8 @@ from qkms_node.consensus.raft.leading import CAUGHT_UP_ENTRIES
 from qkms_node.ledger.commands import FoundMembers, SettleHandover
 from qkms_node.ledger.members.records import HandoverRecord, MemberRecord, MemberRole
 from qkms_node.ledger.members.rules import HANDOVER
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer
 
 log = structlog.get_logger(__name__)

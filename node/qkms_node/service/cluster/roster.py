@@ -20,11 +20,11 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.state import State
-from qkms_node.service.authorization import admit
+from qkms_node.service.access.authorization import admit
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.freshness import Freshness, Wanted
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
 from qkms_node.service.proposer import RETRY_AFTER_S, Proposer
 
 

@@ -11,8 +11,8 @@ from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import AnyCommand, RaiseVersion
 from qkms_node.ledger.members.cluster_version import FIRST_RECORDED, SUPPORTED, cluster_version, needed
 from qkms_node.ledger.state import State
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
 from qkms_node.service.proposer import RETRY_AFTER_S, Proposer
 
 log = structlog.get_logger(__name__)

@@ -12,7 +12,7 @@ from typing import TypeVar
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.keys.scheme import Scheme
-from qkms_node.service.authorization import EXACT
+from qkms_node.service.access.authorization import EXACT
 from qkms_node.service.freshness import Wanted
 from qkms_node.service.keys.versions import Selection, Usable, Versions
 from qkms_node.service.waiting import wait_for

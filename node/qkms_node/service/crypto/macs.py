@@ -7,7 +7,6 @@ from it. Whoever may derive that key may use it, so `crypto.derive` suffices as 
 import hmac
 
 from qkms_node.errors import InvalidField
-from qkms_node.hashes import HASHES
 from qkms_node.keys.algorithms import MACS, SEALING
 from qkms_node.keys.data import HMAC_CONTEXT
 from qkms_node.keys.errors import InputRefused
@@ -18,6 +17,17 @@ from qkms_node.service.crypto.encryption import require_context
 from qkms_node.service.freshness import Wanted
 from qkms_node.service.keys.versions import Selection, Usable
 
+HASHES = {
+    "sha2-224": "sha224",
+    "sha2-256": "sha256",
+    "sha2-384": "sha384",
+    "sha2-512": "sha512",
+    "sha3-224": "sha3_224",
+    "sha3-256": "sha3_256",
+    "sha3-384": "sha3_384",
+    "sha3-512": "sha3_512",
+}
+"""The hashes that callers can name, as Vault spells them, with their names in hashlib."""
 _HASH_OF = {"HMAC_SHA256": "sha2-256", "HMAC_SHA512": "sha2-512"}
 
 

@@ -21,7 +21,7 @@ from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.commands import ImportVersion, NewVersion, OpenImport, Outcome, Request
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.keys.usage import Use, version_for
-from qkms_node.service.authorization import EXACT, decided_twice
+from qkms_node.service.access.authorization import EXACT, decided_twice
 from qkms_node.service.freshness import Wanted
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.staging import voters

@@ -29,7 +29,7 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.roots.provenance import provenance_of
 from qkms_node.ledger.state import State
-from qkms_node.service.authorization import admit
+from qkms_node.service.access.authorization import admit
 from qkms_node.service.freshness import Freshness, Wanted
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.listing import KeyFilter, scan

@@ -6,20 +6,19 @@ from collections.abc import Callable
 from qkms_node.ledger.commands import AdvanceTime
 from qkms_node.ledger.roots.records import NodeRecord
 from qkms_node.ledger.state import State
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.keys.evidence import Witness
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.maintenance.loop import PERIOD_S, Pass
-from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
-from qkms_node.service.root_epochs.pruning import EpochPruner
 from qkms_node.service.root_epochs.recovery import Recovery
 from qkms_node.service.root_epochs.redistribution import Redistribution
-from qkms_node.service.root_epochs.rewrapper import Rewrapper
+from qkms_node.service.root_epochs.rewrapper import EpochPruner, Rewrapper
 from qkms_node.service.root_epochs.seeder import Seeder
 from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.root_store.roots import RootStore

@@ -7,15 +7,28 @@ Satisfies `qkms_qkd.links.draw_policy.Oversight`, for links that choose the KME 
 import time
 from collections.abc import Callable
 from math import inf
+from typing import NamedTuple
 
 from qkms_node.keys.secret import QkdSecret
-from qkms_node.service.qkd.admitted_key import AdmittedKey
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 from qkms_node.service.qkd.monitoring.refusal import refusal
 from qkms_node.service.qkd.monitoring.sample import LinkSample, sample_of
 from qkms_qkd.admission import AdmissionRules, admit
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus, QkdKey
+
+
+class AdmittedKey(NamedTuple):
+    """A key that passed the admission rules.
+
+    `secret` is 32 bytes. `relays`: the relays that saw the key in clear, as far as the KME reports them. `qber`:
+    the highest QBER of the link since the key was distilled; None: the KME reports no QBER.
+    """
+
+    key_id: str
+    secret: QkdSecret
+    relays: tuple[str, ...] = ()
+    qber: float | None = None
 
 
 class LinkPolicy:

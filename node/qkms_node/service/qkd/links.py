@@ -15,8 +15,7 @@ from typing import Any
 
 import structlog
 
-from qkms_node.service.qkd.admitted_key import AdmittedKey
-from qkms_node.service.qkd.link_policy import LinkPolicy
+from qkms_node.service.qkd.link_policy import AdmittedKey, LinkPolicy
 from qkms_node.service.qkd.monitoring.link_view import LinkView
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 from qkms_qkd.admission import AdmissionRules

@@ -30,7 +30,7 @@ from qkms_node.ledger.roots.records import QBER_UNTOLD, EnvelopeRecord, EpochSta
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
-from qkms_node.service.qkd.admitted_key import AdmittedKey
+from qkms_node.service.qkd.link_policy import AdmittedKey
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_store.roots import RootStore
 from qkms_qkd.errors import LinkError

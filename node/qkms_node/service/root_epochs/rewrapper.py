@@ -17,8 +17,9 @@ import structlog
 
 from qkms_node.keys.errors import WrapRejected
 from qkms_node.keys.version import VersionBinding, unwrap_version, wrap_version
-from qkms_node.ledger.commands import DestroyRoot, Rewrapped, RewrapVersions
+from qkms_node.ledger.commands import DestroyRoot, ForgetEpochs, Rewrapped, RewrapVersions
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.members.cluster_version import cluster_version, needed
 from qkms_node.ledger.roots.provenance import NO_DEMANDS, demands_of, names_demanding_more, provenance_of_root
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.rewrap import movable
@@ -38,6 +39,7 @@ SETTLE_MS = 10_000
 # How often to check again while something (a session, a higher grade) still uses an old epoch. After a search that
 # took long, the pause is longer: at most a twentieth of the time is spent searching.
 CHECK_AGAIN_MS = 2_000
+MAX_ABORTED, KEPT_ABORTED = 1_000, 100
 
 VersionId = tuple[str, int]
 
@@ -165,3 +167,26 @@ def _movable(
     )
     found = [version_id for version_id in behind if version_id[0] not in kept]
     return found, time.thread_time() - begun_s
+
+
+class EpochPruner:
+    """Deletes old aborted epochs from the ledger, while this node leads; a failing KME can cause many."""
+
+    def __init__(self, store: LedgerStore, proposer: Proposer) -> None:
+        self._store = store
+        self._proposer = proposer
+        self._looked_at = 0
+
+    async def step(self) -> None:
+        """Deletes all but the latest aborted epochs, if there are many and every member can."""
+        with self._store.view() as state:
+            if state.last_epoch < self._looked_at + MAX_ABORTED:
+                return
+            aborted = sorted(e for e, root in state.roots.items() if root.state is EpochState.ABORTED)
+            last, version = state.last_epoch, cluster_version(state)
+        if len(aborted) > MAX_ABORTED:
+            command = ForgetEpochs(aborted[-KEPT_ABORTED])
+            if version < needed(command):
+                return
+            await self._proposer.effect(command)
+        self._looked_at = last

@@ -28,7 +28,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.root import derive_kek
 from qkms_node.keys.secret import KeyEncryptionKey, RootSecret
 from qkms_node.ledger.roots.records import RootRecord
-from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.root_store.seals.factory import SealMaker
 from qkms_node.service.root_store.seals.seal import Seal, SealError, SealRejected, SecretNeeded
 
 FILE_NAME = "roots.sealed"

@@ -20,7 +20,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.secret import Secret
 from qkms_node.service.work.fair_queue import FairQueue
 from qkms_node.service.work.process import WorkerLost, WorkerProcesses
-from qkms_node.telemetry.work import LaneUse, WorkUse
+from qkms_node.telemetry.state import LaneUse, WorkUse
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ import pytest
 from listening import is_closed, listening, until
 from qkms_dev.cluster.waits import patient
 from qkms_node.api.limiter import Budget
-from qkms_node.frontends import conversation, http
+from qkms_node.frontends import http, request_response
 from qkms_node.frontends.http import HttpConnection, Response
 
 MAX_BODY = 100_000
@@ -177,7 +177,7 @@ async def test_token_gets_a_share_of_the_connections(served):
 
 @pytest.mark.parametrize("part", [HEAD, HEAD + b"Content-Length: 3\r\n\r\na", CHUNKED])
 async def test_slow_request_times_out(served, monkeypatch, part):
-    monkeypatch.setattr(conversation, "ARRIVAL_S", 0.05)
+    monkeypatch.setattr(request_response, "ARRIVAL_S", 0.05)
     reader, _ = await sent(served, part)
     assert (await response(reader))[0] == 408
     assert await is_closed(reader)
@@ -245,12 +245,12 @@ async def test_only_small_requests_pass_a_full_budget(served, echo):
     echo.budget.add("bob", 8 << 20)
     reader, writer = await sent(served, HEAD + b"Content-Length: 2000\r\n\r\n" + bytes(2_000))
     assert (await response(reader))[0] == 200
-    writer.write(HEAD + b"A: " + b"b" * conversation.UNCHARGED_BYTES)
+    writer.write(HEAD + b"A: " + b"b" * request_response.UNCHARGED_BYTES)
     assert (await response(reader))[0] == 429
 
 
 async def test_blank_lines_between_requests_are_ignored(served, monkeypatch):
-    monkeypatch.setattr(conversation, "ARRIVAL_S", 0)
+    monkeypatch.setattr(request_response, "ARRIVAL_S", 0)
     reader, _ = await sent(served, (HEAD + b"\r\n" * 4) * 2 + HEAD + b"\r\n" * 2)
     assert [(await response(reader))[0] for _ in range(3)] == [200] * 3
     await served.listener.stop(patient(30))
@@ -285,7 +285,7 @@ async def test_a_stop_cuts_requests_that_take_too_long(served, echo):
 
 
 async def test_any_bytes_are_answered(served, monkeypatch):
-    monkeypatch.setattr(conversation, "ARRIVAL_S", 0.01)
+    monkeypatch.setattr(request_response, "ARRIVAL_S", 0.01)
     chance, context = random.Random(1), served.client()
     for _ in range(100):
         data = bytearray(chance.choice((HEAD + b"content-length: 3\r\n\r\nabc", CHUNKED + b"1\r\na\r\n0\r\n\r\n")))

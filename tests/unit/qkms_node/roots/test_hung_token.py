@@ -21,7 +21,7 @@ from qkms_node.config.sections import SealSection
 from qkms_node.keys.secret import RootSecret
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals import hsm
-from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.root_store.seals.factory import SealMaker
 
 
 @dataclass

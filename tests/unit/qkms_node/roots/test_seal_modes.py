@@ -23,7 +23,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.cli.unseal import UnsealFailed, unseal
 from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.roots import RootStoreError
-from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.root_store.seals.factory import SealMaker
 
 PASSPHRASE = b"correct horse battery staple"
 WITH_STORE = ("keyfile", "passphrase", "passphrase from a file", "pkcs11", "pkcs11 with a PIN file")

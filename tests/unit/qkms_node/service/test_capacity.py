@@ -15,8 +15,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.service import capacity
 from qkms_node.service.capacity import Capacity
-from qkms_node.service.holdings import HOUR_MS, Holdings
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger_store import HOUR_MS, Holdings, LedgerStore
 from qkms_node.service.proposer import Proposer
 
 

@@ -14,9 +14,9 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import SUPPORTED, cluster_version
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.store.snapshot import SnapshotRejected, restore, snapshot
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer
 
 FOUNDERS = tuple(

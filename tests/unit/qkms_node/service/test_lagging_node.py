@@ -23,7 +23,7 @@ from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.root_store.seals.factory import SealMaker
 from qkms_node.service.waiting import MustWait
 from qkms_node.service.work.queue import WorkQueue
 

@@ -20,9 +20,8 @@ from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.link_keys import LinkKeySource
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds
-from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
+from qkms_node.service.qkd.monitoring.monitor import LinkMonitor, scraped
 from qkms_node.service.qkd.monitoring.reporting import PAUSE_S, AlarmReporter
-from qkms_node.service.qkd.monitoring.scraped import scraped
 from qkms_node.telemetry.links import LinkState
 from qkms_node.telemetry.metrics import Metrics
 from qkms_qkd.admission import AdmissionRules

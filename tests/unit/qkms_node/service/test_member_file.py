@@ -9,7 +9,7 @@ from qkms_node.config.fields import ConfigError
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.member_file import load_members, member_file, save_members, select_unlisted
-from qkms_node.service.members import Members
+from qkms_node.service.cluster.members import Members
 
 LATER = MemberRecord("node-2", "127.0.0.2:9101", "127.0.0.2:9201", "sae-2", MemberRole.LEARNER)
 

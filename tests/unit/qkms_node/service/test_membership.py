@@ -16,9 +16,9 @@ from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.replica import ChangeRefused, NotCommitted, ReplicaStatus, Role
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.reconciler import Membership, due, heirs
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.proposer import request as make_request
 from qkms_node.service.qkd.links import Links

@@ -9,7 +9,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
-from qkms_node.service.authorization import admit
+from qkms_node.service.access.authorization import admit
 from qkms_node.service.freshness import LINEARIZABLE, Freshness, Level, Wanted
 
 RULE = RuleRecord(("keys.get",))

@@ -24,7 +24,7 @@ from qkms_node.service.freshness import Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.root_store.seals.factory import SealMaker
 from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys, pair_name
 
 CHECK = commitment(RootSecret(bytes(32)), "test", 1)

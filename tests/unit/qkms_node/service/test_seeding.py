@@ -29,8 +29,8 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import FoundMembers, RegisterNode, RemoveMember, RequestRoot
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots.records import EpochState, RootRecord
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.members import Members
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_epochs.node_seal import NodeSeal
@@ -40,7 +40,7 @@ from qkms_node.service.root_epochs.rewrapper import Rewrapper
 from qkms_node.service.root_epochs.seeder import Seeder
 from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
-from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.root_store.seals.factory import SealMaker
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus, QkdKey

@@ -16,11 +16,10 @@ from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.link_policy import LinkPolicy
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds
-from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
-from qkms_node.service.qkd.monitoring.scraped import scraped
+from qkms_node.service.qkd.monitoring.monitor import LinkMonitor, scraped
 from qkms_node.service.qkd.prefetch_key import PrefetchUnlocking
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.making import SealMaker
+from qkms_node.service.root_store.seals.factory import SealMaker
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import Link, LinkStatus, QkdKey

@@ -18,6 +18,7 @@ from qkms_node.service.qkd.monitoring.findings import Thresholds
 from qkms_node.service.qkd.monitoring.history_file import History, HistoryFile
 from qkms_node.service.qkd.monitoring.link_view import LinkView
 from qkms_node.service.qkd.monitoring.sample import LinkSample
+from qkms_node.telemetry.links import LinkFigures
 
 log = structlog.get_logger(__name__)
 
@@ -122,3 +123,38 @@ class LinkMonitor:
             severity=step.severity.name,
             cause=step.cause,
         )
+
+
+def scraped(monitor: LinkMonitor) -> list[LinkFigures]:
+    """Returns the metrics of every link, by peer and KME. Runs on the scrape's thread."""
+    serving = monitor.serving
+    return [_figures(view, serving.get(view.peer)) for _, view in sorted(monitor.views.items())]
+
+
+def _figures(view: LinkView, serving: str | None) -> LinkFigures:
+    sample, measured = view.last, view.figures
+    gauges: dict[str, float | None] = {
+        "qber_baseline": view.baseline,
+        "eskr_bits_per_second": measured.eskr_bps,
+        "expected_consumption_bits_per_second": measured.consumption_bps,
+        "expected_exhaustion_timestamp_seconds": measured.exhaustion_s,
+        "overloaded": view.is_overloaded,
+        "serves": serving is None or serving == view.kme,
+    }
+    if sample is not None:
+        gauges |= {
+            "up": 0 if sample.problem else sample.up,
+            "qber": sample.qber,
+            "skr_bits_per_second": sample.skr_bps,
+            "stored_keys": sample.stored,
+            "max_keys": sample.capacity,
+            "prefetched_keys": sample.prefetched,
+        }
+    return LinkFigures(
+        view.peer,
+        view.kme,
+        gauges,
+        {"master": view.drawn, "slave": view.collected},
+        view.discarded.copy(),
+        {alarm.kind.name.lower(): (alarm.severity.name.lower(), int(alarm.severity)) for alarm in view.raised},
+    )
