@@ -23,10 +23,10 @@ class QkmsError(Exception):
 
 def fault(error: BaseException) -> dict[str, str]:
     """Type and location of an unexpected exception, for the log. The text is left out: it may hold a secret."""
-    place = error.__traceback__
-    while place is not None and place.tb_next is not None:
-        place = place.tb_next
-    where = f"{Path(place.tb_frame.f_code.co_filename).name}:{place.tb_lineno}" if place else "?"
+    frame = error.__traceback__
+    while frame is not None and frame.tb_next is not None:
+        frame = frame.tb_next
+    where = f"{Path(frame.tb_frame.f_code.co_filename).name}:{frame.tb_lineno}" if frame else "?"
     return {"kind": type(error).__name__, "where": where}
 
 

@@ -16,7 +16,7 @@ async def forwarding(target: Callable[[], int], delay_s: float = 0.0) -> AsyncIt
     writers: list[asyncio.StreamWriter] = []
     passing: set[asyncio.Task[None]] = set()
 
-    async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError):
             while piece := await reader.read(65_536):
                 await asyncio.sleep(delay_s)
@@ -33,7 +33,7 @@ async def forwarding(target: Callable[[], int], delay_s: float = 0.0) -> AsyncIt
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
         there, away = await asyncio.open_connection("127.0.0.1", port)
         writers.append(away)
-        passing.update((asyncio.create_task(pass_on(reader, away)), asyncio.create_task(pass_on(there, writer))))
+        passing.update((asyncio.create_task(forward(reader, away)), asyncio.create_task(forward(there, writer))))
 
     server = await asyncio.start_server(connect, "127.0.0.1", 0)
     try:

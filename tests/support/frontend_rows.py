@@ -191,9 +191,9 @@ def list_grpc_rows(api):
                 continue
             kind, use = USES.get(method.name, ("aes", ""))
             actions = api.list_rpcs()[name].actions
-            is_carried = f"/qkms.v1.{name}" in BY_PATH
-            assert use or not is_carried or method.name == "RandomBytes", f"add {method.name} to USES"
-            for way in ("rpc", "rpc batch", "rpc stream", "crypto", "crypto batch") if is_carried else ("rpc",):
+            is_batchable = f"/qkms.v1.{name}" in BY_PATH
+            assert use or not is_batchable or method.name == "RandomBytes", f"add {method.name} to USES"
+            for way in ("rpc", "rpc batch", "rpc stream", "crypto", "crypto batch") if is_batchable else ("rpc",):
                 send = partial(_grpc, way, method, kind, use)
                 yield Row(way, method.name, name, actions[-1] if actions else "", send, kind, use, use == PROCESS)
 

@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry
 from eventually import eventually
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms_node.config.listeners import ListenerSettings, TlsSettings
-from qkms_node.frontends.connection import Served
+from qkms_node.frontends.connection import ListenerProtocol
 from qkms_node.frontends.connection_limit import ConnectionLimit
 from qkms_node.frontends.listener import Listener
 from qkms_node.telemetry.metrics import ConnectionMetrics
@@ -53,7 +53,7 @@ class Listening:
 
 @asynccontextmanager
 async def listening(
-    folder: Path, protocol: Callable[[], Served], limit: int = 100, idle_s: float = 600, **tls: Any
+    folder: Path, protocol: Callable[[], ListenerProtocol], limit: int = 100, idle_s: float = 600, **tls: Any
 ) -> AsyncIterator[Listening]:
     """Serves `protocol`. `tls`: fields of TlsSettings."""
     authority, registry, ca = DevelopmentPki(folder / "pki"), CollectorRegistry(), folder / "trusted.pem"

@@ -1,4 +1,4 @@
-"""Errors of calls: those made directly to one node, without the SDK's retries and failover, and lasting ones."""
+"""Errors of calls made directly to one node, without the SDK's retries and failover, and persistent errors."""
 
 from collections.abc import Callable
 from typing import cast

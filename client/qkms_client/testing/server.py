@@ -92,12 +92,12 @@ class MemoryServer:
         return AsyncClient(self.profile(name))
 
     def cut(self) -> None:
-        """Takes the quorum away: writes and linearizable reads are refused, staleness grows."""
+        """Simulates a lost quorum: writes and linearizable reads are refused, staleness grows."""
         if self._replica is not None:
             self._replica.cut()
 
     def heal(self) -> None:
-        """Gives the quorum back."""
+        """Restores the quorum."""
         if self._replica is not None:
             self._replica.heal()
 

@@ -375,7 +375,7 @@ def _unaudited(call: AnyCall, failure: QkmsError) -> QkmsError:
         return QkmsError(
             "OUTCOME_UNKNOWN",
             f"the call may have taken effect, but could not be audited ({failure.message}); "
-            "repeat it with the same request_id to learn the outcome",
+            "retry with the same request_id to learn the outcome",
             retry_after_s=failure.retry_after_s,
         )
     return failure

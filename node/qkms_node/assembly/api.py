@@ -31,7 +31,7 @@ from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.service.access.policies import Access
 from qkms_node.service.access.tokens import Tokens
-from qkms_node.service.audit.archiving import Archiving
+from qkms_node.service.audit.archiving import Archiver
 from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.restore import Restore
@@ -56,7 +56,7 @@ from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys
 from qkms_node.service.sessions import Sessions
 
 
-def build_api(base: Foundation, background: Background, archiving: Archiving, watch: Watch, roster: Roster) -> Api:
+def build_api(base: Foundation, background: Background, archiving: Archiver, watch: Watch, roster: Roster) -> Api:
     """Builds everything between the frontends and the ledger."""
     config, guard, store, roots = base.config, base.guard, base.store, base.roots
     replica, proposer, freshness = base.replica, base.proposer, base.freshness
@@ -104,13 +104,13 @@ def build_api(base: Foundation, background: Background, archiving: Archiving, wa
         transit=TransitHandlers(encryption, macs, signing, exportable),
         kmip=KmipHandlers(key_handlers, import_handlers, keys, ObjectNames(guard, store, freshness), exportable),
         logins=LoginHandlers(tokens),
-        xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), roster.seen),
+        xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), roster.list_local),
         metrics=MetricsHandlers(guard),
         sae=_build_sae_handlers(base),
     )
 
 
-def _build_status(base: Foundation, background: Background, archiving: Archiving) -> StatusReporter:
+def _build_status(base: Foundation, background: Background, archiving: Archiver) -> StatusReporter:
     config = base.config
     rules = RuleWarnings(config.access.rules, config.access.admin, base.store.view)
 

@@ -28,7 +28,7 @@ from qkms_node.service.maintenance.tasks import (
     RootMaintenance,
 )
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
-from qkms_node.service.qkd.prefetch_key import PrefetchUnlocking
+from qkms_node.service.qkd.prefetch_key import PrefetchUnlocker
 from qkms_node.service.root_epochs.recovery import Recovery
 from qkms_node.service.root_epochs.redistribution import Redistribution
 from qkms_node.service.root_epochs.rewrapper import EpochPruner, Rewrapper
@@ -87,7 +87,7 @@ class Background:
         self.maintenance = MaintenanceLoop(replica, store, base.members, tasks)
         prefetched = links.prefetched
         self._unlocking = (
-            PrefetchUnlocking(prefetched, config.node.data_dir, roots) if prefetched is not None else None
+            PrefetchUnlocker(prefetched, config.node.data_dir, roots) if prefetched is not None else None
         )
         roots.on_seal = self._wipe_keys
 

@@ -26,10 +26,10 @@ from qkms_node.service.freshness import Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.links import Links
-from qkms_node.service.qkd.monitoring.monitor import scraped
+from qkms_node.service.qkd.monitoring.monitor import collect_metrics
 from qkms_node.service.refusals import RefusalCheck
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.work.queue import WorkQueue
 from qkms_node.telemetry.audit import AuditState
 from qkms_node.telemetry.links import LinkState
@@ -58,8 +58,8 @@ class Foundation:
         self.spans = make_spans(config)
         self.replica = MeasuredReplica(make_replica(self.store), self.metrics, self.spans)
         self.metrics.collect_from(AuditState(self.calls, self.spool, self.store.view))
-        maker = SealMaker(config.seal, config.cluster.id, config.node.id)
-        self.roots = RootStore(config.node.data_dir, maker, config.cluster.id, config.node.id)
+        factory = SealFactory(config.seal, config.cluster.id, config.node.id)
+        self.roots = RootStore(config.node.data_dir, factory, config.cluster.id, config.node.id)
         self.metrics.collect_from(
             NodeState(
                 config.node.id,
@@ -70,7 +70,7 @@ class Foundation:
                 lambda: self.roots.sealed,
             )
         )
-        self.metrics.collect_from(LinkState(lambda: scraped(links.monitor)))
+        self.metrics.collect_from(LinkState(lambda: collect_metrics(links.monitor)))
         self.guard = Guard(config.access.rules, config.access.admin, self.store.view)
         max_staleness_s = config.limits.default_max_staleness_ms / 1000
         self.capacity = Capacity(config.limits, self.store)

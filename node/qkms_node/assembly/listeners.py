@@ -14,7 +14,7 @@ from qkms_node.assembly.api import build_api
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation
 from qkms_node.config.listeners import list_own_listeners
-from qkms_node.frontends.connection import Connection, Served
+from qkms_node.frontends.connection import Connection, ListenerProtocol
 from qkms_node.frontends.connection_limit import ConnectionLimit
 from qkms_node.frontends.descriptors import METRICS_CONNECTIONS, shared_connections
 from qkms_node.frontends.grpc.health import HealthService
@@ -28,10 +28,10 @@ from qkms_node.frontends.kmip.server import KmipConnection
 from qkms_node.frontends.listener import Listener
 from qkms_node.frontends.metrics.endpoint import Endpoint
 from qkms_node.frontends.sae.api import SaeFrontend
-from qkms_node.frontends.vault.api import Standing, VaultApi
+from qkms_node.frontends.vault.api import NodeStatus, VaultApi
 from qkms_node.frontends.xks.api import XksApi
 from qkms_node.frontends.xks.credentials import Credentials
-from qkms_node.service.audit.archiving import Archiving
+from qkms_node.service.audit.archiving import Archiver
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.keys.watch import Watch
 from qkms_node.service.maintenance.loop import supervise
@@ -50,7 +50,7 @@ class Listeners:
 
     def __init__(self, base: Foundation, background: Background, health: HealthService) -> None:
         self._base = base
-        self._archiving = Archiving(base.config, self._ledger_s)
+        self._archiving = Archiver(base.config, self._ledger_s)
         self._archive_loop: asyncio.Task[None] | None = None
         guard, store, proposer, freshness = base.guard, base.store, base.proposer, base.freshness
         self._watch = Watch(guard, store, freshness)
@@ -68,7 +68,7 @@ class Listeners:
         metrics = ConnectionMetrics(base.metrics.registry)
         self._grpc = GrpcListeners(base.config, self.api, health, metrics.dropped)
         base.metrics.collect_from(FileState(base.config))
-        base.metrics.collect_from(ArchiveState(self._archiving.figures))
+        base.metrics.collect_from(ArchiveState(self._archiving.get_stats))
         shared: ConnectionLimit[Connection] = ConnectionLimit(shared_connections())
         # A scrape ends soon and an idle client does not, so here the oldest connection always makes room.
         scrapes: ConnectionLimit[Connection] = ConnectionLimit(METRICS_CONNECTIONS, keeps_authenticated=False)
@@ -103,7 +103,7 @@ class Listeners:
         if "metrics_local" in self.own:
             await self.own["metrics_local"].stop(0)
 
-    def _build_protocol(self, name: str) -> Callable[[], Served]:
+    def _build_protocol(self, name: str) -> Callable[[], ListenerProtocol]:
         if name == "crypto":
             return partial(http2.Connection, CryptoCalls(self.api))
         budget = self.api.pipeline.limiter.bytes
@@ -114,7 +114,7 @@ class Listeners:
     def _build_http_frontend(self, name: str) -> Frontend:
         api, metrics, xks = self.api, self._base.metrics, self._base.config.integrations.xks
         if name == "vault":
-            return VaultApi(api, partial(self._read_standing, version("qkms")))
+            return VaultApi(api, partial(self._read_vault_status, version("qkms")))
         if name == "xks" and xks is not None:
             return XksApi(api, Credentials(xks.credentials_file), xks.prefix, version("qkms"), xks.check_callers)
         if name in _METRICS:
@@ -122,11 +122,11 @@ class Listeners:
         assert api.sae is not None
         return SaeFrontend(name, api.pipeline, api.sae, metrics)
 
-    def _read_standing(self, release: str) -> Standing:
+    def _read_vault_status(self, release: str) -> NodeStatus:
         base = self._base
         with base.store.view() as state:
             ready = base.holds_root(state)
-        return Standing(base.config.cluster.id, release, base.roots.sealed, ready)
+        return NodeStatus(base.config.cluster.id, release, base.roots.sealed, ready)
 
     def _ledger_s(self) -> float:
         with self._base.store.view() as state:

@@ -33,7 +33,7 @@ CALL_TIMEOUT_S = 5.0
 RETRY_AFTER_S = 1.0
 
 # After these errors, another node may succeed.
-_ASK_ON = frozenset(
+_TRY_NEXT = frozenset(
     {"CA_NOT_HERE", "NO_QUORUM", "TOO_STALE", "NOT_COMMITTED", "OUTCOME_UNKNOWN", "SHUTTING_DOWN", "INTERNAL"}
 )
 
@@ -81,7 +81,7 @@ class NodeSigners:
                 answers.append(f"{peer}: {error}")
             except grpc.aio.AioRpcError as error:
                 refusal = _refusal(error)
-                if refusal is not None and refusal.code not in _ASK_ON:
+                if refusal is not None and refusal.code not in _TRY_NEXT:
                     raise refusal from None
                 answers.append(f"{peer}: {refusal.message if refusal else error.details() or error.code().name}")
         raise QkmsError(

@@ -27,7 +27,7 @@ connection, which can take a response or a TLS alert away from the peer."""
 UNAUTHENTICATED_READ_BYTES, READ_BYTES = 4 << 10, 64 << 10
 
 
-class Served(asyncio.Protocol):
+class ListenerProtocol(asyncio.Protocol):
     """The protocol of a listener. `connection_lost` gets ConnectionAbortedError if this node cut it."""
 
     def drain(self) -> None:
@@ -35,10 +35,10 @@ class Served(asyncio.Protocol):
         raise NotImplementedError
 
 
-class Owner(Protocol):
+class ConnectionOwner(Protocol):
     """What a connection needs from its listener."""
 
-    def shake_hands(self, connection: "Connection") -> None:
+    def schedule_handshake(self, connection: "Connection") -> None:
         """Calls `connection.continue_handshake`, if there is time for it in this turn of the event loop."""
 
     def established(self, connection: "Connection") -> None:
@@ -63,7 +63,7 @@ class Connection(asyncio.Transport):
     It reads nothing while output waits for the peer, and pauses the protocol's writing for as long.
     """
 
-    def __init__(self, owner: Owner, sock: socket.socket, peername: Any) -> None:
+    def __init__(self, owner: ConnectionOwner, sock: socket.socket, peername: Any) -> None:
         self._details: dict[str, Any] = {"peername": peername, "chain": None}
         super().__init__(self._details)
         self._owner = owner
@@ -72,7 +72,7 @@ class Connection(asyncio.Transport):
         sock.setblocking(False)
         with suppress(OSError):  # the peer may be gone already
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._protocol: Served | None = None
+        self._protocol: ListenerProtocol | None = None
         self._on_readable = self._handshake_readable
         self._read_bytes = UNAUTHENTICATED_READ_BYTES
         self._unsent = bytearray()
@@ -115,7 +115,7 @@ class Connection(asyncio.Transport):
             self._owner.established(self)
             self._deliver(plaintext, session.peer_closed)
 
-    def serve(self, protocol: Served, caller: Caller, chain: Chain | None) -> None:
+    def serve(self, protocol: ListenerProtocol, caller: Caller, chain: Chain | None) -> None:
         """Hands the connection to its protocol."""
         self._details.update(caller=caller, chain=chain)
         self._protocol, self._on_readable = protocol, self._read
@@ -205,7 +205,7 @@ class Connection(asyncio.Transport):
     # Reading.
 
     def _handshake_readable(self) -> None:
-        self._owner.shake_hands(self)
+        self._owner.schedule_handshake(self)
 
     def _fail_handshake(self, reason: str) -> None:
         if self.session is not None:  # otherwise the peer has sent nothing, like the probe of a load balancer

@@ -14,12 +14,12 @@ MIN_SHARED, MAX_SHARED = 16, 20_000
 
 def raise_limit() -> None:
     """Allows as many open files as the system permits: shells and systemd start programs with 1,024."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(OSError, ValueError):  # macOS permits fewer than it says
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
-def most_connections() -> int:
+def max_rpc_connections() -> int:
     """How many connections `rpc.listen` may have."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return (limit if limit != resource.RLIM_INFINITY else 1 << 20) * 3 // 8
@@ -27,4 +27,4 @@ def most_connections() -> int:
 
 def shared_connections() -> int:
     """How many connections the crypto port, the integrations and the encryptors may have together."""
-    return min(MAX_SHARED, max(MIN_SHARED, most_connections() - ENROL_CONNECTIONS - METRICS_CONNECTIONS))
+    return min(MAX_SHARED, max(MIN_SHARED, max_rpc_connections() - ENROL_CONNECTIONS - METRICS_CONNECTIONS))

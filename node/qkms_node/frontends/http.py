@@ -20,7 +20,7 @@ from qkms.tls import Chain
 from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
 from qkms_node.errors import QkmsError, fault
-from qkms_node.frontends.request_response import ARRIVAL_S, UNAUTHENTICATED_BYTES, Conversation
+from qkms_node.frontends.request_response import ARRIVAL_S, UNAUTHENTICATED_BYTES, RequestResponseProtocol
 
 log = structlog.get_logger(__name__)
 
@@ -92,7 +92,7 @@ class Frontend(Protocol):
         """Answers and audits an error of the server or the other methods. `request` is empty without a head."""
 
 
-class HttpConnection(Conversation):
+class HttpConnection(RequestResponseProtocol):
     """Serves requests of any method."""
 
     filler = b"\r\n"
@@ -121,10 +121,10 @@ class HttpConnection(Conversation):
         except Exception as error:
             request = request or Request("", "", {}, {}, b"", caller, "", self.transport.get_extra_info("chain"))
             response = await frontend.refuse(caller, request, _as_refusal(error, request))
-        goes_on = self._keep_alive and self._body is not None and not self.draining
+        continues = self._keep_alive and self._body is not None and not self.draining
         self._body, self._keep_alive = None, False
-        self.transport.write(_encode(response, with_body=request.method != "HEAD", last=not goes_on))
-        return goes_on
+        self.transport.write(_encode(response, with_body=request.method != "HEAD", last=not continues))
+        return continues
 
     def _claim_connection(self, principal: str) -> None:
         if principal != self.payer:

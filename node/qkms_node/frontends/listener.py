@@ -20,7 +20,7 @@ from qkms_node.access.identity import certificate_principal
 from qkms_node.api.caller import Caller
 from qkms_node.config.listeners import ListenerSettings
 from qkms_node.errors import Unidentified
-from qkms_node.frontends.connection import Connection, Served
+from qkms_node.frontends.connection import Connection, ListenerProtocol
 from qkms_node.frontends.connection_limit import ConnectionLimit
 from qkms_node.telemetry.metrics import ConnectionMetrics
 
@@ -32,7 +32,7 @@ HANDSHAKES_PER_TURN_S = 0.002
 """Once handshakes have taken this long in a turn of the event loop, the others wait for the next turn."""
 SWEEP_S = 0.5
 EXPIRED_S = 2.0
-"""How long a connection stays open after its certificate has expired, so that a busy client is told why."""
+"""How long a connection stays open after its certificate has expired, so that a busy client learns why."""
 DRAIN_S = 30.0
 """How long the requests in progress on an idle or expired connection may take to finish."""
 MAX_LOGGED, LOG_WINDOW_S = 10, 10.0
@@ -54,7 +54,7 @@ class Listener:
     def __init__(
         self,
         settings: ListenerSettings,
-        protocol: Callable[[], Served],
+        protocol: Callable[[], ListenerProtocol],
         limit: ConnectionLimit[Connection],
         metrics: ConnectionMetrics,
     ) -> None:
@@ -152,7 +152,7 @@ class Listener:
 
     # See connection.Owner.
 
-    def shake_hands(self, connection: Connection) -> None:
+    def schedule_handshake(self, connection: Connection) -> None:
         """Continues a handshake, or leaves its socket readable for the next turn."""
         if self._handshakes_s > HANDSHAKES_PER_TURN_S:
             return

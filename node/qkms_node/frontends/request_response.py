@@ -10,7 +10,7 @@ import structlog
 from qkms_node.api.caller import Caller
 from qkms_node.api.limiter import Budget
 from qkms_node.errors import fault
-from qkms_node.frontends.connection import Connection, Served
+from qkms_node.frontends.connection import Connection, ListenerProtocol
 
 log = structlog.get_logger(__name__)
 
@@ -25,8 +25,8 @@ PART_BYTES = 32 << 10
 _tasks: set[asyncio.Task[None]] = set()  # the event loop holds only weak references
 
 
-class Conversation(Served, ABC):
-    """One connection, served by one task. Reads on only while that task waits for input.
+class RequestResponseProtocol(ListenerProtocol, ABC):
+    """One connection, served by one task. Reads only while that task waits for input.
 
     A request is charged to the `budget` of `payer`, a principal, until its response is written: at twice its size,
     for the decoded copy. After that, what the peer has not read of the response is charged.
@@ -127,7 +127,7 @@ class Conversation(Served, ABC):
         self._blocked = True
 
     def resume_writing(self) -> None:
-        """Goes on to the next request."""
+        """Continues with the next request."""
         self._blocked = False
         self._wake()
 
@@ -150,11 +150,11 @@ class Conversation(Served, ABC):
                     else:
                         await self._expect_input()
                 self._idle, self._received = False, len(buffer)
-                goes_on = await self.exchange()
+                continues = await self.exchange()
                 self.refund()
                 if self._blocked:
                     await self._await_reader()
-                if not goes_on:
+                if not continues:
                     break
         except (EOFError, TimeoutError):
             pass  # the peer is gone, or too slow

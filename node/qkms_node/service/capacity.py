@@ -47,13 +47,13 @@ class Capacity:
     def __init__(self, limits: LimitsSection, store: LedgerStore) -> None:
         self._limits = limits
         self._store = store
-        self._holdings = {"max_requests": store.requests, "max_scheduled": store.scheduled}
+        self._usage = {"max_requests": store.requests, "max_scheduled": store.scheduled}
         self._warned: frozenset[str] = frozenset()
 
     def uses(self) -> list[Use]:
         """Current use of each limit."""
         with self._store.view() as state:
-            return [Use(name, _held(state, name), getattr(self._limits, name)) for name in _GROWING]
+            return [Use(name, _count_used(state, name), getattr(self._limits, name)) for name in _GROWING]
 
     def check(self, command: c.AnyCommand) -> c.AnyCommand:
         """Returns the command to propose. Raises QkmsError LEDGER_FULL if it would exceed a limit."""
@@ -81,27 +81,27 @@ class Capacity:
 
     def _problem(self, state: State, name: str, principal: str) -> str:
         """Why a limit admits no more from the principal; empty if it does."""
-        used, limit = _held(state, name), getattr(self._limits, name)
+        used, limit = _count_used(state, name), getattr(self._limits, name)
         if used >= limit:
             return f"the ledger holds {used:,} of {limit:,}"
-        own = min(used, self._holdings[name].of(principal)) if name in self._holdings else 0
+        own = min(used, self._usage[name].of(principal)) if name in self._usage else 0
         if own >= SHARE * (limit - used):
-            return f"{principal} holds {own:,} of {limit:,} in the ledger, and the rest is kept for others"
+            return f"{principal} holds {own:,} of {limit:,} in the ledger, and the rest is reserved for others"
         return ""
 
     @property
     def warnings(self) -> list[str]:
         """Warnings for limits that are nearly reached."""
         full = [use for use in self.uses() if use.used >= WARN_AT * use.limit]
-        said = [f"the ledger holds {u.used:,} of at most {u.limit:,}: limits.{u.what}" for u in full]
+        warnings = [f"the ledger holds {u.used:,} of at most {u.limit:,}: limits.{u.what}" for u in full]
         names = frozenset(use.what for use in full)
         if names - self._warned:
-            log.warning("ledger.fills_up", problem="; ".join(said))
+            log.warning("ledger.fills_up", problem="; ".join(warnings))
         self._warned = names
-        return said
+        return warnings
 
 
-def _held(state: State, name: str) -> int:
+def _count_used(state: State, name: str) -> int:
     match name:
         case "max_requests":
             return len(state.requests)

@@ -25,7 +25,7 @@ class Level(IntEnum):
 
 
 @dataclass(frozen=True)
-class Wanted:
+class Consistency:
     """Consistency that a read demands; `revision` with AT_LEAST, `max_staleness_ms` with BOUNDED."""
 
     level: Level
@@ -33,14 +33,14 @@ class Wanted:
     max_staleness_ms: int = 0
 
 
-LINEARIZABLE = Wanted(Level.LINEARIZABLE)
-STALE_OK = Wanted(Level.STALE_OK)
+LINEARIZABLE = Consistency(Level.LINEARIZABLE)
+STALE_OK = Consistency(Level.STALE_OK)
 
 
-def bounded(wanted: Wanted, bound_ms: int) -> Wanted:
+def bounded(wanted: Consistency, bound_ms: int) -> Consistency:
     """Returns `wanted`, with at most this staleness if it allows any."""
     if wanted.level in (Level.BOUNDED, Level.STALE_OK):
-        return Wanted(Level.BOUNDED, 0, min(wanted.max_staleness_ms or bound_ms, bound_ms))
+        return Consistency(Level.BOUNDED, 0, min(wanted.max_staleness_ms or bound_ms, bound_ms))
     return wanted
 
 
@@ -56,7 +56,7 @@ class Freshness:
         self._store = store
         self._timeout_s = timeout_s
 
-    async def ensure(self, wanted: Wanted) -> Wanted:
+    async def ensure(self, wanted: Consistency) -> Consistency:
         """Returns once the ledger satisfies `wanted`.
 
         Raises QkmsError NO_QUORUM, REVISION_NOT_REACHED or TOO_STALE within the barrier timeout.
@@ -72,7 +72,7 @@ class Freshness:
                 pass
         return wanted
 
-    async def ensure_bounded(self, wanted: Wanted = STALE_OK, bound_ms: int | None = None) -> Wanted:
+    async def ensure_bounded(self, wanted: Consistency = STALE_OK, bound_ms: int | None = None) -> Consistency:
         """Like `ensure`, but a staleness bound applies even if the caller accepts more; by default `bound_s`.
 
         For every call that releases a secret or a credential. Returns the consistency that was satisfied.

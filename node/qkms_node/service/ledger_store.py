@@ -27,7 +27,7 @@ from qkms_node.service.scratch_files import Scratch
 HOUR_MS = 3_600_000
 
 
-class Holdings:
+class PrincipalUsage:
     """Counts each principal's remembered requests or scheduled actions in the ledger.
 
     Every node counts the commands that it applies, whichever node proposed them. The counts are not replicated:
@@ -97,8 +97,8 @@ class LedgerStore:
         self._wake_pending = False
         self._view = _View(self._lock, lambda: self._state)
         # What each principal holds; read them within a view.
-        self.requests = Holdings()
-        self.scheduled = Holdings()
+        self.requests = PrincipalUsage()
+        self.scheduled = PrincipalUsage()
 
     def apply(self, index: int, time_ms: int, command: bytes) -> bytes:
         """Applies one committed command and returns the encoded outcome."""

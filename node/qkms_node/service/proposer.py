@@ -1,7 +1,7 @@
 """Proposes mutations and distinguishes refused, not committed, and unknown outcomes.
 
 A refusal by the ledger is definite, and so is a proposal that was certainly not committed. If the fate of a
-proposal is not known, the error is OUTCOME_UNKNOWN: repeat it with the same request_id.
+proposal is not known, the error is OUTCOME_UNKNOWN: retry with the same request_id.
 """
 
 import hashlib
@@ -14,16 +14,16 @@ from qkms_node.ledger.commands import AnyCommand, Asked, Outcome, Request, decod
 RETRY_AFTER_S = 0.2
 
 
-def request(request_id: str, principal: str, method: str, canonical: bytes) -> Request:
+def make_request(request_id: str, principal: str, method: str, canonical: bytes) -> Request:
     """Identifies a mutation. `canonical` is the deterministic encoding of the request without its id.
 
     The fingerprint includes the principal, so that nobody can read another's outcome by guessing a request_id.
     """
-    hashed = hashlib.sha256()
+    digest = hashlib.sha256()
     for part in (principal.encode(), method.encode(), canonical):
-        hashed.update(len(part).to_bytes(4, "big"))
-        hashed.update(part)
-    return Request(request_id, hashed.digest(), principal)
+        digest.update(len(part).to_bytes(4, "big"))
+        digest.update(part)
+    return Request(request_id, digest.digest(), principal)
 
 
 class Proposer:
@@ -47,7 +47,7 @@ class Proposer:
         command = self._check(command)
         try:
             if isinstance(command, Asked):
-                await self._decided_lately()
+                await self._require_recent_state()
             return decode_outcome(await self._replica.propose(encode_command(command), self._timeout_s))
         except NoQuorum as error:
             raise QkmsError("NO_QUORUM", f"nothing was written: {error}", retry_after_s=RETRY_AFTER_S) from error
@@ -59,15 +59,15 @@ class Proposer:
             raise QkmsError(
                 "OUTCOME_UNKNOWN",
                 f"it is not known whether the write took effect: {error}; "
-                "repeat it with the same request_id to learn the outcome",
+                "retry with the same request_id to learn the outcome",
                 retry_after_s=RETRY_AFTER_S,
             ) from error
 
-    async def _decided_lately(self) -> None:
+    async def _require_recent_state(self) -> None:
         """Requires that the command was authorised on a recent ledger state.
 
-        After a partition longer than the bound, this node may have missed the revocation of a right. It must catch
-        up before it proposes anything. Raises NoQuorum, NotCommitted.
+        After a partition longer than the bound, this node may have missed a revocation. It must catch up
+        before it proposes anything. Raises NoQuorum, NotCommitted.
         """
         staleness_s = self._replica.status().staleness_s
         if staleness_s is None or staleness_s > self._decided_within_s:
@@ -76,12 +76,12 @@ class Proposer:
                 "this node has only just caught up with the quorum and must authorise the call again"
             )
 
-    async def effect(self, command: AnyCommand) -> Outcome:
+    async def execute(self, command: AnyCommand) -> Outcome:
         """Like `submit`, but raises a refusal as QkmsError with its code."""
-        return accepted(await self.submit(command))
+        return require_accepted(await self.submit(command))
 
 
-def accepted(outcome: Outcome) -> Outcome:
+def require_accepted(outcome: Outcome) -> Outcome:
     """Returns the outcome, or raises its refusal as QkmsError."""
     if outcome.code:
         wait_ms = outcome.metadata.get("wait_ms")

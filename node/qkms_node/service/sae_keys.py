@@ -1,9 +1,9 @@
 """Use cases for SAE keys: a pair of encryptors draws them at one node and collects them at any.
 
-Each key is random and created for one draw, so that no second draw can get it. The ledger holds it sealed and
-records which SAE has received it. A node opens a key before it proposes the collection, so that a node that cannot
-open the key consumes nothing. It returns the key only after the collection is committed, so that of two nodes
-asked at once, only one does. If the outcome of a proposal is unknown, it is repeated with its request id; if it
+Each key is random and created for one draw, so that no second draw can get it. The ledger holds it wrapped and
+records which SAE has received it. A node unwraps a key before it proposes the collection, so that one that cannot
+unwrap it consumes nothing. It returns the key only after the collection is committed, so that of two nodes
+asked at once, only one does. If the outcome of a proposal is unknown, it is retried with its request id; if it
 stays unknown, no key is returned. `frontends.sae` handles HTTP, and maps certificates to SAEs.
 """
 
@@ -27,13 +27,13 @@ from qkms_node.ledger.sessions.records import SaeKeyRecord
 from qkms_node.ledger.sessions.sae_keys import collectable, waiting_keys
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, request
+from qkms_node.service.proposer import Proposer, make_request
 from qkms_node.service.root_store.roots import RootStore
 
 DRAW, COLLECT, ENTROPY = "northbound.draw", "northbound.collect", "northbound.entropy"
 PROPOSALS = 3
 """How often a draw is attempted when a new root epoch interrupts it."""
-PATIENCE_S = 4.0
+RETRY_WINDOW_S = 4.0
 """No attempt starts later than this after the first."""
 UNDECIDED = frozenset({"OUTCOME_UNKNOWN", "NOT_COMMITTED"})
 GRADE_RETRY_S = 5.0
@@ -127,17 +127,17 @@ class SaeKeys:
                 for _ in range(number)
             ]
             command = DrawSaeKeys(
-                request=request(str(uuid.uuid4()), principal, DRAW, b""),
+                request=make_request(str(uuid.uuid4()), principal, DRAW, b""),
                 master=master,
                 slaves=slaves,
                 size_bits=size_bits,
                 epoch=root.epoch,
-                new_keys=self._sealed(drawn, master, slaves, root),
+                new_keys=self._wrap_keys(drawn, master, slaves, root),
                 max_waiting=self._limits.waiting,
                 ttl_ms=self._limits.ttl_ms,
             )
             try:
-                await self._effect(command, partial(self._still, principal, DRAW, pairs, [root.grade]))
+                await self._propose(command, partial(self._still, principal, DRAW, pairs, [root.grade]))
             except QkmsError as error:
                 if error.code != "EPOCH_CONFLICT":
                     raise
@@ -164,17 +164,17 @@ class SaeKeys:
             roots = {record.epoch: state.roots[record.epoch] for record in records}
         decide = partial(self._still, principal, COLLECT, [pair], {record.grade for record in records})
         decide()
-        opened = [self._opened(record, roots[record.epoch]) for record in records]
-        asked = request(str(uuid.uuid4()), principal, COLLECT, b"")
-        await self._effect(CollectSaeKeys(asked, master, slave, tuple(key_ids)), decide)
-        return opened
+        unwrapped = [self._unwrap_key(record, roots[record.epoch]) for record in records]
+        asked = make_request(str(uuid.uuid4()), principal, COLLECT, b"")
+        await self._propose(CollectSaeKeys(asked, master, slave, tuple(key_ids)), decide)
+        return unwrapped
 
     def entropy(self, principal: str, size_bytes: int) -> bytes:
         """Returns random bytes from this node. Raises QkmsError."""
         self._guard.require(principal, ENTROPY)
         return secrets.token_bytes(size_bytes)
 
-    def _sealed(
+    def _wrap_keys(
         self, drawn: Sequence[SaeKey], master: str, slaves: tuple[str, ...], root: RootRecord
     ) -> tuple[NewSaeKey, ...]:
         kek = self._roots.kek(root)
@@ -183,7 +183,7 @@ class SaeKeys:
             NewSaeKey(b.key_id, seal_sae_key(kek, each.key, b)) for each, b in zip(drawn, bound, strict=True)
         )
 
-    def _opened(self, record: SaeKeyRecord, root: RootRecord) -> SaeKey:
+    def _unwrap_key(self, record: SaeKeyRecord, root: RootRecord) -> SaeKey:
         bound = SaeKeyBinding(record.key_id, record.master, record.slaves, record.epoch)
         key = open_sae_key(self._roots.kek(root), record.sealed, bound)
         return SaeKey(record.key_id, key, record.grade, record.epoch, record.expire_ms)
@@ -216,21 +216,21 @@ class SaeKeys:
                 grade=grade.name,
             )
 
-    async def _effect(self, command: DrawSaeKeys | CollectSaeKeys, decide: Callable[[], None]) -> None:
+    async def _propose(self, command: DrawSaeKeys | CollectSaeKeys, decide: Callable[[], None]) -> None:
         """Proposes until the outcome is known or time runs out; policy decides again before each attempt.
 
         After an attempt with OUTCOME_UNKNOWN, only an outcome of the same request settles it: a later attempt that
         was not committed says nothing about the first. Raises QkmsError.
         """
-        until = time.monotonic() + PATIENCE_S
+        until = time.monotonic() + RETRY_WINDOW_S
         unknown: QkmsError | None = None
         while True:
             try:
-                await self._proposer.effect(command)
+                await self._proposer.execute(command)
             except QkmsError as error:
                 unknown = error if error.code == "OUTCOME_UNKNOWN" else unknown
-                repeats = error.code in UNDECIDED or (error.code == "NO_QUORUM" and unknown is not None)
-                if not repeats:
+                retries = error.code in UNDECIDED or (error.code == "NO_QUORUM" and unknown is not None)
+                if not retries:
                     raise
                 if time.monotonic() > until:
                     raise unknown or error from None

@@ -1,4 +1,4 @@
-"""Searches large tables of the ledger in parts, so that no call waits for the whole search, and rests afterwards.
+"""Searches large tables of the ledger in parts, so that no call waits for the whole search, and pauses afterwards.
 
 Background work looks for records that need it again and again. With 100,000 that cannot be dealt with, such as
 disabled keys whose rotation is due, it would otherwise take the node's whole time.
@@ -28,7 +28,7 @@ T = TypeVar("T")
 class Search:
     """The searches of one background loop. `now_s`: a monotonic clock.
 
-    `spent_s`: the processor time of this thread. Unlike time, it does not grow while the process stands still.
+    `spent_s`: the CPU time of this thread. Unlike time, it does not grow while the process stands still.
     """
 
     def __init__(
@@ -48,9 +48,9 @@ class Search:
         self,
         table: Callable[[State], Table[K, Any]],
         visit: Callable[[State, Iterable[K]], Iterable[T]],
-        most: int,
+        limit: int,
     ) -> list[T]:
-        """Returns what `visit` finds among the keys of `table`, until there are `most`."""
+        """Returns what `visit` finds among the keys of `table`, until there are `limit`."""
         found: list[T] = []
         took = 0.0
         with self._store.view() as state:
@@ -61,8 +61,8 @@ class Search:
                 rows = table(state)
                 found += visit(state, [key for number in range(first, first + step) for key in rows.shard(number)])
             took += self._spent_s() - begun
-            if len(found) >= most:
+            if len(found) >= limit:
                 break
             await asyncio.sleep(0)
         self._next_s = max(self._next_s, self._now_s() + max(0.0, took - FREE_S) / SHARE)
-        return found[:most]
+        return found[:limit]

@@ -17,8 +17,8 @@ from qkms_node.ledger.commands import (
     Request,
 )
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord, SessionRecord, SessionState
-from qkms_node.service.access.authorization import EXACT, admit, decided_twice
-from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
+from qkms_node.service.access.authorization import EXACT, admit, authorize_twice
+from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
@@ -52,7 +52,7 @@ class Sessions:
         """Offers a session to `responder`. Raises QkmsError."""
         self._guard.require(request.principal, "sessions.open")
         command = OpenSession(request, session_id, responder, suite, offer, required_grade, ttl_ms)
-        return await self._proposer.effect(command)
+        return await self._proposer.execute(command)
 
     async def answer(
         self, request: Request, session_id: str, answer: AnswerRecord
@@ -61,14 +61,14 @@ class Sessions:
         # Derive the PSK before writing anything: a node that cannot derive it must not accept the answer.
         await admit(self._guard, self._freshness, LINEARIZABLE, request.principal, "sessions.join")
         self._psk(self._session(request.principal, session_id))
-        outcome = await self._proposer.effect(AnswerSession(request, session_id, answer))
+        outcome = await self._proposer.execute(AnswerSession(request, session_id, answer))
         session = outcome.session
         assert session is not None
         return outcome, session, self._psk(session)
 
-    async def read(self, principal: str, session_id: str, wanted: Wanted) -> tuple[SessionRecord, bytes]:
+    async def read(self, principal: str, session_id: str, wanted: Consistency) -> tuple[SessionRecord, bytes]:
         """Returns the session and, once answered, the caller's PSK (otherwise empty)."""
-        await decided_twice(
+        await authorize_twice(
             partial(self._guard.require, principal, "sessions.join"),
             partial(self._freshness.ensure_bounded, wanted),
             partial(self._guard.still, principal, "sessions.join"),
@@ -77,7 +77,7 @@ class Sessions:
         session = self._session(principal, session_id)
         return session, self._psk(session) if session.state in ANSWERED else b""
 
-    async def get(self, principal: str, session_id: str, wanted: Wanted) -> SessionRecord:
+    async def get(self, principal: str, session_id: str, wanted: Consistency) -> SessionRecord:
         """Returns the session's public state."""
         await admit(self._guard, self._freshness, wanted, principal, "sessions.get")
         return self._session(principal, session_id)
@@ -85,12 +85,12 @@ class Sessions:
     async def confirm(self, request: Request, session_id: str, tag: bytes) -> Outcome:
         """Records the caller's confirmation tag (32 bytes)."""
         self._guard.require(request.principal, "sessions.join")
-        return await self._proposer.effect(ConfirmSession(request, session_id, tag))
+        return await self._proposer.execute(ConfirmSession(request, session_id, tag))
 
     async def close(self, request: Request, session_id: str) -> Outcome:
         """Closes the session."""
         self._guard.require(request.principal, "sessions.join")
-        return await self._proposer.effect(CloseSession(request, session_id))
+        return await self._proposer.execute(CloseSession(request, session_id))
 
     def _session(self, principal: str, session_id: str) -> SessionRecord:
         with self._store.view() as state:

@@ -28,7 +28,7 @@ def gauge(name: str, what: str, value: float) -> GaugeMetricFamily:
 
 @dataclass(frozen=True)
 class CacheUse:
-    """Statistics of the cache of opened key versions: hits, uses that had to unwrap, and versions in the cache."""
+    """Statistics of the cache of unwrapped key versions: hits, misses, and the number of entries."""
 
     hits: int
     misses: int
@@ -36,7 +36,7 @@ class CacheUse:
 
 
 class CacheState(Collector):
-    """Collects the statistics of the cache of opened key versions."""
+    """Collects the statistics of the cache of unwrapped key versions."""
 
     def __init__(self, read: Callable[[], CacheUse]) -> None:
         self._read = read
@@ -115,7 +115,7 @@ class NodeState(Collector):
         yield InfoMetricFamily("qkms_build", "Version of qkms.", value=version)
         yield from self._seal()
         yield from self._consensus()
-        yield from self._holdings()
+        yield from self._ledger()
 
     def _seal(self) -> Samples:
         sealed = GaugeMetricFamily(
@@ -160,7 +160,7 @@ class NodeState(Collector):
             what = "Seconds since the start of the last read barrier that this node completed."
             yield gauge("qkms_staleness_seconds", what, status.staleness_s)
 
-    def _holdings(self) -> Samples:
+    def _ledger(self) -> Samples:
         with self._view() as state:
             revision, root = state.revision, state.roots.get(state.active_epoch)
             by_algorithm = state.keys.counts["algorithm"].copy()
@@ -168,7 +168,7 @@ class NodeState(Collector):
             sessions, requests = len(state.sessions), len(state.requests)
             sae_keys = state.sae_keys.counts["epoch"].total()
         yield gauge("qkms_ledger_revision", "Revision of the ledger at this node.", revision)
-        yield from _of_root(root)
+        yield from _describe_root(root)
         yield gauge("qkms_sessions", "Sessions in the ledger.", sessions)
         yield gauge("qkms_sae_keys", "SAE keys held until every slave has collected them.", sae_keys)
         yield gauge("qkms_requests_remembered", "Mutations whose outcome is remembered for repetitions.", requests)
@@ -182,7 +182,7 @@ class NodeState(Collector):
         yield states
 
 
-def _of_root(root: RootRecord | None) -> Samples:
+def _describe_root(root: RootRecord | None) -> Samples:
     yield gauge("qkms_root_epoch", "Active root epoch; 0: none.", 0 if root is None else root.epoch)
     grades = GaugeMetricFamily("qkms_root_grade", "1 for the grade of the active root epoch.", labels=("grade",))
     for grade in (Grade.PQC, Grade.QKD_PQC):

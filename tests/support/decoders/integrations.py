@@ -35,7 +35,7 @@ def _signer(raw: bytes) -> object:
 
 def _vault(raw: bytes) -> object:
     body = vault_api._body(raw)
-    return fields.opened("ciphertext", fields.text(body, "ciphertext")), fields.duration(body, "ttl")
+    return fields.decode_versioned("ciphertext", fields.text(body, "ciphertext")), fields.duration(body, "ttl")
 
 
 DECODERS = (

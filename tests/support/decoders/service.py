@@ -209,7 +209,7 @@ DECODERS = (
     Decoder(
         "page token of anchors",
         ("qkms_node.api.handlers.audit",),
-        text(audit_servicer.anchor_place),
+        text(audit_servicer.parse_anchor_token),
         b"ab/1000",
         (QkmsError,),
         regressions=(b"ab/" + b"9" * 5_000, b"ab/-1"),
@@ -217,7 +217,7 @@ DECODERS = (
     Decoder(
         "filter of the audit",
         ("qkms_node.api.handlers.audit",),
-        lambda raw: audit_servicer.filter_of(audit_pb2.AuditFilter.FromString(raw)),
+        lambda raw: audit_servicer.parse_filter(audit_pb2.AuditFilter.FromString(raw)),
         audit_pb2.AuditFilter(principal="*", start_time=Timestamp(seconds=1)).SerializeToString(),
         # gRPC raises DecodeError before the servicer runs.
         (QkmsError, DecodeError),
@@ -225,7 +225,7 @@ DECODERS = (
     Decoder(
         "consistency that a call asks for",
         ("qkms_node.api.convert.fields",),
-        lambda raw: fields.wanted(common_pb2.Consistency.FromString(raw), True),
+        lambda raw: fields.parse_consistency(common_pb2.Consistency.FromString(raw), True),
         common_pb2.Consistency(level=common_pb2.BOUNDED, max_staleness=Duration(seconds=1)).SerializeToString(),
         (QkmsError, DecodeError),
     ),

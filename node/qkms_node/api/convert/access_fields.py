@@ -1,4 +1,4 @@
-"""Reading the fields of PolicyService: rules, patterns, etags. Each error names the field."""
+"""Validates the fields of PolicyService: rules, patterns, etags. Each error names the field."""
 
 import re
 from collections.abc import Sequence
@@ -41,7 +41,7 @@ def etag(value: str) -> int:
         return 0
     number = value.removeprefix('"').removesuffix('"')
     if not (number.isascii() and number.isdecimal()) or len(number) > 19 or value != f'"{number}"':
-        raise InvalidField("etag", f"is {value[:40]!r}, not one that this service gave out")
+        raise InvalidField("etag", f"is {value[:40]!r}, not an etag from this service; pass one as it was read")
     return int(number)
 
 
@@ -113,18 +113,20 @@ def parse_target(action: str, value: str) -> str:
     return value
 
 
-def lent_actions(value: Sequence[str]) -> tuple[str, ...]:
-    """Actions that a grant can lend: those on keys."""
+def parse_grant_actions(value: Sequence[str]) -> tuple[str, ...]:
+    """Validates the actions of a grant, which must be actions on keys."""
     if not 1 <= len(value) <= MAX_PATTERNS:
         raise InvalidField("actions", f"has {len(value)} entries; it must be 1 to {MAX_PATTERNS}")
     for each in value:
         if action("actions", each) not in access_patterns.KEY_ACTIONS or not each.startswith(("keys.", "crypto.")):
-            raise InvalidField("actions", f"{each!r} is not an action on a key: a grant lends keys.* and crypto.*")
+            raise InvalidField(
+                "actions", f"{each!r} is not an action on a key: a grant delegates keys.* and crypto.*"
+            )
     return tuple(dict.fromkeys(value))
 
 
-def lent_keys(value: Sequence[str]) -> tuple[str, ...]:
-    """The key_ids of a grant."""
+def parse_grant_keys(value: Sequence[str]) -> tuple[str, ...]:
+    """Validates the key names of a grant; returns their key_ids."""
     if not 1 <= len(value) <= MAX_PATTERNS:
         raise InvalidField("keys", f"has {len(value)} entries; it must be 1 to {MAX_PATTERNS}")
     return tuple(dict.fromkeys(fields.key_name("keys", each) for each in value))
@@ -149,7 +151,7 @@ def quota(field: str, value: int) -> int:
 
 def _rule(field: str, rule: pb.Rule) -> RuleRecord:
     if rule.effect not in (pb.ALLOW, pb.DENY):
-        raise InvalidField(f"{field}.effect", "is missing or unknown; ALLOW and DENY are there")
+        raise InvalidField(f"{field}.effect", "is missing or unknown; use ALLOW or DENY")
     actions = _patterns(f"{field}.actions", rule.actions)
     keys = _patterns(f"{field}.keys", rule.keys, needed=False) or ("*",)
     for part, problem in access_patterns.find_errors(actions, keys, allow=rule.effect == pb.ALLOW):

@@ -1,4 +1,4 @@
-"""Records of access as protocol messages; nothing is decided here."""
+"""Converts policies, roles, tenants, grants and tokens to protocol messages."""
 
 from datetime import timedelta
 
@@ -43,7 +43,7 @@ quotas = MessageOf(
     name=lambda record: f"tenants/{record.tenant_id}",
     etag=_etag,
 )
-"""A tenant without its usage: the answer to a mutation, the same when it is repeated."""
+"""A tenant without its usage: the response to a mutation, and to its retries."""
 
 grant = MessageOf(
     pb.Grant,

@@ -11,7 +11,7 @@ from google.protobuf.duration_pb2 import Duration
 from qkms.v1 import common_pb2
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
-from qkms_node.service.freshness import Level, Wanted
+from qkms_node.service.freshness import Consistency, Level
 
 _KEY_ID = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 _LABEL = r"[A-Za-z0-9_-]{1,63}"
@@ -196,7 +196,7 @@ def page_size(value: int) -> int:
     return min(value, MAX_PAGE) or DEFAULT_PAGE
 
 
-def wanted(message: common_pb2.Consistency, present: bool) -> Wanted | None:
+def parse_consistency(message: common_pb2.Consistency, present: bool) -> Consistency | None:
     """The requested consistency; None if the method's default applies."""
     if not present or message.level == common_pb2.CONSISTENCY_LEVEL_UNSPECIFIED:
         return None
@@ -209,7 +209,7 @@ def wanted(message: common_pb2.Consistency, present: bool) -> Wanted | None:
     staleness_ms = 0
     if level is Level.BOUNDED and message.HasField("max_staleness"):
         staleness_ms = milliseconds("consistency.max_staleness", message.max_staleness, 1, 3_600_000)
-    return Wanted(level, message.revision, staleness_ms)
+    return Consistency(level, message.revision, staleness_ms)
 
 
 def _bounded(field: str, value: bytes, limit: int) -> bytes:

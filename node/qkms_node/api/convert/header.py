@@ -7,9 +7,9 @@ from qkms.v1 import common_pb2
 from qkms_node.api.convert import fields
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.ledger.commands import Request
-from qkms_node.service.freshness import LINEARIZABLE, Wanted
+from qkms_node.service.freshness import LINEARIZABLE, Consistency
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import request as make_request
+from qkms_node.service.proposer import make_request
 
 
 class Headers:
@@ -23,7 +23,7 @@ class Headers:
         self._content: object = None
         self._header = common_pb2.ResponseHeader()
 
-    def make(self, effective: Wanted = LINEARIZABLE) -> common_pb2.ResponseHeader:
+    def make(self, effective: Consistency = LINEARIZABLE) -> common_pb2.ResponseHeader:
         """The header of a response that satisfies `effective`; committed mutations are LINEARIZABLE.
 
         Do not change it: many responses copy the same one.

@@ -23,14 +23,14 @@ def revision_of(field: str, etag: str) -> int:
         return 0
     match = _ETAG.fullmatch(etag)
     if match is None:
-        raise InvalidField(field, f"is {etag[:80]!r}, which is no etag of a key; pass one as it was read")
+        raise InvalidField(field, f"is {etag[:80]!r}, which is not an etag of a key; pass one as it was read")
     return int(match[1])
 
 
 def key_filter(message: pb.KeyFilter) -> KeyFilter:
     """The filter of a listing of keys."""
     if message.state not in pb.KeyState.values():
-        raise InvalidField("filter.state", f"is {message.state}, which is no state of a key")
+        raise InvalidField("filter.state", f"is {message.state}, which is not a key state")
     disabled = {pb.KEY_STATE_ENABLED: False, pb.KEY_STATE_DISABLED: True}.get(message.state)
     return KeyFilter(
         labels=fields.labels(message.labels),
@@ -46,7 +46,7 @@ def version_states(values: list[int]) -> frozenset[VersionState]:
     try:
         return frozenset(VersionState(value) for value in values)
     except ValueError:
-        raise InvalidField("states", "has a number that is no state of a version") from None
+        raise InvalidField("states", "has a number that is not a version state") from None
 
 
 def reason(value: str) -> str:
@@ -62,7 +62,7 @@ def method(value: int) -> Method:
         return Method(value)
     except ValueError:
         known = ", ".join(m.name for m in Method)
-        raise InvalidField("method", f"is missing or unknown; there are {known}") from None
+        raise InvalidField("method", f"is missing or unknown; use one of {known}") from None
 
 
 def import_name(field: str, value: str) -> tuple[str, str]:

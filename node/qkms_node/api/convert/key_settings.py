@@ -45,24 +45,24 @@ def changes(request: pb.UpdateKeyRequest, limits: LimitsSection) -> KeyChanges:
     for path in paths:
         if path not in PATHS:
             raise InvalidField("update_mask", f"names {path[:80]!r}; it may name {', '.join(PATHS)}")
-    made = KeyChanges(**_values(request.key, "key.", paths))
-    _check_period("key.rotation_period", made.rotation_period_ms or 0, limits)
-    return made
+    changed = KeyChanges(**_values(request.key, "key.", paths))
+    _check_period("key.rotation_period", changed.rotation_period_ms or 0, limits)
+    return changed
 
 
 def algorithm(value: int) -> str:
     """The name of a known algorithm."""
     if not value or value not in pb.KeyAlgorithm.values():
         known = ", ".join(pb.KeyAlgorithm.keys()[1:])
-        raise InvalidField("algorithm", f"is missing or unknown; there are: {known}")
+        raise InvalidField("algorithm", f"is missing or unknown; use one of {known}")
     return pb.KeyAlgorithm.Name(value)  # type: ignore[arg-type]
 
 
 def _values(message: pb.CreateKeyRequest | pb.Key, parent: str, paths: Iterable[str]) -> dict[str, Any]:
     """Fields of the ledger's commands, checked; errors name `parent` and the path."""
     return {
-        _OTHER_NAMES.get(path, path): _CHECKED[path](parent + path, message)
-        if path in _CHECKED
+        _LEDGER_NAMES.get(path, path): _VALIDATORS[path](parent + path, message)
+        if path in _VALIDATORS
         else getattr(message, path)
         for path in paths
     }
@@ -78,7 +78,7 @@ def _max_qber(field: str, value: float) -> float:
     # "not <=" so that a NaN is refused: no QBER would be over it.
     if not 0 <= value <= MAX_QBER:
         raise InvalidField(
-            field, f"is {value}; it is a fraction up to {MAX_QBER}, over which no link gives keys; 0: any"
+            field, f"is {value}; it is a fraction up to {MAX_QBER}, above which no link supplies keys; 0: any"
         )
     return value
 
@@ -102,14 +102,14 @@ def _rotation_period(field: str, message: pb.CreateKeyRequest | pb.Key) -> int:
 
 def _check_period(field: str, period_ms: int, limits: LimitsSection) -> None:
     """Checked here, not where the ledger applies the command: there all nodes must decide alike."""
-    least = limits.min_rotation_period_ms
-    if period_ms and period_ms < least:
+    minimum = limits.min_rotation_period_ms
+    if period_ms and period_ms < minimum:
         raise InvalidField(
-            field, f"is {period_ms / 1000:g} s; this cluster rotates a key every {least / 1000:g} s at most"
+            field, f"is {period_ms / 1000:g} s; this cluster rotates a key every {minimum / 1000:g} s at most"
         )
 
 
-_CHECKED: dict[str, Callable[[str, Any], object]] = {
+_VALIDATORS: dict[str, Callable[[str, Any], object]] = {
     "labels": lambda _, message: fields.labels(message.labels),
     "required_grade": lambda field, message: _required_grade(field, message.required_grade),
     "max_staleness": lambda field, m: fields.milliseconds(field, m.max_staleness, 0, MAX_STALENESS_MS),
@@ -119,7 +119,7 @@ _CHECKED: dict[str, Callable[[str, Any], object]] = {
 }
 """Settings with limits: the path in the protocol, and a function of that path (for errors) and the message."""
 
-_OTHER_NAMES = {
+_LEDGER_NAMES = {
     "max_staleness": "max_staleness_ms",
     "rotation_period": "rotation_period_ms",
     "min_decrypt_version": "min_decrypt",
@@ -127,5 +127,5 @@ _OTHER_NAMES = {
 }
 """Settings that the ledger's commands name otherwise."""
 
-PATHS = tuple({own: path for path, own in _OTHER_NAMES.items()}.get(f, f) for f in KeyChanges.__struct_fields__)
+PATHS = tuple({own: path for path, own in _LEDGER_NAMES.items()}.get(f, f) for f in KeyChanges.__struct_fields__)
 """What an update mask may name."""

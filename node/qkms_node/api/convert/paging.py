@@ -28,21 +28,21 @@ def after(request: Message, page_token: str) -> str:
         return ""
     try:
         data = base64.b64decode(page_token, altchars=b"-_", validate=True)
-        place = data[len(_MARK) + _DIGEST_BYTES :].decode()
+        position = data[len(_MARK) + _DIGEST_BYTES :].decode()
     except (binascii.Error, ValueError) as error:
         raise InvalidField("page_token", "is invalid; use the next_page_token of a response") from error
-    if not data.startswith(_MARK) or not place:
+    if not data.startswith(_MARK) or not position:
         raise InvalidField("page_token", "is invalid; use the next_page_token of a response")
     if data[len(_MARK) :][:_DIGEST_BYTES] != _digest(request):
         raise InvalidField("page_token", "belongs to a listing with another filter; start again without a token")
-    return place
+    return position
 
 
-def number(place: str) -> int:
-    """Reads the number after which a page begins; 0 if `place` is empty. Raises InvalidField."""
-    if place and not (place.isascii() and place.isdecimal() and len(place) < 19):
+def number(position: str) -> int:
+    """Reads the number after which a page begins; 0 if `position` is empty. Raises InvalidField."""
+    if position and not (position.isascii() and position.isdecimal() and len(position) < 19):
         raise InvalidField("page_token", "is invalid; use the next_page_token of a response")
-    return int(place or 0)
+    return int(position or 0)
 
 
 def _digest(request: Message) -> bytes:

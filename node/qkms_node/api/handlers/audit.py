@@ -36,7 +36,7 @@ class AuditHandlers(Handlers):
             raise InvalidField("chain", "is missing or unknown; use MUTATIONS or CALLS")
         size = fields.page_size(request.page_size)
         after = paging.number(request.page_token)
-        page = await self._audit.query(caller.principal, chain, filter_of(request.filter), after, size)
+        page = await self._audit.query(caller.principal, chain, parse_filter(request.filter), after, size)
         return pb.QueryAuditResponse(
             header=self._headers.make(STALE_OK),
             records=map(record, page.records),
@@ -73,9 +73,9 @@ class AuditHandlers(Handlers):
 
     @read("audit.query", cost=fields.estimate_page)
     async def ListAnchors(self, caller: Caller, request: pb.ListAnchorsRequest) -> pb.ListAnchorsResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
-        after = anchor_place(request.page_token)
+        after = parse_anchor_token(request.page_token)
         found, keys = await self._audit.anchors(caller.principal, request.node_id, after, size, wanted)
         return pb.ListAnchorsResponse(
             header=self._headers.make(wanted),
@@ -113,7 +113,7 @@ def record(found: Record) -> pb.AuditRecord:
     return _content(found.fields, line=found.line, damage=found.damage)
 
 
-def filter_of(message: pb.AuditFilter) -> Filter:
+def parse_filter(message: pb.AuditFilter) -> Filter:
     """Converts a filter. Raises InvalidField."""
     patterns = {name: getattr(message, name) for name in ("principal", "method", "resource", "code", "request_id")}
     for name, pattern in patterns.items():
@@ -124,7 +124,7 @@ def filter_of(message: pb.AuditFilter) -> Filter:
     return Filter(**patterns, start_ms=start, end_ms=end)
 
 
-def anchor_place(page_token: str) -> tuple[str, int]:
+def parse_anchor_token(page_token: str) -> tuple[str, int]:
     """The anchor (key_id, length) after which a page begins. Raises InvalidField."""
     key_id, _, length = page_token.partition("/")
     return key_id, paging.number(length)

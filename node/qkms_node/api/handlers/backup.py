@@ -16,7 +16,7 @@ from qkms_node.errors import InvalidField
 from qkms_node.service.cluster.backup import MESSAGE_BYTES, Backup, BackupKey
 from qkms_node.service.cluster.restore import Restore
 from qkms_node.service.freshness import LINEARIZABLE
-from qkms_node.service.proposer import request as make_request
+from qkms_node.service.proposer import make_request
 
 
 class BackupHandlers(Handlers):
@@ -47,7 +47,7 @@ class BackupHandlers(Handlers):
         restore_id = fields.restore_id(request.restore_id)
         # Only the last part changes keys, so the restore_id identifies the request.
         identity = make_request(restore_id, caller.principal, "RestoreBackup", restore_id.encode())
-        restored = await self._restore.take(
+        restored = await self._restore.process_part(
             identity, restore_id, request.sealed_file_key, request.offset, request.data, request.last
         )
         return pb.RestoreBackupResponse(

@@ -41,7 +41,7 @@ class BatchHandlers(Handlers):
         self._pipeline = pipeline
         self._headers = headers
         self._by_field: dict[str, Operation[Any, Any]] = {
-            field: getattr(crypto, carried.method) for field, carried in BY_FIELD.items()
+            field: getattr(crypto, batched.method) for field, batched in BY_FIELD.items()
         }
         self._readers: set[asyncio.Task[None]] = set()
         self._closing = False
@@ -120,13 +120,13 @@ class BatchHandlers(Handlers):
         reader.result()
 
     def _build_call(
-        self, caller: Caller, item: pb.CryptoCall, timeout_ms: int, carrier: Operation[Any, Any]
+        self, caller: Caller, item: pb.CryptoCall, timeout_ms: int, outer_operation: Operation[Any, Any]
     ) -> tuple[str, AnyCall]:
         field = item.WhichOneof("call") or ""
         if field:
             call = Call(caller, self._by_field[field], getattr(item, field))
         else:
-            call = Call(caller, carrier, None)
+            call = Call(caller, outer_operation, None)
             call.error = InvalidField(
                 "call", "is missing or unknown; set the request of a method that this node supports"
             )
@@ -177,5 +177,5 @@ def _fill(answer: pb.CryptoAnswer, field: str, call: AnyCall) -> None:
 def _full() -> QkmsError:
     return QkmsError(
         "BATCH_FULL",
-        "the response is full: earlier answers use most of its 3 MiB; send this call in another batch",
+        "the response is full: earlier results use most of its 3 MiB; send this call in another batch",
     )

@@ -11,10 +11,10 @@ from qkms_node.keys.scheme import Manner
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.encryption import MAX_BYTES, Encryption
 from qkms_node.service.crypto.kem import Encapsulation
-from qkms_node.service.crypto.leasing import Leasing, note_uses
+from qkms_node.service.crypto.leasing import Leasing, record_uses
 from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
-from qkms_node.service.freshness import STALE_OK, Wanted
+from qkms_node.service.freshness import STALE_OK, Consistency
 
 
 class CryptoHandlers(Handlers):
@@ -123,7 +123,7 @@ class CryptoHandlers(Handlers):
 
     @read("crypto.lease")
     def LeaseKey(self, caller: Caller, request: pb.LeaseKeyRequest) -> pb.LeaseKeyResponse:
-        note_uses(request.encrypted, request.decrypted)
+        record_uses(request.encrypted, request.decrypted)
         lease, effective = self._leasing.lease(
             caller.principal,
             fields.key_name("name", request.name),
@@ -272,8 +272,8 @@ _Consistent = (
 )
 
 
-def _wanted(request: _Consistent) -> Wanted | None:
-    return fields.wanted(request.consistency, True) if request.HasField("consistency") else None
+def _wanted(request: _Consistent) -> Consistency | None:
+    return fields.parse_consistency(request.consistency, True) if request.HasField("consistency") else None
 
 
 def _grade(version: VersionRecord) -> "common_pb2.Grade.ValueType":

@@ -34,8 +34,8 @@ class EnrolHandlers(Handlers):
             identity.request_id, node_id, fields.sized("token", request.token, 32), request.csr
         )
         # Do not forward a request that another node has forwarded.
-        pass_on = not caller.principal.startswith(self._nodes)
-        certificate, replayed = await self._enrolment.enrol(identity, application, pass_on=pass_on)
+        forward = not caller.principal.startswith(self._nodes)
+        certificate, replayed = await self._enrolment.enrol(identity, application, forward=forward)
         return pb.EnrolResponse(
             header=self._headers.make(),
             certificate=certificate,

@@ -51,7 +51,7 @@ class ImportExportHandlers(Handlers):
 
     @read("keys.export")
     async def ExportVersion(self, caller: Caller, request: pb.ExportVersionRequest) -> pb.ExportVersionResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         key_id, number = fields.version_name("name", request.name)
         method = key_fields.method(request.method)
         wrapped, version = await self._import_export.export(

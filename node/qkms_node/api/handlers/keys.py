@@ -41,14 +41,14 @@ class KeyHandlers(Handlers):
 
     @read("keys.get")
     async def GetKey(self, caller: Caller, request: pb.GetKeyRequest) -> pb.GetKeyResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         key_id = fields.key_name("name", request.name)
         record = await self._keys.get(caller.principal, key_id, wanted)
         return pb.GetKeyResponse(header=self._headers.make(wanted), key=messages.key(record))
 
     @read("keys.list", cost=fields.estimate_page)
     async def ListKeys(self, caller: Caller, request: pb.ListKeysRequest) -> pb.ListKeysResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = paging.after(request, request.page_token)
         passing = key_fields.key_filter(request.filter)
@@ -61,7 +61,7 @@ class KeyHandlers(Handlers):
 
     @read("keys.get", cost=fields.estimate_page)
     async def ListVersions(self, caller: Caller, request: pb.ListVersionsRequest) -> pb.ListVersionsResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         key_id = fields.key_name("parent", request.parent)
         size = fields.page_size(request.page_size)
         after = paging.number(paging.after(request, request.page_token))
@@ -118,7 +118,7 @@ class KeyHandlers(Handlers):
     async def RotateKey(self, caller: Caller, request: pb.RotateKeyRequest) -> pb.RotateKeyResponse:
         key_id = fields.key_name("name", request.name)
         if not request.expected_primary_version:
-            raise InvalidField("expected_primary_version", "is needed: the primary version you believe in")
+            raise InvalidField("expected_primary_version", "is required; set the current primary version")
         outcome = await self._keys.rotate(
             mutation_request(caller.principal, request), key_id, request.expected_primary_version
         )

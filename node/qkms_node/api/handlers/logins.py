@@ -11,7 +11,7 @@ from qkms_node.api.operations import Handlers, read, write
 from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger import commands as c
-from qkms_node.service.access.tokens import Tokens, drawn, hashed, token_id
+from qkms_node.service.access.tokens import Tokens, generate_token, hash_token, token_id
 
 LOGIN_TTL_MS = 3_600_000
 
@@ -27,7 +27,7 @@ class LoginHandlers(Handlers):
 
         Raises QkmsError TOO_STALE.
         """
-        token = self._tokens.known(secret) or await self._tokens.find_recent(secret)
+        token = self._tokens.find_valid(secret) or await self._tokens.find_recent(secret)
         if token is None:
             return None
         name = f"tokens/{token.token_id}"
@@ -36,8 +36,8 @@ class LoginHandlers(Handlers):
     @write("auth.login", name="PolicyService/CreateToken")
     async def log_in(self, caller: Caller, _: None) -> tuple[pb.AccessToken, str]:
         """Returns a new token for the caller, and its secret."""
-        secret = drawn()
-        command = c.CreateToken(_new_request(caller), token_id(hashed(secret)), caller.principal, LOGIN_TTL_MS)
+        secret = generate_token()
+        command = c.CreateToken(_new_request(caller), token_id(hash_token(secret)), caller.principal, LOGIN_TTL_MS)
         outcome = await self._tokens.create(command, caller.credential, caller.expires_s, caller.issuer)
         return messages.token(outcome.token), secret
 

@@ -7,13 +7,13 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.ledger.commands import AddMember
 from qkms_node.service.cluster.roster import Roster
-from qkms_node.service.freshness import Level, Wanted
+from qkms_node.service.freshness import Consistency, Level
 
 DEFAULT_TOKEN_TTL_MS = 3_600_000
 MAX_TOKEN_TTL_MS = 7 * 24 * 3_600_000
 
 # Operators want the current members, so a node that is cut off reports an error instead of old data.
-MEMBERS_FRESH = Wanted(Level.BOUNDED, max_staleness_ms=5_000)
+MEMBERS_FRESH = Consistency(Level.BOUNDED, max_staleness_ms=5_000)
 
 
 class MemberHandlers(Handlers):
@@ -27,7 +27,7 @@ class MemberHandlers(Handlers):
 
     @read("cluster.members")
     async def ListMembers(self, caller: Caller, request: pb.ListMembersRequest) -> pb.ListMembersResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or MEMBERS_FRESH
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or MEMBERS_FRESH
         views = await self._roster.list(caller.principal, wanted)
         return pb.ListMembersResponse(
             header=self._headers.make(wanted), members=[messages.member(view) for view in views]

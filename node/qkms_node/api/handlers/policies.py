@@ -61,14 +61,14 @@ class PolicyHandlers(Handlers):
 
     @read("policies.get", urgent=True)
     async def GetPolicy(self, caller: Caller, request: pb.GetPolicyRequest) -> pb.GetPolicyResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         identifier = own.resource("name", "policies", request.name)
         record = await self._access.policy(caller.principal, identifier, wanted)
         return pb.GetPolicyResponse(header=self._headers.make(wanted), policy=messages.policy(record))
 
     @read("policies.list", cost=fields.estimate_page)
     async def ListPolicies(self, caller: Caller, request: pb.ListPoliciesRequest) -> pb.ListPoliciesResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = fields.key_id("page_token", request.page_token) if request.page_token else ""
         records = await self._access.policies(caller.principal, after, size, wanted)
@@ -118,14 +118,14 @@ class PolicyHandlers(Handlers):
 
     @read("roles.get", urgent=True)
     async def GetRole(self, caller: Caller, request: pb.GetRoleRequest) -> pb.GetRoleResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         identifier = own.resource("name", "roles", request.name)
         record = await self._access.role(caller.principal, identifier, wanted)
         return pb.GetRoleResponse(header=self._headers.make(wanted), role=messages.role(record))
 
     @read("roles.list", cost=fields.estimate_page)
     async def ListRoles(self, caller: Caller, request: pb.ListRolesRequest) -> pb.ListRolesResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = fields.key_id("page_token", request.page_token) if request.page_token else ""
         records = await self._access.roles(caller.principal, after, size, wanted)
@@ -183,14 +183,14 @@ class PolicyHandlers(Handlers):
 
     @read("tenants.get")
     async def GetTenant(self, caller: Caller, request: pb.GetTenantRequest) -> pb.GetTenantResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         identifier = own.resource("name", "tenants", request.name)
         record = await self._access.tenant(caller.principal, identifier, wanted)
         return pb.GetTenantResponse(header=self._headers.make(wanted), tenant=messages.tenant(record))
 
     @read("tenants.list", cost=fields.estimate_page)
     async def ListTenants(self, caller: Caller, request: pb.ListTenantsRequest) -> pb.ListTenantsResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = fields.key_id("page_token", request.page_token) if request.page_token else ""
         records = await self._access.tenants(caller.principal, after, size, wanted)
@@ -206,8 +206,8 @@ class PolicyHandlers(Handlers):
             mutation_request(caller.principal, request),
             fields.uuid_text("grant_id", request.grant_id),
             own.principal("grantee", request.grantee),
-            own.lent_actions(request.actions),
-            own.lent_keys(request.keys),
+            own.parse_grant_actions(request.actions),
+            own.parse_grant_keys(request.keys),
             own.context_keys("context_keys", request.context_keys),
             fields.milliseconds("ttl", request.ttl, MIN_TTL_MS, MAX_TTL_MS),
         )
@@ -226,7 +226,7 @@ class PolicyHandlers(Handlers):
 
     @read("grants.list", cost=fields.estimate_page)
     async def ListGrants(self, caller: Caller, request: pb.ListGrantsRequest) -> pb.ListGrantsResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = fields.uuid_text("page_token", request.page_token) if request.page_token else ""
         records = await self._access.grants(caller.principal, after, size, wanted)
@@ -238,7 +238,7 @@ class PolicyHandlers(Handlers):
 
     @read("policies.explain")
     async def ExplainPolicy(self, caller: Caller, request: pb.ExplainPolicyRequest) -> pb.ExplainPolicyResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         call = Call(
             own.principal("principal", request.principal),
             own.action("action", request.action),

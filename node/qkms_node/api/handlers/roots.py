@@ -109,7 +109,7 @@ class RecoveryHandlers(Handlers):
     @write("recovery.open")
     async def OpenRecovery(self, caller: Caller, request: pb.OpenRecoveryRequest) -> pb.OpenRecoveryResponse:
         sealed = {root.epoch: root.sealed for root in request.roots}
-        held = await self._recovery.open(caller.principal, parse_set_id("set_id", request.set_id), sealed)
+        held = await self._recovery.recover(caller.principal, parse_set_id("set_id", request.set_id), sealed)
         return pb.OpenRecoveryResponse(header=self._headers.make(STALE_OK), open_epochs=held)
 
 

@@ -150,18 +150,18 @@ class SaeHandlers(Handlers):
             raise _refused("a slave SAE is named twice")
         required = _required(demand)
         _note_pair(master, demand.slaves[0])
-        with _recoded("GRADE_NOT_MET", ExtensionNotMetError.code):
+        with _translate_code("GRADE_NOT_MET", ExtensionNotMetError.code):
             keys = await self._keys.draw(
                 caller.principal, master, demand.slaves, demand.number, demand.size_bits, required
             )
-        return _delivered(keys)
+        return _build_delivery(keys)
 
     async def _collect(self, caller: Caller, request: Collect) -> Delivered:
         self._require_others(request.slave, request.master)
         _note_pair(request.master, request.slave)
-        with _recoded("SAE_KEY_NOT_NAMED", StrangerError.code):
+        with _translate_code("SAE_KEY_NOT_NAMED", StrangerError.code):
             keys = await self._keys.collect(caller.principal, request.master, request.slave, request.key_ids)
-        return _delivered(keys)
+        return _build_delivery(keys)
 
     def _serves(self, sae: str) -> bool:
         return _SAE_ID.fullmatch(sae) is not None and any_matches(self._section.saes, sae)
@@ -175,7 +175,7 @@ class SaeHandlers(Handlers):
 
 
 @contextmanager
-def _recoded(code: str, in_protocol: str) -> Iterator[None]:
+def _translate_code(code: str, in_protocol: str) -> Iterator[None]:
     """Gives an error the code that the protocols have for it, so that audit and metrics agree."""
     try:
         yield
@@ -203,7 +203,7 @@ def _required(demand: Demand) -> Grade | None:
     return _GRADES[name]
 
 
-def _delivered(keys: list[SaeKey]) -> Delivered:
+def _build_delivery(keys: list[SaeKey]) -> Delivered:
     about = [{"grade": GRADE_NAMES[key.grade], "root_epoch": key.epoch} for key in keys]
     agree = all(each == about[0] for each in about)
     return Delivered(

@@ -59,7 +59,7 @@ class SessionHandlers(Handlers):
     async def JoinSession(self, caller: Caller, request: pb.JoinSessionRequest) -> pb.JoinSessionResponse:
         session_id = fields.session_name("name", request.name)
         if not request.HasField("answer"):
-            wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+            wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
             session, psk = await self._sessions.read(caller.principal, session_id, wanted)
             return pb.JoinSessionResponse(
                 header=self._headers.make(wanted), session=messages.session(session), psk=psk
@@ -99,7 +99,7 @@ class SessionHandlers(Handlers):
 
     @read("sessions.get")
     async def GetSession(self, caller: Caller, request: pb.GetSessionRequest) -> pb.GetSessionResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         session_id = fields.session_name("name", request.name)
         session = await self._sessions.get(caller.principal, session_id, wanted)
         return pb.GetSessionResponse(header=self._headers.make(wanted), session=messages.session(session))

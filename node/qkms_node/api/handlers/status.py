@@ -51,7 +51,7 @@ class StatusHandlers(Handlers):
             seal=seal_status(self._sealing.view()),
             epoch_uses=[messages.epoch_use(use) for use in view.epoch_uses],
             recovery_set_id=view.recovery_set,
-            members=[messages.member(view) for view in self._roster.seen()],
+            members=[messages.member(view) for view in self._roster.list_local()],
             warnings=view.warnings,
             cluster_version=view.cluster_version,
             certificate_expire_time=timestamp(view.certificate_expire_ms),

@@ -61,7 +61,7 @@ class TokenHandlers(Handlers):
 
     @read("tokens.list", cost=fields.estimate_page)
     async def ListTokens(self, caller: Caller, request: pb.ListTokensRequest) -> pb.ListTokensResponse:
-        wanted = fields.wanted(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
         after = own.token_name("page_token", request.page_token) if request.page_token else ""
         records = await self._tokens.page(caller.principal, after, size, wanted)

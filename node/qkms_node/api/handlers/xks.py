@@ -76,7 +76,7 @@ class XksHandlers(Handlers):
         name = f"keys/{request.key_id}"
         key = (await self._keys.GetKey.handler(caller, key_pb2.GetKeyRequest(name=name))).key
         if key.algorithm != key_pb2.AES_256_GCM:
-            raise QkmsError("ALGORITHM_UNSUITABLE", f"{name} is no key for AES-256-GCM")
+            raise QkmsError("ALGORITHM_UNSUITABLE", f"{name} is not an AES-256-GCM key")
         return key.state == key_pb2.KEY_STATE_ENABLED and bool(key.primary_version)
 
     @read("crypto.encrypt", name="CryptoService/Encrypt")
@@ -85,12 +85,12 @@ class XksHandlers(Handlers):
         self._require_callers(request, "crypto.encrypt")
         salt, nonce = secrets.token_bytes(cipher.SALT_BYTES), secrets.token_bytes(cipher.NONCE_BYTES)
         key, version = self._message_keys.to_encrypt(caller.principal, request.key_id, CONTEXT, salt)
-        parts = cipher.seal(key, request.plaintext, request.aad, cipher.metadata(version.version, salt), nonce)
+        parts = cipher.encrypt(key, request.plaintext, request.aad, cipher.metadata(version.version, salt), nonce)
         if not request.with_integrity:
             return Encrypted(parts)
         # Computed before the trial: damage in between then shows, because AWS computes the value again.
         integrity = cipher.integrity(parts, request.aad)
-        if cipher.open_sealed(key, parts, request.aad) != request.plaintext:
+        if cipher.decrypt(key, parts, request.aad) != request.plaintext:
             raise QkmsError("INTERNAL", "the new ciphertext does not decrypt")
         return Encrypted(parts, integrity)
 
@@ -104,7 +104,7 @@ class XksHandlers(Handlers):
                 raise cipher.Altered
             number, salt = cipher.version_and_salt(parts.metadata)
             key = self._message_keys.to_decrypt(caller.principal, request.key_id, number, CONTEXT, salt)
-            return cipher.open_sealed(key, parts, request.aad)
+            return cipher.decrypt(key, parts, request.aad)
         except cipher.Altered:
             raise QkmsError(
                 "CIPHERTEXT_REJECTED", "the ciphertext or its authenticated data was altered"

@@ -52,7 +52,7 @@ class Callers:
         yield
 
 
-class CertifiedCallers(Callers):
+class CertificateCallers(Callers):
     """The callers of the main listener. `trust`: a TLS context with its CAs."""
 
     def __init__(self, trust: Reloader[tls.Context], eviction: Eviction) -> None:

@@ -24,7 +24,7 @@ log = structlog.get_logger(__name__)
 HANDSHAKES_BEGIN_S = 0.25
 
 
-class RenewedCertificates:
+class ReloadingCredentials:
     """Reads the files of `tls`, and reloads them when they change.
 
     Without `mutual`, no client certificate is requested, and the CA is sent along for callers that only know

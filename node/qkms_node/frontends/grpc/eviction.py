@@ -17,7 +17,7 @@ from urllib.parse import unquote
 
 PERIOD_S, MAX_PERIOD_S = 0.25, 5.0
 MAX_CPU_SHARE = 0.05
-AT_ONCE = 256
+DESCRIPTORS_PER_TURN = 256
 """Descriptors to inspect before calls get their turn."""
 
 Peer = tuple[IPv4Address | IPv6Address, int]
@@ -55,8 +55,10 @@ class Eviction:
             self._seen.clear()
             return
         found: dict[Peer, int] = {}
-        for at in range(0, len(descriptors), AT_ONCE):
-            found.update(_find_connections(map(int, descriptors[at : at + AT_ONCE]), hosts, self._port))
+        for at in range(0, len(descriptors), DESCRIPTORS_PER_TURN):
+            found.update(
+                _find_connections(map(int, descriptors[at : at + DESCRIPTORS_PER_TURN]), hosts, self._port)
+            )
             await asyncio.sleep(0)
         for name in earlier:
             if _parse(name) not in found:

@@ -20,9 +20,9 @@ from qkms.tls.reload import Reloader
 from qkms.v1 import enrol_pb2
 from qkms_node.api.catalog import SERVICES, Api
 from qkms_node.config.node import Config
-from qkms_node.frontends.descriptors import ENROL_CONNECTIONS, most_connections
-from qkms_node.frontends.grpc.callers import Callers, CertifiedCallers
-from qkms_node.frontends.grpc.credentials import RenewedCertificates
+from qkms_node.frontends.descriptors import ENROL_CONNECTIONS, max_rpc_connections
+from qkms_node.frontends.grpc.callers import Callers, CertificateCallers
+from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Eviction
 from qkms_node.frontends.grpc.health import HealthService
 from qkms_node.frontends.grpc.methods import STREAM_WINDOW, Methods
@@ -56,8 +56,8 @@ class GrpcListeners:
         paths = (files.ca, files.certificate, files.private_key)
         # `credentials` logs unusable files.
         trust = Reloader(paths, lambda: tls.server_context([files.ca], *paths[1:]), lambda _: None)
-        eviction = Eviction(config.rpc.listen, most_connections(), partial(dropped, "rpc"))
-        self._callers = CertifiedCallers(trust, eviction)
+        eviction = Eviction(config.rpc.listen, max_rpc_connections(), partial(dropped, "rpc"))
+        self._callers = CertificateCallers(trust, eviction)
         self._servers = [self._build_main(config, api, health)]
         self._loops = [self._callers.watch_files, eviction.run]
         if config.enrol is not None:
@@ -82,11 +82,11 @@ class GrpcListeners:
         server = _bind(
             "rpc.listen",
             config.rpc.listen,
-            RenewedCertificates(config.tls),
+            ReloadingCredentials(config.tls),
             {
                 "max_receive_message_length": MAX_MESSAGE_BYTES,
                 "max_send_message_length": 4 * 1024 * 1024,
-                "max_allowed_incoming_connections": most_connections(),
+                "max_allowed_incoming_connections": max_rpc_connections(),
                 "max_connection_idle_ms": IDLE_MS,
                 "max_connection_age_ms": AGE_MS,
                 # Above the limits of the pipeline: those refuse a call, while this one lets it wait unseen.
@@ -122,7 +122,7 @@ def _build_enrolment(config: Config, listen: str, api: Api) -> grpc.aio.Server:
         "max_allowed_incoming_connections": ENROL_CONNECTIONS,
         "max_connection_idle_ms": HANDSHAKE_MS,
     }
-    server = _bind("enrol.listen", listen, RenewedCertificates(config.tls, mutual=False), options, ENROL_CALLS)
+    server = _bind("enrol.listen", listen, ReloadingCredentials(config.tls, mutual=False), options, ENROL_CALLS)
     service = enrol_pb2.DESCRIPTOR.services_by_name["EnrolService"]
     Methods(server, api.pipeline, Callers()).add_service(service, api.list_rpcs())
     return server
@@ -131,7 +131,7 @@ def _build_enrolment(config: Config, listen: str, api: Api) -> grpc.aio.Server:
 def _bind(
     field: str,
     listen: str,
-    certificates: RenewedCertificates,
+    certificates: ReloadingCredentials,
     options: Mapping[str, Any],
     calls: int | None = None,
 ) -> grpc.aio.Server:

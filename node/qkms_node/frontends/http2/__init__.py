@@ -4,5 +4,5 @@ frames      frames and error codes
 headers     decodes and checks requests' headers
 sending     responses, as far as the peer's flow control allows
 connection  one connection: streams, limits, errors
-listener    TLS, identity, drain
+calls       passes requests to the pipeline
 """

@@ -22,7 +22,7 @@ class CryptoCalls:
         self._pipeline = api.pipeline
         self.budget = api.pipeline.limiter.bytes
         self._methods: dict[str, tuple[Operation[Any, Any], Any]] = {
-            path: (getattr(api.crypto, carried.method), carried.request) for path, carried in BY_PATH.items()
+            path: (getattr(api.crypto, batched.method), batched.request) for path, batched in BY_PATH.items()
         }
         self._methods[f"/{SERVICE}/Batch"] = api.batches.Batch, BatchRequest
         self._begun: dict[str, int] = {}
@@ -48,7 +48,7 @@ class CryptoCalls:
         for principal, connections in list(self._deferred.items()):
             while connections and self._begun.get(principal, 0) <= CALLS_PER_TURN:
                 del connections[first := next(iter(connections))]
-                first.take_up()
+                first.resume_calls()
             if not connections:
                 del self._deferred[principal]
 

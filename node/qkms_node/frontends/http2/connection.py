@@ -2,7 +2,7 @@
 
 A complete request goes to `Calls.begin`, which answers with `respond` or `refuse`, at once or later. Errors end a
 stream or the connection as RFC 9113 says. There are limits on what a peer can make this node hold or do: streams,
-headers, bodies, unread responses, and frames that bring no request nearer, as in rapid resets and floods of PING
+headers, bodies, unread responses, and frames that advance no request, as in rapid resets and floods of PING
 or SETTINGS.
 """
 
@@ -16,7 +16,7 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.errors import rich_status, status_code
 from qkms_node.api.limiter import Budget
 from qkms_node.errors import QkmsError
-from qkms_node.frontends.connection import Served
+from qkms_node.frontends.connection import ListenerProtocol
 from qkms_node.frontends.http2.frames import (
     HEADER_BYTES,
     MAX_FRAME,
@@ -38,7 +38,7 @@ from qkms_node.frontends.http2.frames import (
     window_update,
 )
 from qkms_node.frontends.http2.headers import MAX_BLOCK, Head, Headers
-from qkms_node.frontends.http2.sending import Sending, refusal
+from qkms_node.frontends.http2.sending import Sender, refusal
 from qkms_node.frontends.messages import MAX_MESSAGE_BYTES
 
 MAX_STREAMS = 1_000
@@ -50,7 +50,7 @@ MAX_UNREAD = 4 << 20
 STREAM_BYTES = 1_024
 """The memory of a stream besides its request."""
 MAX_IDLE_FRAMES = 1_000
-"""Frames within IDLE_S that did not bring a request nearer."""
+"""Frames within IDLE_S that advanced no request."""
 IDLE_S = 10.0
 UPDATES_PER_FRAME = 4
 """Further such frames for each DATA frame sent: a peer may widen two windows after every part that it reads."""
@@ -82,7 +82,7 @@ class Calls(Protocol):
         ...
 
     def take_turn(self, connection: "Connection") -> bool:
-        """Whether a call may begin now. If not, calls `take_up` later."""
+        """Whether a call may begin now. If not, calls `resume_calls` later."""
         ...
 
     def begin(self, connection: "Connection", stream: Stream, body: bytes) -> None:
@@ -90,16 +90,16 @@ class Calls(Protocol):
         ...
 
 
-class Connection(Served):
+class Connection(ListenerProtocol):
     """Speaks HTTP/2 over one transport."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
         self._headers = Headers()
-        self._sending = Sending()
+        self._sender = Sender()
         self._streams: dict[int, Stream] = {}
         self._buffer = b""
-        self._greeted = False
+        self._has_preface = False
         self._last = 0
         self._block: tuple[int, int, bytearray] | None = None  # stream, flags and content of unfinished headers
         self._was_reset: dict[int, None] = {}
@@ -117,7 +117,7 @@ class Connection(Served):
     # Called by asyncio.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greets the peer."""
+        """Sends the server's connection preface."""
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are of no common type
         self.caller = transport.get_extra_info("caller", self.caller)
         mine = {
@@ -146,7 +146,7 @@ class Connection(Served):
             self.transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """Reads on."""
+        """Resumes reading."""
         self._blocked = False
         self._count_bytes()
         if not self.transport.is_closing():
@@ -159,8 +159,8 @@ class Connection(Served):
         data = self._buffer + data if self._buffer else data
         at = 0
         try:
-            if not self._greeted:
-                at = self._greet(data)
+            if not self._has_preface:
+                at = self._read_preface(data)
                 if not at:
                     return
             while len(data) - at >= HEADER_BYTES:
@@ -181,19 +181,19 @@ class Connection(Served):
         self._buffer = data[at:]
         self._count_bytes()
 
-    # Called by whoever answers.
+    # Called by `Calls`.
 
     def respond(self, stream: Stream, body: bytes) -> bytes:
         """Ends a call; returns the frames to write now, so that many can be written together."""
         if self.gone or self._remove(stream.number) is None:
             return b""
-        return self._sending.response(stream.number, body)
+        return self._sender.response(stream.number, body)
 
     def refuse(self, stream: Stream, status: grpc.StatusCode, text: str, details: bytes = b"") -> bytes:
         """Like `respond`, with an error."""
         if self.gone or self._remove(stream.number) is None:
             return b""
-        self._sending.forget(stream.number)
+        self._sender.forget(stream.number)
         return refusal(stream.number, status.value[0], text, details)
 
     def fail(self, stream: Stream, error: QkmsError) -> bytes:
@@ -216,9 +216,9 @@ class Connection(Served):
 
     def _count_bytes(self) -> None:
         """Brings the caller's budget up to date."""
-        if not (self._counted or self._buffering or self._blocked or self._sending.waiting_bytes):
+        if not (self._counted or self._buffering or self._blocked or self._sender.waiting_bytes):
             return
-        held = self._sending.waiting_bytes + (self.transport.get_write_buffer_size() if self._blocked else 0)
+        held = self._sender.waiting_bytes + (self.transport.get_write_buffer_size() if self._blocked else 0)
         if self._buffering:
             held += sum(STREAM_BYTES + len(stream.body) for stream in self._buffering.values())
         if change := (0 if self.gone else held) - self._counted:
@@ -226,7 +226,7 @@ class Connection(Served):
             self._counted += change
 
     def _finish(self) -> None:
-        if self._draining and not self._streams and not self._sending.waiting_bytes:
+        if self._draining and not self._streams and not self._sender.waiting_bytes:
             self.transport.close()
 
     def _fail(self, fault: ConnectionFault) -> None:
@@ -238,12 +238,12 @@ class Connection(Served):
         stream = self._remove(number_)
         if stream is not None and stream.task is not None:
             stream.task.cancel()
-        self._sending.forget(number_)
-        self._expect_more(number_)
+        self._sender.forget(number_)
+        self._ignore_rest(number_)
         self.transport.write(reset(number_, code))
-        self.take_up()
+        self.resume_calls()
 
-    def _expect_more(self, number_: int) -> None:
+    def _ignore_rest(self, number_: int) -> None:
         """Frames of a request that has ended early are ignored."""
         self._was_reset[number_] = None
         if len(self._was_reset) > MAX_RESET:
@@ -251,7 +251,7 @@ class Connection(Served):
 
     # Frames.
 
-    def _greet(self, data: bytes) -> int:
+    def _read_preface(self, data: bytes) -> int:
         """Checks the preface; returns where the frames begin, or 0 if more data is needed."""
         if not PREFACE.startswith(data[: len(PREFACE)]):
             raise ConnectionFault(Code.PROTOCOL_ERROR, "this listener speaks HTTP/2 only")
@@ -260,7 +260,7 @@ class Connection(Served):
             return 0
         if data[len(PREFACE) + 3] != Type.SETTINGS:
             raise ConnectionFault(Code.PROTOCOL_ERROR, "the preface lacks SETTINGS")
-        self._greeted, self._buffer = True, b""
+        self._has_preface, self._buffer = True, b""
         return len(PREFACE)
 
     def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
@@ -278,53 +278,53 @@ class Connection(Served):
                     raise ConnectionFault(Code.PROTOCOL_ERROR, "CONTINUATION without headers")
                 self._continue(flags, payload)
             case Type.RST_STREAM:
-                self._sized(payload, 4)
-                self._known(stream, "RST_STREAM")
-                self._sending.forget(stream)
+                self._require_size(payload, 4)
+                self._require_opened(stream, "RST_STREAM")
+                self._sender.forget(stream)
                 ended = self._remove(stream)
                 if ended is not None and ended.task is not None:
                     ended.task.cancel()
-                self.take_up()
+                self.resume_calls()
             case Type.WINDOW_UPDATE:
-                self._sized(payload, 4)
+                self._require_size(payload, 4)
                 if stream:
-                    self._known(stream, "WINDOW_UPDATE")
-                self._write(self._sending.widen(stream, number(payload), stream in self._streams))
-                self.take_up()
+                    self._require_opened(stream, "WINDOW_UPDATE")
+                self._write(self._sender.update_window(stream, number(payload), stream in self._streams))
+                self.resume_calls()
             case Type.SETTINGS:
                 self._settings(flags, stream, payload)
             case Type.PING:
-                self._of_connection(stream, "PING")
-                self._sized(payload, 8)
+                self._require_stream_zero(stream, "PING")
+                self._require_size(payload, 8)
                 if not flags & Flag.ACK:
                     self._write(frame(Type.PING, Flag.ACK, 0, payload))
             case Type.PRIORITY:
                 if not stream:
                     raise ConnectionFault(Code.PROTOCOL_ERROR, "PRIORITY on stream 0")
                 if len(payload) != 5:
-                    raise StreamFault(stream, Code.FRAME_SIZE_ERROR, "PRIORITY of a wrong size")
+                    raise StreamFault(stream, Code.FRAME_SIZE_ERROR, "invalid PRIORITY frame size")
                 if number(payload) == stream:
                     raise StreamFault(stream, Code.PROTOCOL_ERROR, "a stream that depends on itself")
             case Type.GOAWAY:
-                self._of_connection(stream, "GOAWAY")
+                self._require_stream_zero(stream, "GOAWAY")
             case Type.PUSH_PROMISE:
                 raise ConnectionFault(Code.PROTOCOL_ERROR, "a client cannot push")
 
     def _count_idle(self) -> None:
-        """Counts frames that cost work but bring no request nearer. Raises ConnectionFault for a flood."""
+        """Counts frames that cost work but advance no request. Raises ConnectionFault for a flood."""
         self._idle_frames += 1
         if self._idle_frames <= MAX_IDLE_FRAMES:
             return
-        answered = self._sending.data_frames - self._sent_before
+        answered = self._sender.data_frames - self._sent_before
         if self._idle_frames > MAX_IDLE_FRAMES + UPDATES_PER_FRAME * answered:
             now = asyncio.get_running_loop().time()
             if now < self._idle_since + IDLE_S:
                 raise ConnectionFault(Code.ENHANCE_YOUR_CALM, "too many frames without a request")
             self._idle_since = now
-            self._forgive()
+            self._reset_idle_count()
 
-    def _forgive(self) -> None:
-        self._idle_frames, self._sent_before = 0, self._sending.data_frames
+    def _reset_idle_count(self) -> None:
+        self._idle_frames, self._sent_before = 0, self._sender.data_frames
 
     def _data(self, flags: int, number_: int, payload: bytes) -> None:
         self._received += len(payload)
@@ -332,7 +332,7 @@ class Connection(Served):
         stream = self._streams.get(number_)
         content = unpadded(payload, flags)
         if stream is None or stream.complete:
-            self._known(number_, "DATA")
+            self._require_opened(number_, "DATA")
             if number_ in self._was_reset:
                 return
             raise StreamFault(number_, Code.STREAM_CLOSED, "DATA on a closed stream")
@@ -340,19 +340,19 @@ class Connection(Served):
         if len(stream.body) > MAX_BODY:
             too_large = f"the message is larger than max {MAX_BODY - 5} bytes"
             self._write(self.refuse(stream, grpc.StatusCode.RESOURCE_EXHAUSTED, too_large))
-            self._expect_more(number_)
+            self._ignore_rest(number_)
         elif flags & Flag.END_STREAM:
             self._complete(stream)
         else:
-            self._keep(stream, len(content))
+            self._charge(stream, len(content))
 
-    def _keep(self, stream: Stream, size: int) -> bool:
+    def _charge(self, stream: Stream, size: int) -> bool:
         """Counts more bytes of a request that has to wait. Returns False if it refuses the request instead."""
         try:
             self._calls.budget.take(self.caller.principal, size)
         except QkmsError as error:
             self._write(self.fail(stream, error))
-            self._expect_more(stream.number)
+            self._ignore_rest(stream.number)
             return False
         self._counted += size
         self._buffering[stream.number] = stream
@@ -408,7 +408,7 @@ class Connection(Served):
             if stream in self._was_reset:
                 return
             if any(stream in skipped for skipped in self._skipped):
-                raise ConnectionFault(Code.PROTOCOL_ERROR, "a stream with a lower number than the one before")
+                raise ConnectionFault(Code.PROTOCOL_ERROR, "stream id lower than a previous one")
             raise ConnectionFault(Code.STREAM_CLOSED, "headers on a closed stream")
         if fault or not first & Flag.END_STREAM:
             raise StreamFault(stream, Code.PROTOCOL_ERROR, fault or "headers within a request")
@@ -427,23 +427,23 @@ class Connection(Served):
         if head.is_grpc and (why := self._calls.unserved(head.path)):
             # At once: the client may wait for an answer before it sends anything.
             self._write(self.refuse(stream, grpc.StatusCode.UNIMPLEMENTED, why))
-            self._expect_more(number_)
+            self._ignore_rest(number_)
         elif flags & Flag.END_STREAM:
             self._complete(stream)
         elif self._buffering:
-            self._keep(stream, STREAM_BYTES)
+            self._charge(stream, STREAM_BYTES)
         else:  # its message usually follows at once; otherwise `_count_bytes` counts it
             self._buffering[number_] = stream
 
     def _complete(self, stream: Stream) -> None:
         stream.complete = True
-        self._forgive()
+        self._reset_idle_count()
         body = stream.body
         if stream.head.length is not None and stream.head.length != len(body):
             raise StreamFault(stream.number, Code.PROTOCOL_ERROR, "content-length does not match the content")
         if not stream.head.is_grpc:
             self._remove(stream.number)
-            self._write(self._sending.not_grpc(stream.number))
+            self._write(self._sender.not_grpc(stream.number))
         elif len(body) < 5 or int.from_bytes(body[1:5], "big") != len(body) - 5:
             self._write(self.refuse(stream, grpc.StatusCode.INTERNAL, "a unary call has one message"))
         elif body[0]:
@@ -451,55 +451,55 @@ class Connection(Served):
                 self.refuse(stream, grpc.StatusCode.UNIMPLEMENTED, "compressed messages are not supported")
             )
         elif self._held or not self._may_start():
-            if self._keep(stream, min(len(body), MAX_FRAME)):  # its last frame
+            if self._charge(stream, min(len(body), MAX_FRAME)):  # its last frame
                 self._held[stream.number] = stream
         else:
             self._start(stream)
 
     def _may_start(self) -> bool:
-        return self._sending.waiting_bytes <= MAX_UNREAD and self._calls.take_turn(self)
+        return self._sender.waiting_bytes <= MAX_UNREAD and self._calls.take_turn(self)
 
     def _start(self, stream: Stream) -> None:
         self._buffering.pop(stream.number, None)
         body, stream.body = bytes(memoryview(stream.body)[5:]), bytearray()
         self._calls.begin(self, stream, body)
 
-    def take_up(self) -> None:
+    def resume_calls(self) -> None:
         """Begins the calls that are held, as far as they may."""
         while self._held and self._may_start():
             self._start(self._held.pop(next(iter(self._held))))
         self._credit()
 
     def _settings(self, flags: int, stream: int, payload: bytes) -> None:
-        self._of_connection(stream, "SETTINGS")
+        self._require_stream_zero(stream, "SETTINGS")
         if flags & Flag.ACK:
-            self._sized(payload, 0)
+            self._require_size(payload, 0)
             return
         released = b""
         for name, value in read_settings(payload):
             if name == Setting.ENABLE_PUSH and value > 1:
                 raise ConnectionFault(Code.PROTOCOL_ERROR, "ENABLE_PUSH out of range")
             if name == Setting.INITIAL_WINDOW_SIZE:
-                released += self._sending.resize(value)
+                released += self._sender.resize(value)
             if name == Setting.MAX_FRAME_SIZE:
-                self._sending.resize_frames(value)
+                self._sender.resize_frames(value)
         self._write(frame(Type.SETTINGS, Flag.ACK, 0, b"") + released)
 
     def _write(self, data: bytes) -> None:
         if data:
             self.transport.write(data)
 
-    def _known(self, stream: int, what: str) -> None:
+    def _require_opened(self, stream: int, what: str) -> None:
         """Raises ConnectionFault for a stream that was never opened."""
         if not stream or stream > self._last:
             raise ConnectionFault(Code.PROTOCOL_ERROR, f"{what} on a stream that was not opened")
 
     @staticmethod
-    def _of_connection(stream: int, what: str) -> None:
+    def _require_stream_zero(stream: int, what: str) -> None:
         if stream:
             raise ConnectionFault(Code.PROTOCOL_ERROR, f"{what} on a stream")
 
     @staticmethod
-    def _sized(payload: bytes, size: int) -> None:
+    def _require_size(payload: bytes, size: int) -> None:
         if len(payload) != size:
-            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a frame of a wrong size")
+            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "invalid frame size")

@@ -86,7 +86,7 @@ class StreamFault(Exception):
 
 
 def header(data: bytes, at: int) -> tuple[int, int, int, int]:
-    """Length, type, flags and stream of the frame at this place."""
+    """Length, type, flags and stream of the frame at this offset."""
     high, low, kind, flags, stream = _HEADER.unpack_from(data, at)
     return high << 16 | low, kind, flags, stream & 0x7FFF_FFFF
 
@@ -105,7 +105,7 @@ def settings(values: dict[Setting, int]) -> bytes:
 def read_settings(payload: bytes) -> list[tuple[int, int]]:
     """The settings in a frame, in order. Raises ConnectionFault."""
     if len(payload) % _SETTING.size:
-        raise ConnectionFault(Code.FRAME_SIZE_ERROR, "SETTINGS of a wrong size")
+        raise ConnectionFault(Code.FRAME_SIZE_ERROR, "invalid SETTINGS frame size")
     return [(name, value) for name, value in _SETTING.iter_unpack(payload)]
 
 

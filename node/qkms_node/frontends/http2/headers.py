@@ -67,7 +67,7 @@ class Headers:
             found = [(bytes(name), bytes(value)) for name, value in self._decoder.decode(block, raw=True)]
         except HPACKError as error:
             raise ConnectionFault(Code.COMPRESSION_ERROR, f"headers cannot be decoded: {error}") from None
-        head = checked(found)
+        head = parse_head(found)
         if (self._table.changes, self._table.maxsize) != before:
             self._known.clear()
         elif len(self._known) < CACHED and len(block) <= CACHED_BYTES:
@@ -84,7 +84,7 @@ class Headers:
         return next((f"{name!r} among the trailers" for name, _ in found if bytes(name).startswith(b":")), "")
 
 
-def checked(found: list[tuple[bytes, bytes]]) -> Head:
+def parse_head(found: list[tuple[bytes, bytes]]) -> Head:
     """Checks the headers of a request."""
     pseudo: dict[bytes, bytes] = {}
     plain: dict[bytes, bytes] = {}

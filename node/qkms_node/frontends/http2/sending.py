@@ -1,4 +1,4 @@
-"""Sends responses within the peer's flow control (RFC 9113, section 5.2). No IO: methods return what may go."""
+"""Sends responses within the peer's flow control (RFC 9113, section 5.2). No IO: methods return frames."""
 
 import base64
 import struct
@@ -47,7 +47,7 @@ _BEGIN = struct.Struct(f">BHBBL{len(HEADERS)}sBHBBLBL")
 _END = struct.Struct(f">BHBBL{len(_DONE)}s")
 
 
-def _whole(stream: int, body: bytes) -> bytes:
+def _encode_whole(stream: int, body: bytes) -> bytes:
     """A response in three frames, as almost every one is sent."""
     size = _PREFIX.size + len(body)
     data = size >> 16, size & 0xFFFF, Type.DATA, 0, stream, 0, len(body)
@@ -80,7 +80,7 @@ def blocks(stream: int, block: bytes, flags: int) -> bytes:
 
 
 @dataclass
-class _Rest:
+class _Pending:
     """The data of a response that is not sent yet, and the frame after it."""
 
     stream: int
@@ -89,14 +89,14 @@ class _Rest:
     sent: int = 0
 
 
-class Sending:
+class Sender:
     """The windows of one connection, and the responses that wait for them."""
 
     def __init__(self) -> None:
         self._window = self._initial = DEFAULT_WINDOW
         self._frame = MAX_FRAME
         self._windows: dict[int, int] = {}  # of streams that differ from the initial one
-        self._waiting: list[_Rest] = []
+        self._waiting: list[_Pending] = []
         self.waiting_bytes = 0
         self.data_frames = 0
         """Number of DATA frames sent so far."""
@@ -109,17 +109,17 @@ class Sending:
             self._windows.pop(stream, None)
             self._window -= size
             self.data_frames += 1
-            return _whole(stream, body)
+            return _encode_whole(stream, body)
         end = frame(Type.HEADERS, Flag.END_HEADERS | Flag.END_STREAM, stream, _DONE)
-        return self._begun(stream, HEADERS, message(body), end)
+        return self._begin(stream, HEADERS, message(body), end)
 
     def not_grpc(self, stream: int) -> bytes:
         """The same for a request that is not gRPC: 415 Unsupported Media Type."""
-        return self._begun(stream, _UNSUPPORTED, b"use gRPC\n", frame(Type.DATA, Flag.END_STREAM, stream, b""))
+        return self._begin(stream, _UNSUPPORTED, b"use gRPC\n", frame(Type.DATA, Flag.END_STREAM, stream, b""))
 
-    def _begun(self, stream: int, headers: bytes, data: bytes, end: bytes) -> bytes:
+    def _begin(self, stream: int, headers: bytes, data: bytes, end: bytes) -> bytes:
         self._windows.setdefault(stream, self._initial)
-        self._waiting.append(_Rest(stream, data, end))
+        self._waiting.append(_Pending(stream, data, end))
         self.waiting_bytes += len(data)
         return frame(Type.HEADERS, Flag.END_HEADERS, stream, headers) + self.released()
 
@@ -151,7 +151,7 @@ class Sending:
             self.waiting_bytes -= len(rest.data) - rest.sent
             self._waiting.remove(rest)
 
-    def widen(self, stream: int, more: int, is_open: bool) -> bytes:
+    def update_window(self, stream: int, more: int, is_open: bool) -> bytes:
         """Handles a WINDOW_UPDATE; returns what may be sent now. Raises ConnectionFault, StreamFault."""
         if not stream:
             if not more or self._window + more > MAX_WINDOW:

@@ -76,7 +76,7 @@ class KmipApi:
             Operation.DECRYPT: self._decrypt,
         }
 
-    async def answer(self, caller: Caller, message: bytes) -> bytes:
+    async def respond(self, caller: Caller, message: bytes) -> bytes:
         """The response to a message."""
         major, minor = 1, 0
         try:
@@ -84,7 +84,7 @@ class KmipApi:
             header = request.get(Tag.REQUEST_HEADER)
             version = header.get(Tag.PROTOCOL_VERSION) if header is not None else None
             if request.tag != Tag.REQUEST_MESSAGE or header is None or version is None:
-                raise Malformed("this is no request message")
+                raise Malformed("the message is not a KMIP request")
             asked = tuple(
                 version.read(tag, Type.INTEGER, 0)
                 for tag in (Tag.PROTOCOL_VERSION_MAJOR, Tag.PROTOCOL_VERSION_MINOR)
@@ -97,53 +97,53 @@ class KmipApi:
                 raise Malformed(f"a message has 1 to {MAX_OPERATIONS} operations, not {len(items)}")
             option = header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, STOP)
         except Malformed as error:
-            return _message(major, minor, [_failed(None, Reason.INVALID_MESSAGE, str(error))])
-        return _message(major, minor, await self._each(caller, items, (major, minor), option == CONTINUE))
+            return _message(major, minor, [_build_failure(None, Reason.INVALID_MESSAGE, str(error))])
+        return _message(major, minor, await self._run_batch(caller, items, (major, minor), option == CONTINUE))
 
     async def refuse(self, caller: Caller, error: QkmsError) -> bytes:
         """The response to a message that was not read. The refusal is audited."""
         await self._objects.pipeline.refuse(caller, "kmip/none", error)
-        return _message(1, 0, [_failed(None, Reason.GENERAL_FAILURE, f"{error.message} ({error.code})")])
+        return _message(1, 0, [_build_failure(None, Reason.GENERAL_FAILURE, f"{error.message} ({error.code})")])
 
-    async def _each(self, caller: Caller, items: list[Item], version: Version, goes_on: bool) -> list[Item]:
-        """The answers up to the first failure, or to all operations if the batch goes on after one.
+    async def _run_batch(self, caller: Caller, items: list[Item], version: Version, continues: bool) -> list[Item]:
+        """Returns the results up to the first failure, or of all operations if the batch continues after one.
 
         An operation that names no object uses that of the one before: KMIP's ID Placeholder.
         """
         answers: list[Item] = []
         last: Item | None = None
         for item in items:
-            answers.append(await self._one(caller, item, version, last))
+            answers.append(await self._run_item(caller, item, version, last))
             payload = answers[-1].get(Tag.RESPONSE_PAYLOAD)
-            if payload is None and not goes_on:
+            if payload is None and not continues:
                 break
             uids = list(payload.all(Tag.UNIQUE_IDENTIFIER)) if payload is not None else []
             last = uids[0] if len(uids) == 1 else None
         return answers
 
-    async def _one(self, caller: Caller, item: Item, version: Version, last: Item | None) -> Item:
+    async def _run_item(self, caller: Caller, item: Item, version: Version, last: Item | None) -> Item:
         number = item.read(Tag.OPERATION, Type.ENUMERATION, 0)
         handler = self._operations.get(number)
         if handler is None:
-            return _failed(item, Reason.OPERATION_NOT_SUPPORTED, f"operation {number} is not supported")
+            return _build_failure(item, Reason.OPERATION_NOT_SUPPORTED, f"operation {number} is not supported")
         try:
             payload = item.get(Tag.REQUEST_PAYLOAD) or structure(Tag.REQUEST_PAYLOAD, [])
             if number != Operation.LOCATE:
-                payload = _completed(payload, last)
+                payload = _fill_placeholder(payload, last)
             answer = await handler(caller, payload, version)
         except Malformed as error:
-            return _failed(item, Reason.INVALID_MESSAGE, str(error))
+            return _build_failure(item, Reason.INVALID_MESSAGE, str(error))
         except QkmsError as error:
             reason = _REASONS.get(error.code, Reason.GENERAL_FAILURE)
             if error.metadata.get("state") == "DEACTIVATED":  # revoked, and so not gone like a disabled version
                 reason = Reason.WRONG_KEY_LIFECYCLE_STATE
             if version < (2, 0):
                 reason = _REASONS_OF_VERSION_1.get(reason, reason)
-            return _failed(item, reason, f"{error.message} ({error.code})")
+            return _build_failure(item, reason, f"{error.message} ({error.code})")
         return structure(
             Tag.BATCH_ITEM,
             [
-                *_echoed(item),
+                *_echo(item),
                 Item(Tag.RESULT_STATUS, Type.ENUMERATION, 0),
                 structure(Tag.RESPONSE_PAYLOAD, answer),
             ],
@@ -151,7 +151,7 @@ class KmipApi:
 
     async def _create(self, caller: Caller, payload: Item, version: Version) -> Payload:
         _require_symmetric(payload)
-        uid = await self._objects.create(caller, attributes.wanted(payload))
+        uid = await self._objects.create(caller, attributes.parse_client_attributes(payload))
         return [Item(Tag.OBJECT_TYPE, Type.ENUMERATION, SYMMETRIC_KEY_OBJECT), _uid(uid)]
 
     async def _register(self, caller: Caller, payload: Item, version: Version) -> Payload:
@@ -164,12 +164,12 @@ class KmipApi:
         material = value.read(Tag.KEY_MATERIAL, Type.BYTES, b"")
         if len(material) != KEY_BYTES:
             raise InvalidField("key material", f"must have {KEY_BYTES} bytes")
-        return [_uid(await self._objects.register(caller, material, attributes.wanted(payload)))]
+        return [_uid(await self._objects.register(caller, material, attributes.parse_client_attributes(payload)))]
 
     async def _rekey(self, caller: Caller, payload: Item, version: Version) -> Payload:
-        old = await self._objects.find(caller, _named(payload))
+        old = await self._objects.find(caller, _read_uid(payload))
         inherited = replace(old.given, activated_s=int(time.time()) if old.given.activated_s else 0)
-        given = attributes.wanted(payload, inherited)
+        given = attributes.parse_client_attributes(payload, inherited)
         return [_uid(await self._objects.create(caller, given, old.uid if old.given.name else ""))]
 
     async def _locate(self, caller: Caller, payload: Item, version: Version) -> Payload:
@@ -183,7 +183,7 @@ class KmipApi:
             Tag.KEY_WRAPPING_SPECIFICATION
         ):
             raise InvalidField("key format type", "must be Raw, without wrapping")
-        uid = _named(payload)
+        uid = _read_uid(payload)
         material = Item(Tag.KEY_MATERIAL, Type.BYTES, await self._objects.material(caller, uid))
         block = structure(
             Tag.KEY_BLOCK,
@@ -198,30 +198,30 @@ class KmipApi:
         return [kind, _uid(uid), structure(Tag.SYMMETRIC_KEY, [block])]
 
     async def _get_attributes(self, caller: Caller, payload: Item, version: Version) -> Payload:
-        uid, asked = _named(payload), attributes.asked_for(payload)
-        found = attributes.described(await self._objects.find(caller, uid))
+        uid, asked = _read_uid(payload), attributes.parse_references(payload)
+        found = attributes.describe(await self._objects.find(caller, uid))
         if Tag.DIGEST in asked:  # only then, because it needs the key itself
             found.append(attributes.digest(await self._objects.material(caller, uid)))
-        return [_uid(uid), *attributes.answered(found, asked, version)]
+        return [_uid(uid), *attributes.select(found, asked, version)]
 
     async def _get_attribute_list(self, caller: Caller, payload: Item, version: Version) -> Payload:
-        uid = _named(payload)
-        found = attributes.described(await self._objects.find(caller, uid))
+        uid = _read_uid(payload)
+        found = attributes.describe(await self._objects.find(caller, uid))
         return [_uid(uid), *attributes.list_references(found, version)]
 
     async def _activate(self, caller: Caller, payload: Item, version: Version) -> Payload:
-        uid = _named(payload)
+        uid = _read_uid(payload)
         await self._objects.activate(caller, uid)
         return [_uid(uid)]
 
     async def _revoke(self, caller: Caller, payload: Item, version: Version) -> Payload:
-        uid, reason = _named(payload), payload.get(Tag.REVOCATION_REASON)
+        uid, reason = _read_uid(payload), payload.get(Tag.REVOCATION_REASON)
         code = reason.read(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, 0) if reason is not None else 0
         await self._objects.revoke(caller, uid, compromised=code == KEY_COMPROMISE)
         return [_uid(uid)]
 
     async def _destroy(self, caller: Caller, payload: Item, version: Version) -> Payload:
-        uid = _named(payload)
+        uid = _read_uid(payload)
         await self._objects.destroy(caller, uid)
         return [_uid(uid)]
 
@@ -246,18 +246,18 @@ class KmipApi:
         return [_protocol(*each) for each in VERSIONS if not theirs or each in theirs]
 
     async def _encrypt(self, caller: Caller, payload: Item, version: Version) -> Payload:
-        uid = _named(payload)
+        uid = _read_uid(payload)
         _require_gcm(payload)
-        made = await self._objects.encrypt(caller, _read_data(uid, payload))
+        encrypted = await self._objects.encrypt(caller, _read_data(uid, payload))
         return [
             _uid(uid),
-            Item(Tag.DATA, Type.BYTES, made.data),
-            Item(Tag.IV_COUNTER_NONCE, Type.BYTES, made.nonce),
-            Item(Tag.AUTHENTICATED_ENCRYPTION_TAG, Type.BYTES, made.tag),
+            Item(Tag.DATA, Type.BYTES, encrypted.data),
+            Item(Tag.IV_COUNTER_NONCE, Type.BYTES, encrypted.nonce),
+            Item(Tag.AUTHENTICATED_ENCRYPTION_TAG, Type.BYTES, encrypted.tag),
         ]
 
     async def _decrypt(self, caller: Caller, payload: Item, version: Version) -> Payload:
-        uid = _named(payload)
+        uid = _read_uid(payload)
         _require_gcm(payload)
         return [
             _uid(uid),
@@ -297,24 +297,24 @@ def _protocol(major: int, minor: int) -> Item:
     )
 
 
-def _echoed(item: Item | None) -> list[Item | None]:
+def _echo(item: Item | None) -> list[Item | None]:
     return [item.get(Tag.OPERATION), item.get(Tag.UNIQUE_BATCH_ITEM_ID)] if item is not None else []
 
 
-def _failed(item: Item | None, reason: Reason, message: str) -> Item:
-    told: list[Any] = [
+def _build_failure(item: Item | None, reason: Reason, message: str) -> Item:
+    result: list[Any] = [
         Item(Tag.RESULT_STATUS, Type.ENUMERATION, 1),
         Item(Tag.RESULT_REASON, Type.ENUMERATION, int(reason)),
         Item(Tag.RESULT_MESSAGE, Type.TEXT, message),
     ]
-    return structure(Tag.BATCH_ITEM, [*_echoed(item), *told])
+    return structure(Tag.BATCH_ITEM, [*_echo(item), *result])
 
 
 def _uid(uid: str) -> Item:
     return Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, uid)
 
 
-def _completed(payload: Item, last: Item | None) -> Item:
+def _fill_placeholder(payload: Item, last: Item | None) -> Item:
     """The payload, with the object `last` if it names none. KMIP 2 may also name the placeholder by a number."""
     uid = payload.get(Tag.UNIQUE_IDENTIFIER)
     if last is None or payload.kind is not Type.STRUCTURE or (uid is not None and uid.kind is Type.TEXT):
@@ -322,7 +322,7 @@ def _completed(payload: Item, last: Item | None) -> Item:
     return structure(payload.tag, [last, *payload.value])
 
 
-def _named(payload: Item) -> str:
+def _read_uid(payload: Item) -> str:
     uid = payload.read(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "")
     if not uid:
         raise InvalidField("unique identifier", "is missing")

@@ -39,7 +39,7 @@ Id = int | tuple[str, str]
 """Identifies an attribute: its tag, or its vendor and name. An unknown name of KMIP 1 has no vendor."""
 
 
-def described(one: ManagedObject) -> list[Item]:
+def describe(one: ManagedObject) -> list[Item]:
     """All attributes of an object."""
     found = [
         Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, one.uid),
@@ -94,7 +94,7 @@ def is_metadata(key: Id) -> bool:
     return key[0] not in ("", "y") if isinstance(key, tuple) else key in METADATA_TYPES
 
 
-def answered(found: Iterable[Item], asked: Sequence[Id], version: Version) -> list[Item]:
+def select(found: Iterable[Item], asked: Sequence[Id], version: Version) -> list[Item]:
     """The attributes that a caller asked for, or all, in the form of its version."""
     groups = _group_for(version, found)
     chosen = [(key, *instance) for key in asked or groups for instance in enumerate(groups.get(key, ()))]
@@ -120,7 +120,7 @@ def list_references(found: Iterable[Item], version: Version) -> list[Item]:
     return [_build_reference(key, version) for key in _group_for(version, found)]
 
 
-def asked_for(payload: Item) -> list[Id]:
+def parse_references(payload: Item) -> list[Id]:
     """The attributes that GetAttributes names."""
     names = [structure(Tag.ATTRIBUTE_REFERENCE, [name]) for name in payload.all(Tag.ATTRIBUTE_NAME)]
     references = (*names, *payload.all(Tag.ATTRIBUTE_REFERENCE))
@@ -129,8 +129,8 @@ def asked_for(payload: Item) -> list[Id]:
     )
 
 
-def wanted(payload: Item, inherited: ClientAttributes | None = None) -> ClientAttributes:
-    """What a request says about the object that it creates. Raises InvalidField, Malformed."""
+def parse_client_attributes(payload: Item, inherited: ClientAttributes | None = None) -> ClientAttributes:
+    """Parses the attributes of the object that a request creates. Raises InvalidField, Malformed."""
     given, items = inherited or ClientAttributes(), list(dict.fromkeys(parse(payload)))
     if sum(item.tag == Tag.NAME for item in items) > 1:
         raise InvalidField("name", "is given more than once; use Alternative Name for further names")

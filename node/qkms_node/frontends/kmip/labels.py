@@ -18,7 +18,7 @@ MAX_METADATA_BYTES = 2_048
 
 @dataclass(frozen=True)
 class ClientAttributes:
-    """What a client says about an object; what it leaves out is empty or 0.
+    """The attributes that a client sets; omitted ones are empty or 0.
 
     `metadata`: attributes that have no effect on the key, in the form of KMIP 2.
     `complete`: false if the object comes from release 0.1.0, which stored no metadata.

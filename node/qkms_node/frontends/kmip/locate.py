@@ -50,7 +50,7 @@ class Search:
         return self._matches(one, skip=_OF_VERSION)
 
     def _matches(self, one: ManagedObject, skip: Sequence[attributes.Id] = ()) -> bool:
-        actual = attributes.group([*attributes.described(one), *_IMPLIED])
+        actual = attributes.group([*attributes.describe(one), *_IMPLIED])
         if not one.given.complete and (self.name or Tag.UNIQUE_IDENTIFIER in self.criteria):
             # What was not stored must not hide an object from the client that names it.
             actual = {

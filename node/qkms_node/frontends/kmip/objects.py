@@ -37,7 +37,7 @@ KEY_BYTES = 32
 CONCURRENT_READS = 16
 ENDED = frozenset({pb.DESTROYED, pb.DESTROY_SCHEDULED, pb.PRE_ACTIVATION})
 """States without a key to get. In PRE_ACTIVATION, a Register was broken off."""
-AT_ONCE = Duration(nanos=1_000_000)
+MIN_STALENESS = Duration(nanos=1_000_000)
 
 
 @dataclass(frozen=True)
@@ -73,7 +73,7 @@ class Objects:
         return uid
 
     async def register(self, caller: Caller, material: bytes, given: ClientAttributes) -> str:
-        """Takes in a key that the caller made. It gets its labels last, so an interrupted call blocks no name."""
+        """Imports the caller's key. It gets its labels last, so an interrupted call blocks no name."""
         uid, labels = f"{PREFIX}{new_id()}", encode_labels(given)
         creation = pb.CreateKeyRequest(
             key_id=uid,
@@ -81,7 +81,7 @@ class Objects:
             exportable=True,
             labels=labels,
             skip_initial_version=True,
-            max_staleness=AT_ONCE,  # lets the first version become active at once
+            max_staleness=MIN_STALENESS,  # lets the first version become active at once
         )
         await self._call(caller, self._kmip.create, creation)
         name, version = f"keys/{uid}", _version_name(uid)
@@ -109,9 +109,9 @@ class Objects:
         return uid
 
     async def find(self, caller: Caller, uid: str) -> ManagedObject:
-        """One object."""
+        """Looks up an object by UID."""
         key = (await self._call(caller, self._keys.GetKey, pb.GetKeyRequest(name=f"keys/{uid}"))).key
-        return await self._seen(caller, key)
+        return await self._read_object(caller, key)
 
     async def list_candidates(
         self, caller: Caller, name: str, keep: Callable[[ManagedObject], bool]
@@ -133,11 +133,13 @@ class Objects:
         keys = [key for key in keys if key.name not in replaced and keep(_build_object(key))]
         found = []
         for at in range(0, len(keys), CONCURRENT_READS):
-            found += await asyncio.gather(*(self._seen(caller, key) for key in keys[at : at + CONCURRENT_READS]))
+            found += await asyncio.gather(
+                *(self._read_object(caller, key) for key in keys[at : at + CONCURRENT_READS])
+            )
         return found
 
     async def material(self, caller: Caller, uid: str) -> bytes:
-        """The key itself."""
+        """Exports the key material in clear."""
         return await self._call(caller, self._export, ExportRequest(_version_name(uid)))
 
     async def encrypt(self, caller: Caller, request: Data) -> Data:
@@ -193,7 +195,7 @@ class Objects:
         request = pb.UpdateKeyRequest(request_id=new_id(), key=changed, update_mask=FieldMask(paths=["labels"]))
         await self._call(caller, self._keys.UpdateKey, request)
 
-    async def _seen(self, caller: Caller, key: pb.Key) -> ManagedObject:
+    async def _read_object(self, caller: Caller, key: pb.Key) -> ManagedObject:
         request = pb.ListVersionsRequest(parent=key.name, page_size=1)
         versions = (await self._call(caller, self._keys.ListVersions, request)).versions
         return _build_object(key, versions[0] if versions else None)

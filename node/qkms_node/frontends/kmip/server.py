@@ -7,14 +7,14 @@ import structlog
 from qkms_node.api.limiter import Budget
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip.api import KmipApi
-from qkms_node.frontends.request_response import UNAUTHENTICATED_BYTES, Conversation
+from qkms_node.frontends.request_response import UNAUTHENTICATED_BYTES, RequestResponseProtocol
 
 log = structlog.get_logger(__name__)
 
 HEAD_BYTES, MAX_BYTES = 8, 1 << 20
 
 
-class KmipConnection(Conversation):
+class KmipConnection(RequestResponseProtocol):
     """One connection carries any number of messages, one after the other."""
 
     def __init__(self, api: KmipApi, budget: Budget) -> None:
@@ -37,5 +37,5 @@ class KmipConnection(Conversation):
         except QkmsError as error:
             self.transport.write(await self._api.refuse(caller, error))
             return False
-        self.transport.write(await self._api.answer(caller, message))
+        self.transport.write(await self._api.respond(caller, message))
         return authenticated

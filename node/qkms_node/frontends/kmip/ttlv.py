@@ -11,7 +11,7 @@ HEADER_BYTES = 8
 
 
 class Malformed(Exception):
-    """Bytes that are no TTLV; the message says why."""
+    """Bytes that are not valid TTLV; the message says why."""
 
 
 class Type(IntEnum):
@@ -97,7 +97,7 @@ def decode(data: bytes) -> Item:
     """Reads one item, which must be all there is. Raises Malformed."""
     found, end = _Reader(data).item(0, len(data), 0)
     if end != len(data):
-        raise Malformed("there are bytes after the message")
+        raise Malformed("trailing bytes after the message")
     return found
 
 
@@ -112,7 +112,7 @@ class _Reader:
         if depth > MAX_DEPTH or self._items > MAX_ITEMS:
             raise Malformed("the message is nested too deeply, or has too many items")
         if end - at < HEADER_BYTES:
-            raise Malformed("an item is cut off")
+            raise Malformed("truncated TTLV item")
         tag, size = (
             int.from_bytes(self._data[at : at + 3], "big"),
             int.from_bytes(self._data[at + 4 : at + 8], "big"),
@@ -124,7 +124,7 @@ class _Reader:
         begin = at + HEADER_BYTES
         after = begin + size + -size % 8
         if after > end:
-            raise Malformed(f"{tag:#08x} is longer than what is around it")
+            raise Malformed(f"{tag:#08x} extends beyond its enclosing structure")
         return Item(tag, kind, self._value(tag, kind, begin, begin + size, depth)), after
 
     def _value(self, tag: int, kind: Type, begin: int, end: int, depth: int) -> Any:

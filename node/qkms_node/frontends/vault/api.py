@@ -13,7 +13,7 @@ from qkms_node.api.catalog import Api
 from qkms_node.errors import InvalidField, QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
 from qkms_node.frontends.vault import auth, encryption, hashes, keys, responses, signing
-from qkms_node.frontends.vault.responses import Answer
+from qkms_node.frontends.vault.responses import Envelope
 
 MAX_VALUES = 32_768
 """JSON values in a request. Each takes twenty times the memory of its text."""
@@ -21,9 +21,9 @@ MAX_VALUES = 32_768
 NAME = r"([^/]+)"
 LATER = r"(?:/([^/]+))?"
 WRITES, READS, LISTS = ("POST", "PUT"), ("GET",), ("LIST",)
-_OPEN = ("sys/health", "sys/seal-status", "sys/leader")
+_PUBLIC = ("sys/health", "sys/seal-status", "sys/leader")
 
-ROUTES: list[tuple[tuple[str, ...], re.Pattern[str], Callable[..., Awaitable[Answer]]]] = [
+ROUTES: list[tuple[tuple[str, ...], re.Pattern[str], Callable[..., Awaitable[Envelope]]]] = [
     (methods, re.compile(path), serve)
     for methods, path, serve in (
         (WRITES, f"transit/encrypt/{NAME}", encryption.encrypt),
@@ -48,8 +48,8 @@ ROUTES: list[tuple[tuple[str, ...], re.Pattern[str], Callable[..., Awaitable[Ans
 
 
 @dataclass(frozen=True)
-class Standing:
-    """What this node says about itself without authentication."""
+class NodeStatus:
+    """The status that this node reports without authentication."""
 
     cluster_id: str
     version: str
@@ -62,23 +62,23 @@ class VaultApi:
 
     max_body = 4 << 20
 
-    def __init__(self, api: Api, standing: Callable[[], Standing]) -> None:
+    def __init__(self, api: Api, read_status: Callable[[], NodeStatus]) -> None:
         self._api = api
-        self._standing = standing
+        self._read_status = read_status
 
     async def authenticate(self, request: Request) -> Caller:
         """See http.Frontend."""
         path = request.path.removeprefix("/v1/").rstrip("/")
-        return Caller("vault") if path in _OPEN else await auth.authenticate(self._api, request, path)
+        return Caller("vault") if path in _PUBLIC else await auth.authenticate(self._api, request, path)
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
         """See http.Frontend."""
         if caller.principal:
             await self._api.pipeline.refuse(caller, "vault/none", error)
         return (
-            responses.errors(error.status, error.message)
+            responses.encode_errors(error.status, error.message)
             if isinstance(error, HttpError)
-            else responses.refused(error)
+            else responses.encode_refusal(error)
         )
 
     async def serve(self, caller: Caller, request: Request) -> Response:
@@ -91,10 +91,10 @@ class VaultApi:
                     "X-Vault-Namespace", "is not supported: give each team keys with a prefix instead"
                 )
             if request.headers.get("x-vault-wrap-ttl"):
-                raise InvalidField("X-Vault-Wrap-TTL", "is not supported: answers are not wrapped")
-            open_answer = self._open(request, path)
-            if open_answer is not None:
-                return open_answer
+                raise InvalidField("X-Vault-Wrap-TTL", "is not supported: responses are not wrapped")
+            public = self._serve_public(request, path)
+            if public is not None:
+                return public
             if not caller.principal:
                 refusal = Unidentified(caller.problem)
                 raise await self._api.pipeline.refuse(caller, "PolicyService/Authenticate", refusal)
@@ -105,19 +105,19 @@ class VaultApi:
                     return responses.respond(
                         await serve(self._api, caller, _body(request.body), *found.groups(""))
                     )
-            return responses.errors(404, f"there is no {method} {path}: this is the transit engine alone")
+            return responses.encode_errors(404, f"there is no {method} {path}: this is the transit engine alone")
         except QkmsError as error:
-            return responses.refused(error)
+            return responses.encode_refusal(error)
 
-    def _open(self, request: Request, path: str) -> Response | None:
+    def _serve_public(self, request: Request, path: str) -> Response | None:
         """What needs no authentication."""
         if path == "sys/health":
-            return _health(self._standing(), request)
+            return _health(self._read_status(), request)
         if path == "sys/seal-status":
-            return responses.said(_seal_status(self._standing()))
+            return responses.encode_json(_seal_status(self._read_status()))
         if path == "sys/leader":
             # Every node serves every request, so clients need not look for another.
-            return responses.said({"ha_enabled": False, "is_self": True, "leader_address": ""})
+            return responses.encode_json({"ha_enabled": False, "is_self": True, "leader_address": ""})
         return None
 
 
@@ -132,35 +132,35 @@ def _body(content: bytes) -> dict[str, Any]:
         raise InvalidField("body", "is not a JSON object") from None
 
 
-def _health(standing: Standing, request: Request) -> Response:
-    status = 503 if standing.sealed or not standing.ready else 200
+def _health(node: NodeStatus, request: Request) -> Response:
+    status = 503 if node.sealed or not node.ready else 200
     status = int(code) if status == 503 and (code := request.query.get("sealedcode", "")).isdecimal() else status
-    said = {
-        "initialized": standing.ready or standing.sealed,
-        "sealed": standing.sealed,
+    content = {
+        "initialized": node.ready or node.sealed,
+        "sealed": node.sealed,
         "standby": False,
         "performance_standby": False,
         "server_time_utc": int(time.time()),
-        "version": standing.version,
-        "cluster_name": standing.cluster_id,
-        "cluster_id": standing.cluster_id,
+        "version": node.version,
+        "cluster_name": node.cluster_id,
+        "cluster_id": node.cluster_id,
     }
-    return responses.said(said, status if 200 <= status < 600 else 503)
+    return responses.encode_json(content, status if 200 <= status < 600 else 503)
 
 
-def _seal_status(standing: Standing) -> dict[str, Any]:
+def _seal_status(node: NodeStatus) -> dict[str, Any]:
     return {
         "type": "qkms",
         "initialized": True,
-        "sealed": standing.sealed,
+        "sealed": node.sealed,
         "t": 0,
         "n": 0,
         "progress": 0,
         "nonce": "",
-        "version": standing.version,
+        "version": node.version,
         "migration": False,
-        "cluster_name": standing.cluster_id,
-        "cluster_id": standing.cluster_id,
+        "cluster_name": node.cluster_id,
+        "cluster_id": node.cluster_id,
         "recovery_seal": False,
         "storage_type": "raft",
     }

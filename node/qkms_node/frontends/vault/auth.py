@@ -16,7 +16,7 @@ from qkms_node.api.catalog import Api
 from qkms_node.frontends.http import Request
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.responses import Answer
+from qkms_node.frontends.vault.responses import Envelope
 
 LOGIN = "auth/cert/login"
 
@@ -35,16 +35,16 @@ async def authenticate(api: Api, request: Request, path: str) -> Caller:
     return peer if peer.issuer else replace(peer, principal="", problem=problem)
 
 
-async def log_in(api: Api, caller: Caller, _request: Request, _body: Body) -> Answer:
+async def log_in(api: Api, caller: Caller, _request: Request, _body: Body) -> Envelope:
     """Exchanges a client certificate for a token with the same permissions."""
-    return Answer(auth=_encode_auth(*await api.pipeline.call(caller, api.logins.log_in, None)))
+    return Envelope(auth=_encode_auth(*await api.pipeline.call(caller, api.logins.log_in, None)))
 
 
-async def look_up(api: Api, caller: Caller, request: Request, _body: Body) -> Answer:
+async def look_up(api: Api, caller: Caller, request: Request, _body: Body) -> Envelope:
     """Describes the caller's token."""
     token = await api.pipeline.call(caller, api.logins.look_up, None)
     lifetime_ms = token.max_expire_time.ToMilliseconds() - token.create_time.ToMilliseconds()
-    return Answer(
+    return Envelope(
         {
             "id": _read_token(request),
             "accessor": token.name.removeprefix("tokens/"),
@@ -65,7 +65,7 @@ async def look_up(api: Api, caller: Caller, request: Request, _body: Body) -> An
     )
 
 
-async def renew(api: Api, caller: Caller, request: Request, body: Body) -> Answer:
+async def renew(api: Api, caller: Caller, request: Request, body: Body) -> Envelope:
     """Renews the caller's token for `increment`, or for its TTL; warns if it gets less."""
     increment = fields.duration(body, "increment")
     token = await api.pipeline.call(caller, api.logins.renew, increment)
@@ -74,16 +74,16 @@ async def renew(api: Api, caller: Caller, request: Request, body: Body) -> Answe
         warnings = ["the TTL is capped at the token's maximum lifetime; get a new token before it ends"]
     elif increment and increment > token.ttl.ToTimedelta():
         warnings = [f"the TTL is capped at {token.ttl.seconds}s, which the token was issued with"]
-    return Answer(auth=_encode_auth(token, _read_token(request)), warnings=warnings)
+    return Envelope(auth=_encode_auth(token, _read_token(request)), warnings=warnings)
 
 
-async def revoke(api: Api, caller: Caller, _request: Request, _body: Body) -> Answer:
+async def revoke(api: Api, caller: Caller, _request: Request, _body: Body) -> Envelope:
     """Ends the caller's token."""
     await api.pipeline.call(caller, api.logins.revoke, None)
-    return Answer()
+    return Envelope()
 
 
-ROUTES: dict[str, Callable[[Api, Caller, Request, Body], Awaitable[Answer]]] = {
+ROUTES: dict[str, Callable[[Api, Caller, Request, Body], Awaitable[Envelope]]] = {
     LOGIN: log_in,
     "auth/token/lookup-self": look_up,
     "auth/token/renew-self": renew,

@@ -14,14 +14,14 @@ from qkms_node.api.handlers.transit import DataKeyRequest
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.items import build_answer, call_each
+from qkms_node.frontends.vault.items import build_envelope, call_each
 from qkms_node.frontends.vault.keys import DEFAULT_TYPE, TYPES, key_name
-from qkms_node.frontends.vault.responses import Answer
+from qkms_node.frontends.vault.responses import Envelope
 
 DATA_KEY_BITS = (128, 256, 512)
 
 
-async def encrypt(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+async def encrypt(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     """Encrypts; creates the key if there is none and the caller may create it, as Vault does."""
 
     def decode(item: Body) -> pb.EncryptRequest:
@@ -30,9 +30,9 @@ async def encrypt(api: Api, caller: Caller, body: Body, name: str) -> Answer:
                 raise InvalidField(unknown, "is not supported: every encryption here is randomised")
         if "plaintext" not in item:
             raise InvalidField("plaintext", "is missing")
-        return pb.EncryptRequest(plaintext=fields.octets(item, "plaintext"), **_bound(name, item))
+        return pb.EncryptRequest(plaintext=fields.read_bytes(item, "plaintext"), **_read_binding(name, item))
 
-    results = await call_each(api.pipeline, caller, api.crypto.Encrypt, body, decode, _sealed)
+    results = await call_each(api.pipeline, caller, api.crypto.Encrypt, body, decode, _encode_ciphertext)
     if any(isinstance(result, QkmsError) and result.code == "KEY_NOT_FOUND" for result in results):
         algorithm = TYPES.get(fields.text(body, "type") or DEFAULT_TYPE, TYPES[DEFAULT_TYPE])
         creation = key_pb2.CreateKeyRequest(
@@ -43,31 +43,35 @@ async def encrypt(api: Api, caller: Caller, body: Body, name: str) -> Answer:
         except QkmsError as error:
             if error.code != "KEY_EXISTS":  # another request has just created it
                 raise
-        results = await call_each(api.pipeline, caller, api.crypto.Encrypt, body, decode, _sealed)
-    return build_answer(body, results)
+        results = await call_each(api.pipeline, caller, api.crypto.Encrypt, body, decode, _encode_ciphertext)
+    return build_envelope(body, results)
 
 
-async def decrypt(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+async def decrypt(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     """Decrypts."""
 
     def decode(item: Body) -> pb.DecryptRequest:
-        version, ciphertext = fields.opened("ciphertext", fields.text(item, "ciphertext"))
-        return pb.DecryptRequest(ciphertext=ciphertext, version=version, **_bound(name, item))
+        version, ciphertext = fields.decode_versioned("ciphertext", fields.text(item, "ciphertext"))
+        return pb.DecryptRequest(ciphertext=ciphertext, version=version, **_read_binding(name, item))
 
-    return build_answer(body, await call_each(api.pipeline, caller, api.crypto.Decrypt, body, decode, _plaintext))
+    return build_envelope(
+        body, await call_each(api.pipeline, caller, api.crypto.Decrypt, body, decode, _encode_plaintext)
+    )
 
 
-async def rewrap(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+async def rewrap(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     """Encrypts again with the latest version."""
 
     def decode(item: Body) -> pb.RewrapRequest:
-        _, ciphertext = fields.opened("ciphertext", fields.text(item, "ciphertext"))
-        return pb.RewrapRequest(ciphertext=ciphertext, **_bound(name, item))
+        _, ciphertext = fields.decode_versioned("ciphertext", fields.text(item, "ciphertext"))
+        return pb.RewrapRequest(ciphertext=ciphertext, **_read_binding(name, item))
 
-    return build_answer(body, await call_each(api.pipeline, caller, api.crypto.Rewrap, body, decode, _sealed))
+    return build_envelope(
+        body, await call_each(api.pipeline, caller, api.crypto.Rewrap, body, decode, _encode_ciphertext)
+    )
 
 
-async def generate_data_key(api: Api, caller: Caller, body: Body, kind: str, name: str) -> Answer:
+async def generate_data_key(api: Api, caller: Caller, body: Body, kind: str, name: str) -> Envelope:
     """Generates a key and encrypts it; `kind` is plaintext or wrapped."""
     if kind not in ("plaintext", "wrapped"):
         raise InvalidField("type", "must be plaintext or wrapped")
@@ -76,24 +80,24 @@ async def generate_data_key(api: Api, caller: Caller, body: Body, kind: str, nam
         raise InvalidField("bits", f"must be one of {', '.join(map(str, DATA_KEY_BITS))}")
     request = DataKeyRequest(key_name(name), fields.context(body), bits // 8)
     key, ciphertext, version = await api.pipeline.call(caller, api.transit.generate_data_key, request)
-    data = {"ciphertext": fields.sealed(version, ciphertext), "key_version": version}
-    return Answer(data | {"plaintext": fields.encoded(key)} if kind == "plaintext" else data)
+    data = {"ciphertext": fields.encode_versioned(version, ciphertext), "key_version": version}
+    return Envelope(data | {"plaintext": fields.encode_base64(key)} if kind == "plaintext" else data)
 
 
-def _bound(name: str, item: Body) -> dict[str, Any]:
+def _read_binding(name: str, item: Body) -> dict[str, Any]:
     """The key, and everything that a ciphertext is bound to."""
     bound: dict[str, Any] = {"name": key_name(name)}
     if "context" in item:
         bound["context"] = fields.context(item)
     if "associated_data" in item:
-        bound["additional_authenticated_data"] = fields.octets(item, "associated_data")
+        bound["additional_authenticated_data"] = fields.read_bytes(item, "associated_data")
     return bound
 
 
-def _sealed(response: pb.EncryptResponse | pb.RewrapResponse) -> dict[str, Any]:
+def _encode_ciphertext(response: pb.EncryptResponse | pb.RewrapResponse) -> dict[str, Any]:
     version = response.version
-    return {"ciphertext": fields.sealed(version, response.ciphertext), "key_version": version}
+    return {"ciphertext": fields.encode_versioned(version, response.ciphertext), "key_version": version}
 
 
-def _plaintext(response: pb.DecryptResponse) -> dict[str, Any]:
-    return {"plaintext": fields.encoded(response.plaintext)}
+def _encode_plaintext(response: pb.DecryptResponse) -> dict[str, Any]:
+    return {"plaintext": fields.encode_base64(response.plaintext)}

@@ -6,13 +6,11 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
-from google.protobuf.duration_pb2 import Duration
-
 from qkms.durations import parse_duration
 from qkms_node.errors import InvalidField
 
 MARK = "vault:v"
-_SEALED = re.compile(r"vault:v([1-9][0-9]{0,8}):(.+)", re.DOTALL)
+_VERSIONED = re.compile(r"vault:v([1-9][0-9]{0,8}):(.+)", re.DOTALL)
 
 Body = Mapping[str, Any]
 
@@ -28,7 +26,7 @@ def text(body: Body, name: str, default: str = "") -> str:
 
 
 def flag(body: Body, name: str) -> bool:
-    """A truth value, also as text, as the command line of Vault sends it."""
+    """Reads a boolean, also from text, as Vault's command line sends it."""
     value = body.get(name)
     if value is None:
         return False
@@ -40,7 +38,7 @@ def flag(body: Body, name: str) -> bool:
 
 
 def number(body: Body, name: str, default: int = 0) -> int:
-    """A whole number, also as text."""
+    """Reads a non-negative integer, also from text."""
     value = body.get(name)
     if value is None:
         return default
@@ -63,19 +61,12 @@ def duration(body: Body, name: str) -> timedelta | None:
     return timedelta(seconds=seconds)
 
 
-def message(time: timedelta) -> Duration:
-    """A time as a message."""
-    made = Duration()
-    made.FromTimedelta(time)
-    return made
-
-
-def octets(body: Body, name: str) -> bytes:
+def read_bytes(body: Body, name: str) -> bytes:
     """A field in base64; empty if it is absent."""
-    return decoded(name, text(body, name))
+    return decode_base64(name, text(body, name))
 
 
-def decoded(name: str, value: str) -> bytes:
+def decode_base64(name: str, value: str) -> bytes:
     """The bytes of a text in base64."""
     try:
         return binascii.a2b_base64(value, strict_mode=True)
@@ -83,25 +74,25 @@ def decoded(name: str, value: str) -> bytes:
         raise InvalidField(name, "is not base64") from None
 
 
-def encoded(value: bytes) -> str:
+def encode_base64(value: bytes) -> str:
     """Bytes in base64."""
     return binascii.b2a_base64(value, newline=False).decode()
 
 
-def sealed(version: int, value: bytes) -> str:
-    """A ciphertext, signature or MAC with the version that made it."""
-    return f"{MARK}{version}:{encoded(value)}"
+def encode_versioned(version: int, value: bytes) -> str:
+    """Prefixes a ciphertext, signature or MAC with its key version."""
+    return f"{MARK}{version}:{encode_base64(value)}"
 
 
-def opened(name: str, value: str) -> tuple[int, bytes]:
-    """The version and content of what `sealed` made."""
-    found = _SEALED.fullmatch(value)
+def decode_versioned(name: str, value: str) -> tuple[int, bytes]:
+    """The inverse of `encode_versioned`."""
+    found = _VERSIONED.fullmatch(value)
     if found is None:
-        raise InvalidField(name, f"does not begin with {MARK}N:, as everything does that this API returned")
-    return int(found[1]), decoded(name, found[2])
+        raise InvalidField(name, f"does not begin with {MARK}N:, as all values from this API do")
+    return int(found[1]), decode_base64(name, found[2])
 
 
 def context(body: Body) -> dict[str, str]:
     """The context that a ciphertext is bound to."""
     value = text(body, "context")
-    return {"context": encoded(decoded("context", value))} if value else {}
+    return {"context": encode_base64(decode_base64("context", value))} if value else {}

@@ -10,14 +10,14 @@ from qkms_node.api.pipeline import Pipeline
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.responses import Answer, status_of
+from qkms_node.frontends.vault.responses import Envelope, status_of
 
 MAX_ITEMS = 1_000
 
 Results = list[dict[str, Any] | QkmsError]
 
 
-def items_of(body: Body) -> Sequence[Body]:
+def read_items(body: Body) -> Sequence[Body]:
     """The items of `batch_input`, or else the request as the only item. Raises InvalidField."""
     items = body.get("batch_input")
     if items is None:
@@ -39,7 +39,7 @@ async def call_each(
 ) -> Results:
     """Makes one call for each item of a request. Raises QkmsError if the request is refused as a whole."""
     calls: list[Call[Any, Response]] = []
-    for item in items_of(body):
+    for item in read_items(body):
         try:
             calls.append(Call(caller, operation, decode(item)))
         except QkmsError as error:
@@ -49,19 +49,19 @@ async def call_each(
     return [call.error or encode(call.response) for call in calls]
 
 
-def build_answer(body: Body, results: Results) -> Answer:
-    """The answer to all items of a request. Raises the QkmsError of a single item."""
+def build_envelope(body: Body, results: Results) -> Envelope:
+    """Builds the response to all items of a request. Raises the QkmsError of a single item."""
     items = body.get("batch_input")
     if items is None:
         [result] = results
         if isinstance(result, QkmsError):
             raise result
-        return Answer(result)
+        return Envelope(result)
     shown = []
     for item, result in zip(items, results, strict=True):
         data = {"error": result.message} if isinstance(result, QkmsError) else result
         shown.append(data | {"reference": item["reference"]} if item.get("reference") else data)
-    return Answer({"batch_results": shown}, _status(body, results))
+    return Envelope({"batch_results": shown}, _status(body, results))
 
 
 def _status(body: Body, results: Results) -> int:

@@ -17,7 +17,7 @@ from qkms_node.api.handlers.transit import EXPORTS, IN_PKCS8, ExportRequest
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.responses import Answer
+from qkms_node.frontends.vault.responses import Envelope
 
 DEFAULT_TYPE = "aes256-gcm96"
 TYPES: Mapping[str, Any] = {
@@ -51,7 +51,7 @@ def key_name(name: str) -> str:
     return f"keys/{name}"
 
 
-async def create(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+async def create(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     """Creates a key, or shows the one that there is."""
     kind = fields.text(body, "type") or DEFAULT_TYPE
     if kind not in TYPES:
@@ -79,36 +79,36 @@ async def create(api: Api, caller: Caller, body: Body, name: str) -> Answer:
     return await read(api, caller, body, name)
 
 
-async def read(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+async def read(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     """Shows a key and its versions."""
     key = await _get(api, caller, name)
-    shown: dict[str, Any] = {}
+    versions: dict[str, Any] = {}
     async for version in _versions(api, caller, key):
         begun = version.create_time.ToDatetime(UTC)
         if key.algorithm in SYMMETRIC:
-            shown[str(version.version)] = int(begun.timestamp())
+            versions[str(version.version)] = int(begun.timestamp())
         else:
             public = await _public(api, caller, name, version.version)
-            shown[str(version.version)] = {
+            versions[str(version.version)] = {
                 "creation_time": begun.isoformat(),
                 "name": NAMES.get(key.algorithm, "other"),
                 "public_key": public,
             }
-    return Answer(_described(key, shown))
+    return Envelope(_describe(key, versions))
 
 
-async def list_names(api: Api, caller: Caller, body: Body) -> Answer:
-    """Lists the keys that the caller may see; the answer is 404 if there are none."""
+async def list_names(api: Api, caller: Caller, body: Body) -> Envelope:
+    """Lists the keys that the caller may see; the status is 404 if there are none."""
     request, found = pb.ListKeysRequest(page_size=PAGE), []
     while True:
         page = await api.pipeline.call(caller, api.keys.ListKeys, request)
         found += [key.name.removeprefix("keys/") for key in page.keys]
         request.page_token = page.next_page_token
         if not request.page_token:
-            return Answer({"keys": found}, 200 if found else 404)
+            return Envelope({"keys": found}, 200 if found else 404)
 
 
-async def rotate(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+async def rotate(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     """Adds a version and makes it the latest."""
     for _ in range(ATTEMPTS):
         key = await _get(api, caller, name)
@@ -126,7 +126,7 @@ async def rotate(api: Api, caller: Caller, body: Body, name: str) -> Answer:
     raise QkmsError("VERSION_CONFLICT", f"{name} was rotated by others at every attempt; nothing was changed")
 
 
-async def configure(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+async def configure(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     """Changes the settings that a request names."""
     body = {field: value for field, value in body.items() if value is not None}
     key, paths = pb.Key(name=key_name(name)), []
@@ -154,7 +154,7 @@ async def configure(api: Api, caller: Caller, body: Body, name: str) -> Answer:
     return await read(api, caller, body, name)
 
 
-async def export(api: Api, caller: Caller, body: Body, kind: str, name: str, version: str) -> Answer:
+async def export(api: Api, caller: Caller, body: Body, kind: str, name: str, version: str) -> Envelope:
     """Returns the material of an exportable key in clear, or public keys."""
     if kind not in EXPORTS:
         raise InvalidField("type", f"must be one of {', '.join(EXPORTS)}")
@@ -172,7 +172,7 @@ async def export(api: Api, caller: Caller, body: Body, kind: str, name: str, ver
     if 0 in numbers:
         raise InvalidField("version", f"names no version of {name}; they are numbered from 1")
     keys = {str(number): await _export_version(api, caller, kind, name, algorithm, number) for number in numbers}
-    return Answer({"name": name, "type": NAMES.get(key.algorithm, "other"), "keys": keys})
+    return Envelope({"name": name, "type": NAMES.get(key.algorithm, "other"), "keys": keys})
 
 
 async def _get(api: Api, caller: Caller, name: str) -> pb.Key:
@@ -198,7 +198,7 @@ async def _public(api: Api, caller: Caller, name: str, number: int) -> str:
     request = crypto_pb2.GetPublicKeyRequest(name=key_name(name), version=number)
     response = await api.pipeline.call(caller, api.crypto.GetPublicKey, request)
     if response.algorithm == pb.ED25519:  # Vault shows the 32 bytes alone
-        return fields.encoded(response.public_key[-ED25519_BYTES:])
+        return fields.encode_base64(response.public_key[-ED25519_BYTES:])
     return _pem("PUBLIC KEY", response.public_key)
 
 
@@ -207,10 +207,10 @@ async def _export_version(api: Api, caller: Caller, kind: str, name: str, algori
         return await _public(api, caller, name, number)
     request = ExportRequest(f"{key_name(name)}/versions/{number}", hmac_key=kind == "hmac-key")
     material = await api.pipeline.call(caller, api.transit.export, request)
-    return _pem("PRIVATE KEY", material) if algorithm in IN_PKCS8 else fields.encoded(material)
+    return _pem("PRIVATE KEY", material) if algorithm in IN_PKCS8 else fields.encode_base64(material)
 
 
-async def refuse_deletion(api: Api, caller: Caller, body: Body, name: str) -> Answer:
+async def refuse_deletion(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     """Keys are not deleted here."""
     raise QkmsError(
         "DELETION_PROTECTED",
@@ -218,7 +218,7 @@ async def refuse_deletion(api: Api, caller: Caller, body: Body, name: str) -> An
     )
 
 
-def _described(key: pb.Key, versions: dict[str, Any]) -> dict[str, Any]:
+def _describe(key: pb.Key, versions: dict[str, Any]) -> dict[str, Any]:
     encrypts, symmetric = key.algorithm in ENCRYPTING, key.algorithm in SYMMETRIC
     return {
         "name": key.name.removeprefix("keys/"),
@@ -242,4 +242,6 @@ def _described(key: pb.Key, versions: dict[str, Any]) -> dict[str, Any]:
 
 
 def _pem(label: str, der: bytes) -> str:
-    return "\n".join((f"-----BEGIN {label}-----", *wrap(fields.encoded(der), 64), f"-----END {label}-----", ""))
+    return "\n".join(
+        (f"-----BEGIN {label}-----", *wrap(fields.encode_base64(der), 64), f"-----END {label}-----", "")
+    )

@@ -1,4 +1,4 @@
-"""Answers in the form of Vault: an envelope around `data` or `auth`, or a list of errors."""
+"""Encodes responses in the form of Vault: an envelope around `data` or `auth`, or a list of errors."""
 
 import uuid
 from collections.abc import Mapping
@@ -26,8 +26,8 @@ STATUS = {
 
 
 @dataclass(frozen=True, repr=False)
-class Answer:
-    """`data` or `auth`, either of which may hold a secret. Without both, the answer has no body."""
+class Envelope:
+    """`data` or `auth`, either of which may hold a secret. Without both, the response has no body."""
 
     data: dict[str, Any] | None = None
     status: int = 200
@@ -35,21 +35,21 @@ class Answer:
     warnings: list[str] | None = None
 
 
-def respond(answer: Answer) -> Response:
+def respond(result: Envelope) -> Response:
     """The response to a request that succeeded, wholly or in part."""
-    if answer.data is None and answer.auth is None:
+    if result.data is None and result.auth is None:
         return Response(204)
     envelope = {
         "request_id": str(uuid.uuid4()),
         "lease_id": "",
         "renewable": False,
         "lease_duration": 0,
-        "data": answer.data,
+        "data": result.data,
         "wrap_info": None,
-        "warnings": answer.warnings,
-        "auth": answer.auth,
+        "warnings": result.warnings,
+        "auth": result.auth,
     }
-    return said(envelope, answer.status)
+    return encode_json(envelope, result.status)
 
 
 def status_of(error: QkmsError) -> int:
@@ -57,17 +57,17 @@ def status_of(error: QkmsError) -> int:
     return STATUS.get(status_code(error), 400)
 
 
-def refused(error: QkmsError) -> Response:
+def encode_refusal(error: QkmsError) -> Response:
     """The response to a request that failed."""
     wait = {} if error.retry_after_s is None else {"Retry-After": str(max(1, round(error.retry_after_s)))}
-    return errors(status_of(error), f"{error.message} ({error.code})", headers=wait)
+    return encode_errors(status_of(error), f"{error.message} ({error.code})", headers=wait)
 
 
-def errors(status: int, *messages: str, headers: Mapping[str, str] | None = None) -> Response:
+def encode_errors(status: int, *messages: str, headers: Mapping[str, str] | None = None) -> Response:
     """A list of errors."""
-    return said({"errors": list(messages)}, status, headers)
+    return encode_json({"errors": list(messages)}, status, headers)
 
 
-def said(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+def encode_json(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
     """A response in JSON."""
     return Response(status, msgspec.json.encode(content), headers or {})

@@ -12,45 +12,45 @@ from qkms_node.api.handlers.transit import Message
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.vault import fields, hashes
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.items import build_answer, call_each, items_of
+from qkms_node.frontends.vault.items import build_envelope, call_each, read_items
 from qkms_node.frontends.vault.keys import key_name
-from qkms_node.frontends.vault.responses import Answer
+from qkms_node.frontends.vault.responses import Envelope
 
 _URL_SAFE = str.maketrans("-_", "+/")
 
 
-async def sign(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -> Answer:
+async def sign(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -> Envelope:
     """Signs messages, or hashes of them if `prehashed`."""
     hash_name, prehashed, jws = _read_options(body, algorithm)
     version = fields.number(body, "key_version")
 
     def decode(item: Body) -> Message:
-        return Message(key_name(name), version, fields.octets(item, "input"), hash_name, b"", prehashed, jws)
+        return Message(key_name(name), version, fields.read_bytes(item, "input"), hash_name, b"", prehashed, jws)
 
     def encode(response: tuple[bytes, int]) -> dict[str, Any]:
         signature, number = response
-        text = urlsafe_b64encode(signature).decode().rstrip("=") if jws else fields.encoded(signature)
+        text = urlsafe_b64encode(signature).decode().rstrip("=") if jws else fields.encode_base64(signature)
         return {"signature": f"{fields.MARK}{number}:{text}", "key_version": number}
 
-    return build_answer(body, await call_each(api.pipeline, caller, api.transit.sign, body, decode, encode))
+    return build_envelope(body, await call_each(api.pipeline, caller, api.transit.sign, body, decode, encode))
 
 
-async def mac(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -> Answer:
+async def mac(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -> Envelope:
     """Computes HMACs."""
     hash_name, version = _read_mac_hash(body, algorithm), fields.number(body, "key_version")
 
     def decode(item: Body) -> Message:
-        return Message(key_name(name), version, fields.octets(item, "input"), hash_name)
+        return Message(key_name(name), version, fields.read_bytes(item, "input"), hash_name)
 
     def encode(response: tuple[bytes, int]) -> dict[str, Any]:
-        return {"hmac": fields.sealed(response[1], response[0])}
+        return {"hmac": fields.encode_versioned(response[1], response[0])}
 
-    return build_answer(body, await call_each(api.pipeline, caller, api.transit.mac, body, decode, encode))
+    return build_envelope(body, await call_each(api.pipeline, caller, api.transit.mac, body, decode, encode))
 
 
-async def verify(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -> Answer:
+async def verify(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -> Envelope:
     """Verifies signatures or HMACs."""
-    if all(item.get("hmac") for item in items_of(body)):
+    if all(item.get("hmac") for item in read_items(body)):
         field, operation = "hmac", api.transit.verify_mac
         hash_name, prehashed, jws = _read_mac_hash(body, algorithm), False, False
     else:
@@ -62,15 +62,15 @@ async def verify(api: Api, caller: Caller, body: Body, name: str, algorithm: str
         if jws:
             head, _, tail = text.rpartition(":")
             text = f"{head}:{tail.translate(_URL_SAFE)}{'=' * (-len(tail) % 4)}"
-        version, proof = fields.opened(field, text)
-        return Message(key_name(name), version, fields.octets(item, "input"), hash_name, proof, prehashed, jws)
+        version, proof = fields.decode_versioned(field, text)
+        return Message(key_name(name), version, fields.read_bytes(item, "input"), hash_name, proof, prehashed, jws)
 
     results = await call_each(api.pipeline, caller, operation, body, decode, lambda valid: {"valid": valid})
-    return build_answer(body, results)
+    return build_envelope(body, results)
 
 
 def _read_mac_hash(body: Body, algorithm: str) -> str:
-    return hashes.known("algorithm", algorithm or hashes.asked(body) or hashes.DEFAULT)
+    return hashes.check_name("algorithm", algorithm or hashes.read_name(body) or hashes.DEFAULT)
 
 
 def _read_options(body: Body, algorithm: str) -> tuple[str, bool, bool]:
@@ -80,5 +80,5 @@ def _read_options(body: Body, algorithm: str) -> tuple[str, bool, bool]:
     form = fields.text(body, "marshaling_algorithm") or "asn1"
     if form not in ("asn1", "jws"):
         raise InvalidField("marshaling_algorithm", "must be asn1 or jws")
-    asked = algorithm or hashes.asked(body)
-    return asked and hashes.known("hash_algorithm", asked), fields.flag(body, "prehashed"), form == "jws"
+    asked = algorithm or hashes.read_name(body)
+    return asked and hashes.check_name("hash_algorithm", asked), fields.flag(body, "prehashed"), form == "jws"

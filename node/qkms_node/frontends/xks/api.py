@@ -102,7 +102,7 @@ class XksApi:
             raise XksError(405, "InvalidUriPathException", "requests must be POSTs")
         if not caller.principal:
             await self._pipeline.refuse(caller, "CryptoService/Authenticate", Unidentified(caller.problem))
-            return _refused(401, "AuthenticationFailedException", caller.problem)
+            return _build_error(401, "AuthenticationFailedException", caller.problem)
         if found["health"]:
             _body(request.body)
             return await self._run(Call(caller, self._handlers.health, None), self._encode_health)
@@ -165,7 +165,9 @@ def _decode_encrypt(target: KeyRequest, body: dict[str, Any]) -> EncryptRequest:
 
 
 def _decode_decrypt(target: KeyRequest, body: dict[str, Any]) -> DecryptRequest:
-    parts = [_octets(body, name) for name in ("ciphertextMetadata", "initializationVector", "authenticationTag")]
+    parts = [
+        _read_bytes(body, name) for name in ("ciphertextMetadata", "initializationVector", "authenticationTag")
+    ]
     return DecryptRequest(
         target.key_id, target.request_id, target.on_behalf_of, *_input(body, "ciphertext"), *parts
     )
@@ -194,21 +196,21 @@ def _encode_ciphertext(encrypted: Encrypted) -> dict[str, str]:
 
 def _encode_error(error: QkmsError) -> Response:
     if isinstance(error, XksError):
-        return _refused(error.status, error.name, error.message)
+        return _build_error(error.status, error.name, error.message)
     if isinstance(error, HttpError):
         name = "InternalException" if error.status >= 500 else "ValidationException"
-        return _refused(error.status, name, error.message)
-    return _refused(*_shown(error), f"{error.message} ({error.code})")
+        return _build_error(error.status, name, error.message)
+    return _build_error(*_classify(error), f"{error.message} ({error.code})")
 
 
-def _shown(error: QkmsError) -> tuple[int, str]:
+def _classify(error: QkmsError) -> tuple[int, str]:
     """The status and name of an error."""
     if error.code in _INVALID:
         return 400, "InvalidCiphertextException"
     return _ERRORS.get(error.code) or _BY_STATUS.get(status_code(error), (400, "InvalidStateException"))
 
 
-def _refused(status: int, name: str, message: str) -> Response:
+def _build_error(status: int, name: str, message: str) -> Response:
     """An error; AWS accepts up to 511 printable characters."""
     printable = "".join(character if " " <= character <= "~" else "?" for character in message[:500])
     return Response(status, msgspec.json.encode({"errorName": name, "errorMessage": printable}))
@@ -227,14 +229,14 @@ def _input(body: dict[str, Any], name: str) -> tuple[bytes, bytes]:
         raise XksError(400, "ValidationException", "encryptionAlgorithm must be AES_GCM")
     if name not in body:
         raise XksError(400, "ValidationException", f"{name} is missing")
-    content, aad = _octets(body, name), _octets(body, "additionalAuthenticatedData")
+    content, aad = _read_bytes(body, name), _read_bytes(body, "additionalAuthenticatedData")
     if len(content) > MAX_PLAINTEXT or len(aad) > MAX_AAD:
-        most = f"at most {MAX_PLAINTEXT} bytes, with {MAX_AAD} of authenticated data"
-        raise XksError(501, "UnsupportedOperationException", f"{name} is too long: {most}")
+        limit = f"at most {MAX_PLAINTEXT} bytes, with {MAX_AAD} of authenticated data"
+        raise XksError(501, "UnsupportedOperationException", f"{name} is too long: {limit}")
     return content, aad
 
 
-def _octets(body: dict[str, Any], name: str) -> bytes:
+def _read_bytes(body: dict[str, Any], name: str) -> bytes:
     value = body.get(name) or ""
     try:
         if isinstance(value, str):

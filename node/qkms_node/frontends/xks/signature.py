@@ -34,7 +34,7 @@ class Signed:
 
 @dataclass(frozen=True)
 class Claim:
-    """What the head of a request says about its signature."""
+    """The signature parameters in the headers of a request."""
 
     access_key_id: str
     scope: tuple[str, ...]

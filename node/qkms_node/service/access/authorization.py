@@ -2,7 +2,7 @@
 
 The first decision precedes any work, so unauthorised calls at the bounded levels, the busy ones, cost nothing. A
 denial counts only if the ledger is as fresh as the call demands: a call that demands an exact state is not denied
-because this node has yet to learn of a new right. The second decision ensures that a right revoked at another node
+because this node has yet to learn of a new permission. The second ensures that one revoked at another node
 ends here within the staleness bound.
 """
 
@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
-from qkms_node.service.freshness import Freshness, Level, Wanted
+from qkms_node.service.freshness import Consistency, Freshness, Level
 
 EXACT = frozenset({Level.LINEARIZABLE, Level.AT_LEAST})
 
@@ -20,13 +20,13 @@ _Fresh = TypeVar("_Fresh")
 
 
 async def admit(
-    guard: Guard, freshness: Freshness, wanted: Wanted, principal: str, action: str, key_id: str = ""
+    guard: Guard, freshness: Freshness, wanted: Consistency, principal: str, action: str, key_id: str = ""
 ) -> None:
     """Returns when the ledger is as fresh as `wanted` and its rules allow the action.
 
     Raises the QkmsErrors of the guard and of Freshness.ensure.
     """
-    await decided_twice(
+    await authorize_twice(
         partial(guard.require, principal, action, key_id),
         partial(freshness.ensure, wanted),
         partial(guard.still, principal, action, key_id),
@@ -34,7 +34,7 @@ async def admit(
     )
 
 
-async def decided_twice(
+async def authorize_twice(
     require: Callable[[], None], fresh: Callable[[], Awaitable[_Fresh]], still: Callable[[], None], *, exact: bool
 ) -> _Fresh:
     """Calls `require`, which counts against a rate limit, then `fresh`, then `still`. Returns the result of

@@ -1,8 +1,8 @@
 """Use cases of PolicyService: change, read and explain access rules.
 
-Anyone who may create or update policies or roles can grant themselves any right, so policies.* and roles.* are
-administrator rights. To create a grant, a caller needs `grants.create` on its keys, and must hold by rules each
-right that the grant lends. If the grantor later loses a right, the grant loses it too.
+Anyone who may create or update policies or roles can give themselves any permission, so policies.* and roles.* are
+for administrators. To create a grant, a caller needs `grants.create` on its keys, and must hold by rules each
+permission that it delegates. If the grantor later loses a permission, the grant loses it too.
 """
 
 from collections.abc import Mapping
@@ -19,7 +19,7 @@ from qkms_node.ledger.access.rules import found
 from qkms_node.ledger.commands import AnyCommand, CreateGrant, Mutation, Outcome, RevokeGrant
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
+from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 
@@ -49,10 +49,10 @@ class Access:
         """Creates, updates or deletes a policy, role or tenant. Raises QkmsError."""
         assert isinstance(command, Mutation)
         self._guard.require(command.request.principal, action)
-        return await self._proposer.effect(command)
+        return await self._proposer.execute(command)
 
     async def create_grant(self, command: CreateGrant) -> Outcome:
-        """Lends rights that the caller holds. Raises QkmsError PERMISSION_DENIED naming the first one it lacks."""
+        """Delegates permissions of the caller. Raises QkmsError PERMISSION_DENIED naming the first it lacks."""
         grantor = command.request.principal
         for key_id in command.keys:
             self._guard.require(grantor, "grants.create", key_id)
@@ -60,65 +60,65 @@ class Access:
                 if not self._guard.holds(grantor, action, key_id, command.context_keys):
                     raise QkmsError(
                         "PERMISSION_DENIED",
-                        f"{grantor} cannot lend {action} on keys/{key_id}: no rule gives the grantor that right",
+                        f"{grantor} cannot lend {action} on keys/{key_id}: no rule allows it that action",
                         principal=grantor,
                         action=action,
                     )
-        return await self._proposer.effect(command)
+        return await self._proposer.execute(command)
 
     async def revoke_grant(self, command: RevokeGrant) -> Outcome:
         """Ends a grant. Allowed for its grantor, its grantee, and callers with grants.revoke."""
         principal = command.request.principal
         await self._freshness.ensure(LINEARIZABLE)
         with self._store.view() as state:
-            # If the grant is gone, only a repeated request may pass: no other needs a log entry.
-            repeated = command.request.request_id in state.requests
+            # If the grant is gone, only a retry may pass: no other needs a log entry.
+            is_retry = command.request.request_id in state.requests
             grant = (
-                state.grants.get(command.grant_id) if repeated else found("grants", state.grants, command.grant_id)
+                state.grants.get(command.grant_id) if is_retry else found("grants", state.grants, command.grant_id)
             )
         if grant is None or principal in (grant.grantor, grant.grantee):
             self._guard.waive("grants.revoke", "own grant")
         else:
             self._guard.require(principal, "grants.revoke")
-        return await self._proposer.effect(command)
+        return await self._proposer.execute(command)
 
-    async def policy(self, principal: str, policy_id: str, wanted: Wanted) -> PolicyRecord:
+    async def policy(self, principal: str, policy_id: str, wanted: Consistency) -> PolicyRecord:
         """Returns one policy."""
         await admit(self._guard, self._freshness, wanted, principal, "policies.get")
         with self._store.view() as state:
             return found("policies", state.policies, policy_id)
 
-    async def policies(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[PolicyRecord]:
+    async def policies(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[PolicyRecord]:
         """Returns up to `limit` policies by id, after `after`."""
         await admit(self._guard, self._freshness, wanted, principal, "policies.list")
         with self._store.view() as state:
             return _page(state.policies, after, limit)
 
-    async def role(self, principal: str, role_id: str, wanted: Wanted) -> RoleRecord:
+    async def role(self, principal: str, role_id: str, wanted: Consistency) -> RoleRecord:
         """Returns one role."""
         await admit(self._guard, self._freshness, wanted, principal, "roles.get")
         with self._store.view() as state:
             return found("roles", state.roles, role_id)
 
-    async def roles(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[RoleRecord]:
+    async def roles(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[RoleRecord]:
         """Returns up to `limit` roles by id, after `after`."""
         await admit(self._guard, self._freshness, wanted, principal, "roles.list")
         with self._store.view() as state:
             return _page(state.roles, after, limit)
 
-    async def tenant(self, principal: str, tenant_id: str, wanted: Wanted) -> TenantView:
+    async def tenant(self, principal: str, tenant_id: str, wanted: Consistency) -> TenantView:
         """Returns one tenant with its usage."""
         await admit(self._guard, self._freshness, wanted, principal, "tenants.get")
         with self._store.view() as state:
             return _with_usage(state, found("tenants", state.tenants, tenant_id))
 
-    async def tenants(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[TenantView]:
+    async def tenants(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[TenantView]:
         """Returns up to `limit` tenants with their usage, by id, after `after`."""
         await admit(self._guard, self._freshness, wanted, principal, "tenants.list")
         with self._store.view() as state:
             return [_with_usage(state, record) for record in _page(state.tenants, after, limit)]
 
-    async def grants(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[GrantRecord]:
+    async def grants(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[GrantRecord]:
         """Returns up to `limit` grants by id, after `after`: the caller's own, or all if policy allows it."""
         await self._freshness.ensure(wanted)
         every = self._guard.allows(principal, "grants.list")
@@ -134,7 +134,7 @@ class Access:
             }
         return _page(mine, after, limit)
 
-    async def explain(self, principal: str, call: Call, wanted: Wanted) -> Explanation:
+    async def explain(self, principal: str, call: Call, wanted: Consistency) -> Explanation:
         """Explains which rule decides a call, and why."""
         await admit(self._guard, self._freshness, wanted, principal, "policies.explain")
         return self._guard.explain(call)

@@ -25,14 +25,13 @@ from qkms_node.ledger.access.tokens import expiry_after, found
 from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
+from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, accepted
-from qkms_node.service.proposer import request as make_request
+from qkms_node.service.proposer import Proposer, make_request, require_accepted
 
 ID_BYTES = 16
 PREFIX = "qkms."
-LEAST_GAIN_MS = 1_000
+MIN_GAIN_MS = 1_000
 """A renewal that is never retried is skipped if it gains less than this, and less than a tenth of the TTL."""
 BARRIER_PAUSE_S = 0.02
 """Unknown tokens share one read barrier at a time, with this pause between two."""
@@ -45,12 +44,12 @@ def token_id(token_hash: bytes) -> str:
     return token_hash[:ID_BYTES].hex()
 
 
-def drawn() -> str:
+def generate_token() -> str:
     """A new token: 256 random bits as text."""
     return PREFIX + secrets.token_urlsafe(32)
 
 
-def hashed(token: str) -> bytes:
+def hash_token(token: str) -> bytes:
     """SHA-256 of a token, the only thing that the ledger keeps of it."""
     return hashlib.sha256(token.encode()).digest()
 
@@ -96,16 +95,16 @@ class Tokens:
                 principal=principal,
             )
         if command.principal != principal:
-            return await self._proposer.effect(self._fit(command))
+            return await self._proposer.execute(self._adapt_to_version(command))
         not_after_ms = int(expires_s * 1000) if expires_s < inf else UNSET
         if not self._is_version_5():
-            return await self._proposer.effect(replace(command, not_after_ms=not_after_ms, ca=ca or UNSET))
+            return await self._proposer.execute(replace(command, not_after_ms=not_after_ms, ca=ca or UNSET))
         if not_after_ms:
             command = replace(command, ttl_ms=max(1, min(command.ttl_ms, not_after_ms - self._now_ms())))
         while True:
-            outcome = await self._proposer.submit(self._fit(command))
+            outcome = await self._proposer.submit(self._adapt_to_version(command))
             if outcome.code != "QUOTA_EXCEEDED" or not await self._evict_login(principal):
-                return accepted(outcome)
+                return require_accepted(outcome)
 
     async def renew(self, command: RenewToken) -> Outcome:
         """Renews a token for at most the TTL that it was issued with. Raises QkmsError."""
@@ -115,17 +114,17 @@ class Tokens:
         else:
             self._guard.require(command.request.principal, "tokens.create")
         if token is None:  # the ledger refuses, or answers a retry from memory
-            return await self._proposer.effect(self._fit(replace(command, ttl_ms=0)))
+            return await self._proposer.execute(self._adapt_to_version(replace(command, ttl_ms=0)))
         command = replace(command, ttl_ms=min(command.ttl_ms or token.ttl_ms, token.ttl_ms))
         now_ms = self._now_ms()
         gain_ms = expiry_after(token, now_ms, command.ttl_ms) - token.expire_ms
         if (
             command.request.forget
             and now_ms < token.expire_ms
-            and 0 <= gain_ms < min(LEAST_GAIN_MS, command.ttl_ms / 10)
+            and 0 <= gain_ms < min(MIN_GAIN_MS, command.ttl_ms / 10)
         ):
             return Outcome(self._store.revision, token=token)
-        return await self._proposer.effect(self._fit(command))
+        return await self._proposer.execute(self._adapt_to_version(command))
 
     async def revoke(self, command: RevokeToken) -> Outcome:
         """Revokes a token; its principal always may. Raises QkmsError."""
@@ -134,9 +133,9 @@ class Tokens:
             self._guard.waive("tokens.revoke", "own token")
         else:
             self._guard.require(command.request.principal, "tokens.revoke")
-        return await self._proposer.effect(self._fit(command))
+        return await self._proposer.execute(self._adapt_to_version(command))
 
-    async def page(self, principal: str, after: str, limit: int, wanted: Wanted) -> list[TokenRecord]:
+    async def page(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[TokenRecord]:
         """Returns up to `limit` tokens by id, after `after`. Raises QkmsError."""
         await admit(self._guard, self._freshness, wanted, principal, "tokens.list")
         with self._store.view() as state:
@@ -150,23 +149,25 @@ class Tokens:
             return found(state, name)
 
     async def find_recent(self, token: str) -> TokenRecord | None:
-        """Like `known`, for a token that another node may have just created or renewed."""
+        """Like `find_valid`, for a token that another node may have just created or renewed."""
         if not token.startswith(PREFIX):
             return None
         self._next_barrier = self._next_barrier or asyncio.create_task(self._catch_up())
-        return self.known(token) if await asyncio.shield(self._next_barrier) else None
+        return self.find_valid(token) if await asyncio.shield(self._next_barrier) else None
 
-    def known(self, token: str) -> TokenRecord | None:
+    def find_valid(self, token: str) -> TokenRecord | None:
         """The record of a token that is valid now; None if there is none.
 
         Raises QkmsError TOO_STALE if this node cannot tell, because it may have missed a revocation.
         """
         if not self._freshness.within(self._freshness.bound_s):
             raise QkmsError(
-                "TOO_STALE", "this node has no contact to the others and accepts no tokens; use another node", 1.0
+                "TOO_STALE",
+                "this node has no contact with the others and accepts no tokens; use another node",
+                1.0,
             )
         with self._store.view() as state:
-            record = state.tokens.get(token_id(hashed(token)))
+            record = state.tokens.get(token_id(hash_token(token)))
         if record is None or record.expire_ms <= self._now_ms():
             return None
         trusted = self._client_cas if record.principal.startswith(EXTERNAL) else self._cluster_cas
@@ -195,7 +196,7 @@ class Tokens:
         with self._store.view() as state:
             return cluster_version(state) == 5
 
-    def _fit(self, command: C) -> C:
+    def _adapt_to_version(self, command: C) -> C:
         """The command as every member can apply it."""
         return (
             replace(command, request=replace(command.request, forget=UNSET)) if self._is_version_5() else command

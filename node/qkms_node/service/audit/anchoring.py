@@ -19,12 +19,11 @@ from qkms_node.errors import QkmsError
 from qkms_node.ledger.access.audit import last_anchor
 from qkms_node.ledger.access.records import AnchorRecord
 from qkms_node.ledger.commands import AnchorAudit, Outcome, RegisterAuditKey, Request
-from qkms_node.service.audit.audit_key import AuditKey, open_audit_key
+from qkms_node.service.audit.audit_key import AuditKey, load_audit_key
 from qkms_node.service.audit.reader import CALLS
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
-from qkms_node.service.proposer import request as make_request
+from qkms_node.service.proposer import Proposer, make_request
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.seal import SealError
 
@@ -56,8 +55,8 @@ class Anchorer:
         self._spool = spool
         self._folder = config.node.data_dir / FOLDER
         self.key: AuditKey | None = None
-        self._opening_key = asyncio.Lock()
-        self._trouble = ""
+        self._loading_key = asyncio.Lock()
+        self._problem = ""
         self._compared = False
 
     @property
@@ -68,7 +67,7 @@ class Anchorer:
     @property
     def failure(self) -> str:
         """The current audit failure of this node; empty: none."""
-        return self._calls.failure or self._spool.failure or self._trouble
+        return self._calls.failure or self._spool.failure or self._problem
 
     @property
     def refuses(self) -> bool:
@@ -82,39 +81,39 @@ class Anchorer:
         due = loop.time() + anchor_s
         while True:
             try:
-                self._mend_spool()
+                self._restart_spool()
                 await self._register()
                 await self._compare_with_last_anchor()
                 if loop.time() >= due:
                     due = loop.time() + anchor_s
                     await self._anchor_if_grown()
-                self._trouble = ""
+                self._problem = ""
             except QkmsError as error:
                 # Without a quorum there can be no anchors; that needs no separate alarm.
-                if error.code in ("AUDIT_BROKEN", "AUDIT_KEY_UNKNOWN") and error.message != self._trouble:
-                    self._trouble = error.message
+                if error.code in ("AUDIT_BROKEN", "AUDIT_KEY_UNKNOWN") and error.message != self._problem:
+                    self._problem = error.message
                     log.error("audit.not_anchored", code=error.code, reason=error.message)
             except SealError as error:
-                self._trouble = f"cannot seal or open the audit key: {error}"
+                self._problem = f"cannot encrypt or decrypt the audit key: {error}"
             except OSError as error:
-                self._trouble = f"cannot store the audit key: {error.strerror}"
+                self._problem = f"cannot store the audit key: {error.strerror}"
             await asyncio.sleep(min(RETRY_S, max(0.01, due - loop.time())))
 
-    def _mend_spool(self) -> None:
+    def _restart_spool(self) -> None:
         if self._spool.failure:
             with self._store.view():
                 self._spool.start()
 
     async def _register(self) -> None:
-        async with self._opening_key:  # two callers must not each create a key
+        async with self._loading_key:  # two callers must not each create a key
             if self.key is None:
-                self.key = await open_audit_key(self._folder, self._roots, self._config.cluster.id, self.node_id)
+                self.key = await load_audit_key(self._folder, self._roots, self._config.cluster.id, self.node_id)
         public = self.key.public
         with self._store.view() as state:
             known = public.key_id in state.audit_keys
         if not known:
             command = RegisterAuditKey(self.node_id, public.key_id, public.ed25519, public.mldsa65)
-            await self._proposer.effect(command)
+            await self._proposer.execute(command)
 
     async def _compare_with_last_anchor(self) -> None:
         """Checks once after a start that the chain was not truncated before its last anchor."""
@@ -165,7 +164,7 @@ class Anchorer:
             signed.ed25519_signature,
             signed.mldsa65_signature,
         )
-        return await self._proposer.effect(AnchorAudit(request, record))
+        return await self._proposer.execute(AnchorAudit(request, record))
 
     def read_start(self) -> Head:
         """Returns the head before the oldest call that is not archived."""

@@ -38,7 +38,7 @@ def archive_folder(config: Config, target: Path) -> Path:
     return target / config.node.id
 
 
-class Archiving:
+class Archiver:
     """Archives regularly, as [audit] says; does nothing without an `archive_dir`.
 
     `ledger_s`: the ledger's time. This node's clock alone decides no deletion, because it may be ahead.
@@ -52,7 +52,7 @@ class Archiving:
         self.failure = ""
         """Why old files cannot be archived; empty if they can."""
 
-    def figures(self) -> Archived:
+    def get_stats(self) -> Archived:
         """Figures for the metrics."""
         return Archived(self._files, bool(self.failure))
 

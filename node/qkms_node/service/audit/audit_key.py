@@ -50,25 +50,25 @@ class AuditKey:
         )
 
 
-async def open_audit_key(folder: Path, roots: RootStore, cluster_id: str, node_id: str) -> AuditKey:
-    """Opens the key in `folder`, or creates and durably stores one.
+async def load_audit_key(folder: Path, roots: RootStore, cluster_id: str, node_id: str) -> AuditKey:
+    """Loads the key in `folder`, or creates and durably stores one.
 
     Raises QkmsError AUDIT_KEY_UNKNOWN or SEALED, SealError, OSError.
     """
     path = folder / FILE_NAME
     if not path.exists() or not roots.stores:
-        made = _Seeds(secrets.token_bytes(SEED_BYTES), secrets.token_bytes(SEED_BYTES))
+        generated = _Seeds(secrets.token_bytes(SEED_BYTES), secrets.token_bytes(SEED_BYTES))
         if not roots.stores:
-            return AuditKey(made, cluster_id, node_id)
+            return AuditKey(generated, cluster_id, node_id)
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        replace_durably(path, await roots.seal_own(msgspec.msgpack.encode(made), "audit"))
+        replace_durably(path, await roots.encrypt_local(msgspec.msgpack.encode(generated), "audit"))
     try:
-        seeds = msgspec.msgpack.decode(await roots.open_own(path.read_bytes(), "audit"), type=_Seeds)
+        seeds = msgspec.msgpack.decode(await roots.decrypt_local(path.read_bytes(), "audit"), type=_Seeds)
         return AuditKey(seeds, cluster_id, node_id)
     except (SealRejected, msgspec.MsgspecError, ValueError) as error:
         # Not chained: the text of the error might contain the seeds.
         raise QkmsError(
             "AUDIT_KEY_UNKNOWN",
-            f"{path} cannot be opened with this node's seal ({type(error).__name__}); restore the seal's key, "
+            f"{path} cannot be decrypted with this node's seal ({type(error).__name__}); restore the seal's key, "
             "or move the audit folder aside to start a new chain under a new key",
         ) from None

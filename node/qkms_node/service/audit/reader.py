@@ -136,7 +136,7 @@ def spooled_lines(folder: Path, after: int, last: int) -> Iterator[Line]:
         yield line
 
 
-def checked(before: Head | None, line: Line, *, gaps: bool) -> Head:
+def check_line(before: Head | None, line: Line, *, gaps: bool) -> Head:
     """Returns the head after `line`, which must follow `before` (None: unknown). Raises AuditBroken with the
     position.
 
@@ -162,7 +162,7 @@ def _page(
     size = scanned = 0
     for line in lines:
         record = _record(before, line, gaps=gaps)
-        before = _claimed(line)
+        before = _read_claimed_head(line)
         if line.number <= after:
             continue
         scanned += 1
@@ -179,19 +179,19 @@ def _page(
 def _record(before: Head | None, line: Line, *, gaps: bool) -> Record:
     damage = ""
     try:
-        checked(before, line, gaps=gaps)
+        check_line(before, line, gaps=gaps)
     except AuditBroken as broken:
         damage = f"record {broken.number} {broken.problem}"
     try:
         fields = _decoder.decode(line.text)
     except UNREADABLE:
         # Leave out the error: it may be long, and the caller has the line.
-        said = f"record {line.number} has no valid content ({line.where})"
-        return Record(line.text, None, damage or said)
+        problem = f"record {line.number} has no valid content ({line.where})"
+        return Record(line.text, None, damage or problem)
     return Record(line.text, fields, damage)
 
 
-def _claimed(line: Line) -> Head | None:
+def _read_claimed_head(line: Line) -> Head | None:
     """The head that a line claims, if its number is right."""
     try:
         head = head_of(line.text)

@@ -12,8 +12,8 @@ from qkms_node.ledger.commands import Outcome, Request
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.audit.anchoring import FOLDER, Anchorer, signed
 from qkms_node.service.audit.reader import CALLS, Filter, Page, Window, call_page, mutation_page
-from qkms_node.service.audit.verifier import Verdict, unreadable, verify_calls, verify_mutations
-from qkms_node.service.freshness import LINEARIZABLE, Freshness, Wanted
+from qkms_node.service.audit.verifier import Verdict, describe_read_error, verify_calls, verify_mutations
+from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.work.queue import WorkQueue
 
@@ -52,7 +52,7 @@ class Audit:
         try:
             return await self._work.read(principal, self._page, chain, wanted, after, limit)
         except OSError as error:
-            why = f"the audit of {self.node_id} {unreadable(error)}; fix the cause, or ask another node"
+            why = f"the audit of {self.node_id} {describe_read_error(error)}; fix the cause, or ask another node"
             raise QkmsError("AUDIT_UNAVAILABLE", why) from None
 
     async def verify(self, principal: str) -> list[Verdict]:
@@ -70,27 +70,27 @@ class Audit:
         return mutations, signed
 
     async def anchors(
-        self, principal: str, node_id: str, after: tuple[str, int], limit: int, wanted: Wanted
+        self, principal: str, node_id: str, after: tuple[str, int], limit: int, wanted: Consistency
     ) -> tuple[list[AnchorRecord], list[AuditKeyRecord]]:
         """Returns up to `limit` anchors (of one node or all) after (key_id, length), and every audit key."""
         await admit(self._guard, self._freshness, wanted, principal, "audit.query")
         with self._store.view() as state:
-            places = sorted(place for place in state.anchors if place > after)
-            found = [state.anchors[place] for place in places]
+            positions = sorted(position for position in state.anchors if position > after)
+            found = [state.anchors[position] for position in positions]
             keys = sorted(state.audit_keys.values(), key=lambda key: (key.node_id, key.register_ms))
         return [anchor for anchor in found if not node_id or anchor.node_id == node_id][:limit], keys
 
     async def anchor(self, request: Request, node_id: str) -> Outcome:
         """Anchors this node's calls now; `node_id` must be this node. Raises QkmsError, such as AUDIT_BROKEN.
 
-        Any node can repeat the answer to an earlier request.
+        Any node can respond to a retry.
         """
         self._guard.require(request.principal, "audit.anchor")
         if node_id != self.node_id:
             await self._freshness.ensure(LINEARIZABLE)
             with self._store.view() as state:
-                repeated = request.request_id in state.requests
-            if not repeated:
+                is_retry = request.request_id in state.requests
+            if not is_retry:
                 raise InvalidField("node_id", f"is {node_id[:80]!r}, but this is {self.node_id}; call that node")
         return await self._anchorer.anchor(request)
 

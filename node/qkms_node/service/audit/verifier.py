@@ -19,7 +19,7 @@ from qkms.audit import (
 )
 from qkms_node.audit.chain_files import Line, lines_after
 from qkms_node.audit.spool import STEM as MUTATIONS
-from qkms_node.service.audit.reader import CALLS, Window, call_lines, checked, spooled_lines
+from qkms_node.service.audit.reader import CALLS, Window, call_lines, check_line, spooled_lines
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ def verify_mutations(folder: Path, window: Window) -> Verdict:
     count, head = 0, Head(0, MUTATIONS_GENESIS)
     try:
         for line in spooled_lines(folder, 0, window.base.length):
-            head = checked(head, line, gaps=True)
+            head = check_line(head, line, gaps=True)
             count += 1
         if head.length == window.base.length and head != window.base:
             raise AuditBroken(head.length, "differs from the record that the ledger continues from")
@@ -52,7 +52,7 @@ def verify_mutations(folder: Path, window: Window) -> Verdict:
     except AuditBroken as broken:
         return Verdict(MUTATIONS, count, 0, max(broken.number, 1), broken.problem)
     except OSError as error:
-        return Verdict(MUTATIONS, count, 0, count + 1, unreadable(error))
+        return Verdict(MUTATIONS, count, 0, count + 1, describe_read_error(error))
     return Verdict(MUTATIONS, count + len(window.lines), 0)
 
 
@@ -85,10 +85,10 @@ def verify_calls(
         where = f" ({last.where})" if last is not None and broken.number <= last.number else ""
         return Verdict(CALLS, count, len(anchors), max(broken.number, 1), broken.problem + where)
     except OSError as error:
-        return Verdict(CALLS, count, len(anchors), count + 1, unreadable(error))
+        return Verdict(CALLS, count, len(anchors), count + 1, describe_read_error(error))
     return Verdict(CALLS, count, len(anchors))
 
 
-def unreadable(error: OSError) -> str:
+def describe_read_error(error: OSError) -> str:
     """Describes why a file cannot be read."""
     return f"cannot be read: {error.filename}: {error.strerror}"

@@ -1,8 +1,8 @@
 """Backs up the ledger at one revision, with the root epochs it needs, encrypted to a backup key.
 
-The backup is made from a node's memory while commands continue to be applied. Nothing stored on the nodes can open
-it, only the backup key, which is held as recovery shares or derived from a passphrase. `qkms.crypto.backup`
-defines the format.
+The backup is made from a node's memory while commands continue to be applied. Nothing stored on the nodes can
+decrypt it, only the backup key, which is held as recovery shares or derived from a passphrase.
+`qkms.crypto.backup` defines the format.
 """
 
 import secrets
@@ -34,7 +34,7 @@ IN_USE = frozenset({EpochState.ACTIVE, EpochState.RETIRED})
 
 @dataclass(frozen=True)
 class BackupKey:
-    """The key that a backup is sealed to: of a recovery set, or derived from a passphrase."""
+    """The public key that a backup is encrypted to: of a recovery set, or derived from a passphrase."""
 
     public: HybridPublicKey
     recovery_set: str

@@ -12,12 +12,12 @@ from qkms_node.pki import tls_files
 from qkms_qkd.http.tls import TlsFiles
 
 
-def ending(whose: str, begin: datetime, end: datetime, now: datetime) -> str:
+def describe_expiry(whose: str, begin: datetime, end: datetime, now: datetime) -> str:
     """Warns if at most a sixth of a certificate's lifetime is left; returns an empty string otherwise."""
     left = end - now
     if not is_ending(begin, end, now):
         return ""
-    state = "has expired" if left <= timedelta(0) else f"expires in {_words(left)}"
+    state = "has expired" if left <= timedelta(0) else f"expires in {_format_duration(left)}"
     return f"the certificate {whose} {state}, at {end:%Y-%m-%d %H:%M} UTC"
 
 
@@ -42,12 +42,12 @@ class KmeCertificates:
                     self._seen[kme] = stamp, *tls_files.validity(files)
                 except tls_files.TlsFilesInvalid:
                     continue
-            if told := ending(f"for KME {kme}", *self._seen[kme][1:], now):
-                found.append(f"{told}; register a new one with the KME, then replace {files.certificate}")
+            if warning := describe_expiry(f"for KME {kme}", *self._seen[kme][1:], now):
+                found.append(f"{warning}; register a new one with the KME, then replace {files.certificate}")
         return tuple(found)
 
 
-def _words(left: timedelta) -> str:
+def _format_duration(left: timedelta) -> str:
     if left >= timedelta(days=2):
         return f"{left.days} days"
     if left >= timedelta(hours=2):

@@ -22,7 +22,7 @@ from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
 from qkms_node.pki.csr import make_csr
-from qkms_node.service.cluster.certificate_expiry import KmeCertificates, ending
+from qkms_node.service.cluster.certificate_expiry import KmeCertificates, describe_expiry
 
 log = structlog.get_logger(__name__)
 
@@ -63,7 +63,7 @@ class Certificates:
     def warnings(self) -> tuple[str, ...]:
         """Current warnings for the operator; empty: none."""
         now = self._now()
-        own = ending(f"of {self._node_id}", self._begin, self._end, now)
+        own = describe_expiry(f"of {self._node_id}", self._begin, self._end, now)
         why = f"; renewal fails: {self._failure}" if self._failure else ""
         return (*([own + why] if own else ()), *self._for_kmes.warnings(now))
 

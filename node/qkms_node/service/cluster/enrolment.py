@@ -93,7 +93,7 @@ class Enrolment:
         self._freshness = freshness
         self._now_ms = now_ms
 
-    async def enrol(self, request: Request, application: Application, *, pass_on: bool) -> tuple[bytes, bool]:
+    async def enrol(self, request: Request, application: Application, *, forward: bool) -> tuple[bytes, bool]:
         """Returns the certificate (DER) for a token, and whether it had been issued before. Raises QkmsError."""
         await self._freshness.ensure(LINEARIZABLE)
         node_id, csr = application.node_id, application.csr
@@ -106,13 +106,13 @@ class Enrolment:
         if member is None:
             raise _not_a_member(node_id)
         hosts = _hosts(member)
-        key = self._judged(csr, node_id, hosts)
+        key = self._check_csr(csr, node_id, hosts)
         if self._ca is None:
-            if not pass_on:
+            if not forward:
                 raise _ca_not_here(self._config.node.id)
             return await self._signers.enrol(application), False
         certificate = self._ca.sign(key, self._domain, node_id, hosts)
-        outcome: Outcome = await self._proposer.effect(
+        outcome: Outcome = await self._proposer.execute(
             RedeemToken(request, node_id, token_hash, csr_hash, certificate)
         )
         log.info("enrolment.certificate_given", member=node_id, note=outcome.note)
@@ -147,7 +147,7 @@ class Enrolment:
             hosts = hosts_of(present_pem)
         except CsrRefused as refusal:
             raise InvalidField("csr", str(refusal), CsrRefused.code) from None
-        certificate = self._ca.sign(self._judged(csr, node_id, hosts), self._domain, node_id, hosts)
+        certificate = self._ca.sign(self._check_csr(csr, node_id, hosts), self._domain, node_id, hosts)
         log.info("enrolment.certificate_renewed", member=node_id)
         return certificate
 
@@ -178,10 +178,10 @@ class Enrolment:
         """Returns the configuration that a new node shares with this one, as TOML."""
         with self._store.view() as state:
             members = list(self._members.of(state).values())
-        raft = _chosen(self._config.raft)
+        raft = _select_shared(self._config.raft)
         for own in ("listen", "dial"):
             raft.pop(own, None)
-        shared = {name: _chosen(getattr(self._config, name)) for name in SHARED_SECTIONS}
+        shared = {name: _select_shared(getattr(self._config, name)) for name in SHARED_SECTIONS}
         return tomli_w.dumps(
             {
                 "cluster": {
@@ -206,14 +206,14 @@ class Enrolment:
         """Returns the CA certificate that verifies the cluster's listeners."""
         return read_pem(self._config.tls.ca)
 
-    def _judged(self, csr: bytes, node_id: str, hosts: set[str]) -> EllipticCurvePublicKey:
+    def _check_csr(self, csr: bytes, node_id: str, hosts: set[str]) -> EllipticCurvePublicKey:
         try:
             return check_csr(csr, self._domain, node_id, hosts)
         except CsrRefused as refusal:
             raise InvalidField("csr", str(refusal), CsrRefused.code) from None
 
 
-def _chosen(section: msgspec.Struct) -> dict[str, Any]:
+def _select_shared(section: msgspec.Struct) -> dict[str, Any]:
     """Returns the settings that are no defaults, because an older release knows fewer fields, and no paths,
     because they belong to one machine.
     """

@@ -1,7 +1,7 @@
 """The cluster's members, for services: from the ledger, or from the configuration until the ledger has records.
 
-The configured list founds the cluster. The first leader records it in the ledger; from then on, the records decide
-on every node, and the configured list is ignored.
+The configured list bootstraps the cluster. The first leader records it in the ledger; from then on, the records
+decide on every node, and the configured list is ignored.
 """
 
 from qkms_node.config.node import Config
@@ -17,12 +17,12 @@ class Members:
         self._node_id = config.node.id
         self._me = config.me
         self.remembered = remembered
-        self.founders = () if config.cluster.joining else tuple(map(_record, config.cluster.members))
+        self.initial = () if config.cluster.joining else tuple(map(_record, config.cluster.members))
         self._seeds = {member.id: _record(member) for member in (*config.cluster.members, *remembered)}
 
     def of(self, state: State) -> dict[str, MemberRecord]:
         """Members by id."""
-        return dict(sorted(state.members.items())) or {m.node_id: m for m in self.founders}
+        return dict(sorted(state.members.items())) or {m.node_id: m for m in self.initial}
 
     def voters(self, state: State) -> tuple[str, ...]:
         """Ids of the members recorded as voters, sorted."""
@@ -33,7 +33,7 @@ class Members:
         members = self.of(state) if state.members else self._seeds
         return {n: m for n, m in members.items() if n != self._node_id}
 
-    def holds_me(self, state: State) -> bool:
+    def includes_me(self, state: State) -> bool:
         """Whether this node is a member, as far as it knows; a node that is still joining cannot tell."""
         return not state.members or self._node_id in state.members
 

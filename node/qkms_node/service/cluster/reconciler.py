@@ -43,7 +43,7 @@ class Membership:
         self._proposer = proposer
         self.troubles: dict[str, str] = {}
 
-    def rest(self) -> None:
+    def reset(self) -> None:
         """Clears the state: this node does not lead."""
         self.troubles = {}
 
@@ -53,8 +53,8 @@ class Membership:
             wanted = dict(state.members)
             handover = state.handovers.get(HANDOVER)
         if not wanted:
-            if self._members.founders:
-                await self._proposer.effect(FoundMembers(self._members.founders))
+            if self._members.initial:
+                await self._proposer.execute(FoundMembers(self._members.initial))
             return
         status = self._replica.status()
         if handover is not None and await self._follow(handover, wanted, status, now_ms):
@@ -71,7 +71,7 @@ class Membership:
         done = handover.target == self._node_id if handover.target else handover.source != self._node_id
         if done or now_ms > handover.expire_ms:
             log.info("membership.handover_settled", target=handover.target, came_true=done)
-            await self._proposer.effect(SettleHandover(handover.revision))
+            await self._proposer.execute(SettleHandover(handover.revision))
             return False
         return await self._hand_over(handover.target or self._node_id, handover.target, wanted, status)
 
@@ -80,35 +80,35 @@ class Membership:
     ) -> bool:
         """Transfers leadership to `target`, or to the most up-to-date voter that stays. Writes wait during a
         transfer, so it is not attempted if the successor is disconnected or lags behind."""
-        able = heirs(wanted, status)
-        if (target and target not in able) or not able:
+        successors = list_successors(wanted, status)
+        if (target and target not in successors) or not successors:
             who = target or "another voter"
             self.troubles = {concerned: f"not now: {who} is not connected to the leader, or has not caught up"}
             return False
         self.troubles = {}
-        return await self._replica.transfer_leadership(target or able[0], HANDOVER_TIMEOUT_S)
+        return await self._replica.transfer_leadership(target or successors[0], HANDOVER_TIMEOUT_S)
 
     async def _reconcile(self, wanted: dict[str, MemberRecord], status: ReplicaStatus) -> None:
         troubles: dict[str, str] = {}
-        for change in due(wanted, status):
+        for change in list_changes(wanted, status):
             try:
                 await self._replica.change_members(change, CHANGE_TIMEOUT_S)
             except ChangeRefused as refusal:
-                self._tell(troubles, change, f"refused: {refusal}")
+                self._record_problem(troubles, change, f"refused: {refusal}")
             except ConsensusError as problem:
-                self._tell(troubles, change, f"not now: {problem}")
+                self._record_problem(troubles, change, f"not now: {problem}")
             else:
                 log.info("membership.changed", kind=change.kind, member=change.member)
                 break
         self.troubles = troubles
 
-    def _tell(self, troubles: dict[str, str], change: Change, problem: str) -> None:
+    def _record_problem(self, troubles: dict[str, str], change: Change, problem: str) -> None:
         troubles[change.member] = problem
         if self.troubles.get(change.member) != problem:
             log.info("membership.waiting", kind=change.kind, member=change.member, problem=problem)
 
 
-def due(wanted: dict[str, MemberRecord], status: ReplicaStatus) -> list[Change]:
+def list_changes(wanted: dict[str, MemberRecord], status: ReplicaStatus) -> list[Change]:
     """The changes that turn the Raft configuration into the recorded one; additions before removals."""
     have = status.configuration
     added = [
@@ -123,14 +123,14 @@ def due(wanted: dict[str, MemberRecord], status: ReplicaStatus) -> list[Change]:
     return [*added, *promoted, *removed]
 
 
-def heirs(wanted: dict[str, MemberRecord], status: ReplicaStatus) -> list[str]:
+def list_successors(wanted: dict[str, MemberRecord], status: ReplicaStatus) -> list[str]:
     """The other voters that stay, are connected and have caught up; the most up-to-date first."""
     held = status.held
-    able = [
+    successors = [
         voter
         for voter in status.configuration.voters
         if voter in wanted
         and voter in status.connected
         and held.get(voter, 0) + CAUGHT_UP_ENTRIES >= status.commit_index
     ]
-    return sorted(able, key=lambda voter: (-held.get(voter, 0), voter))
+    return sorted(successors, key=lambda voter: (-held.get(voter, 0), voter))

@@ -1,6 +1,6 @@
 """Restores a backup, part by part, into a cluster without keys.
 
-This node decrypts the file as it arrives: the caller has sealed the file key to it. The steps have a fixed order.
+This node decrypts the file as it arrives: the caller has wrapped the file key for it. The order is fixed.
 The ledger records which roots will come, so that nothing erases them; the roots are stored durably here; the
 ledger collects the rows; the last log entry makes everything take effect. Sending a part again changes nothing. A
 restore that was interrupted starts over under another id.
@@ -56,7 +56,7 @@ class _Incoming:
     rows_bytes: int = 0
     parts: int = 0
     pending: deque[RestorePart] = field(default_factory=deque)
-    coming: dict[RootId, RootSecret] = field(default_factory=dict)
+    roots: dict[RootId, RootSecret] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -84,7 +84,7 @@ class Restore:
         self._incoming: _Incoming | None = None
         self._one_at_a_time = asyncio.Lock()
 
-    async def take(
+    async def process_part(
         self, request: Request, restore_id: str, sealed_file_key: bytes, offset: int, data: bytes, last: bool
     ) -> Restored:
         """Processes one part. Raises QkmsError, such as CLUSTER_NOT_EMPTY, RESTORE_CONFLICT or BACKUP_REJECTED."""
@@ -99,15 +99,15 @@ class Restore:
                 self._feed(incoming, offset, data)
             if last and not incoming.complete:
                 self._complete(incoming)
-            await self._pass_on(incoming)
+            await self._propose_parts(incoming)
             if not last:
                 return Restored(incoming.offset)
             with self._store.view() as state:
                 voters = self._members.voters(state)
                 parts = [state.restore_parts[part] for part in sorted(state.restore_parts)]
-            if missing := await asyncio.to_thread(_missing, parts):
+            if missing := await asyncio.to_thread(_find_missing, parts):
                 raise _rejected(f"the backup lacks {missing}")
-            await self._proposer.effect(
+            await self._proposer.execute(
                 FinishRestore(
                     request=request,
                     restore_id=restore_id,
@@ -138,9 +138,9 @@ class Restore:
                 self._roots.envelope_key, sealed_file_key, handover(self._cluster_id, self._node_id, restore_id)
             )
             incoming = _Incoming(restore_id, read_header(header).cluster_id, ChunkOpener(file_key, before))
-            self._take_bytes(incoming, data[len(before) :])
+            self._read_bytes(incoming, data[len(before) :])
         except SealedRejected as error:
-            raise _rejected("the file key was not sealed to this node for this restore") from error
+            raise _rejected("the file key was not wrapped for this node and this restore") from error
         except BackupRejected as error:
             raise _rejected(str(error)) from error
         incoming.offset = len(data)
@@ -151,7 +151,7 @@ class Restore:
         if offset != incoming.offset or incoming.complete:
             raise _conflict(f"the part starts at byte {offset}, but byte {incoming.offset} is next")
         try:
-            self._take_bytes(incoming, data)
+            self._read_bytes(incoming, data)
         except BackupRejected as error:
             self._incoming = None
             raise _rejected(str(error)) from error
@@ -159,47 +159,47 @@ class Restore:
 
     def _complete(self, incoming: _Incoming) -> None:
         try:
-            self._take_records(incoming, incoming.frames.feed(incoming.opener.finish()))
+            self._read_records(incoming, incoming.frames.feed(incoming.opener.finish()))
             incoming.frames.finish()
         except BackupRejected as error:
             self._incoming = None
             raise _rejected(str(error)) from error
-        self._cut_part(incoming)
+        self._end_part(incoming)
         incoming.complete = True
 
-    def _take_bytes(self, incoming: _Incoming, data: bytes) -> None:
-        self._take_records(incoming, incoming.frames.feed(incoming.opener.feed(data)))
+    def _read_bytes(self, incoming: _Incoming, data: bytes) -> None:
+        self._read_records(incoming, incoming.frames.feed(incoming.opener.feed(data)))
 
-    def _take_records(self, incoming: _Incoming, records: list[bytes]) -> None:
+    def _read_records(self, incoming: _Incoming, records: list[bytes]) -> None:
         for record in records:
             if not incoming.roots_known:
-                self._take_roots(incoming, record)
+                self._read_roots(incoming, record)
                 continue
             for piece in split(record, PART_BYTES):
                 if incoming.rows_bytes + len(piece) > PART_BYTES:
-                    self._cut_part(incoming)
+                    self._end_part(incoming)
                 incoming.rows.append(piece)
                 incoming.rows_bytes += len(piece)
 
-    def _take_roots(self, incoming: _Incoming, record: bytes) -> None:
-        incoming.coming = read_roots(record, self._cluster_id)
-        incoming.pending.append(RestorePart(incoming.restore_id, 0, (), dict(incoming.coming.keys())))
+    def _read_roots(self, incoming: _Incoming, record: bytes) -> None:
+        incoming.roots = read_roots(record, self._cluster_id)
+        incoming.pending.append(RestorePart(incoming.restore_id, 0, (), dict(incoming.roots.keys())))
         incoming.parts = 1
         incoming.roots_known = True
 
-    def _cut_part(self, incoming: _Incoming) -> None:
+    def _end_part(self, incoming: _Incoming) -> None:
         if incoming.rows:
             incoming.pending.append(RestorePart(incoming.restore_id, incoming.parts, tuple(incoming.rows)))
             incoming.parts += 1
         incoming.rows, incoming.rows_bytes = [], 0
 
-    async def _pass_on(self, incoming: _Incoming) -> None:
+    async def _propose_parts(self, incoming: _Incoming) -> None:
         while incoming.pending:
             part = incoming.pending[0]
-            await self._proposer.effect(part)
+            await self._proposer.execute(part)
             if part.part == 0:
-                await self._roots.keep_all(incoming.coming)
-                incoming.coming = {}
+                await self._roots.store_all(incoming.roots)
+                incoming.roots = {}
             incoming.pending.popleft()
 
     def _result(self, next_offset: int) -> Restored:
@@ -207,7 +207,7 @@ class Restore:
             return Restored(next_offset, len(state.keys), tuple(sorted(state.roots)))
 
 
-def _missing(parts: list[bytes]) -> str:
+def _find_missing(parts: list[bytes]) -> str:
     """Names a record that the backup refers to but lacks. Unreadable records are left for the ledger to refuse."""
     try:
         return missing_record(gathered(parts))

@@ -23,7 +23,7 @@ from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.reconciler import Membership
-from qkms_node.service.freshness import Freshness, Wanted
+from qkms_node.service.freshness import Consistency, Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import RETRY_AFTER_S, Proposer
 
@@ -71,12 +71,12 @@ class Roster:
         self._proposer = proposer
         self._freshness = freshness
 
-    async def list(self, principal: str, wanted: Wanted) -> Sequence[MemberView]:
+    async def list(self, principal: str, wanted: Consistency) -> Sequence[MemberView]:
         """Returns all members that are recorded or in the Raft configuration, by id."""
         await admit(self._guard, self._freshness, wanted, principal, "cluster.members")
-        return self.seen()
+        return self.list_local()
 
-    def seen(self) -> Sequence[MemberView]:
+    def list_local(self) -> Sequence[MemberView]:
         """Like `list`, from this node's current state."""
         status = self._replica.status()
         with self._store.view() as state:
@@ -109,17 +109,17 @@ class Roster:
     async def add(self, command: AddMember) -> Outcome:
         """Records a new learner and its invitation."""
         self._guard.require(command.request.principal, "cluster.add")
-        return await self._proposer.effect(command)
+        return await self._proposer.execute(command)
 
     async def promote(self, request: Request, node_id: str) -> Outcome:
         """Records a learner's promotion to voter."""
         self._guard.require(request.principal, "cluster.promote")
-        return await self._proposer.effect(PromoteMember(request, node_id))
+        return await self._proposer.execute(PromoteMember(request, node_id))
 
     async def remove(self, request: Request, node_id: str) -> Outcome:
         """Records the removal of a member."""
         self._guard.require(request.principal, "cluster.remove")
-        return await self._proposer.effect(RemoveMember(request, node_id))
+        return await self._proposer.execute(RemoveMember(request, node_id))
 
     async def transfer(self, request: Request, target: str) -> Outcome:
         """Records a request for another leader. Raises QkmsError NO_QUORUM if there is no leader."""
@@ -127,4 +127,4 @@ class Roster:
         source = self._replica.status().leader_id
         if source is None:
             raise QkmsError("NO_QUORUM", "there is no leader at the moment; retry", retry_after_s=RETRY_AFTER_S)
-        return await self._proposer.effect(TransferLeadership(request, target, source))
+        return await self._proposer.execute(TransferLeadership(request, target, source))

@@ -35,7 +35,7 @@ class ClusterVersions:
             current = cluster_version(state)
             common = min([SUPPORTED, *self._supported(state).values()])
         if common > current and common >= FIRST_RECORDED:
-            await self._proposer.effect(RaiseVersion(common))
+            await self._proposer.execute(RaiseVersion(common))
             log.info("cluster.version_raised", version=common)
 
     def check(self, command: AnyCommand) -> None:
@@ -57,7 +57,7 @@ class ClusterVersions:
         )
 
     def warnings(self) -> list[str]:
-        """Says which members keep the cluster version lower than this node supports."""
+        """Warns of members that keep the cluster version lower than this node supports."""
         with self._store.view() as state:
             current = cluster_version(state)
             older = [m for m, version in self._supported(state).items() if version < SUPPORTED]

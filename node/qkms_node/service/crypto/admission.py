@@ -13,7 +13,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.keys.scheme import Scheme
 from qkms_node.service.access.authorization import EXACT
-from qkms_node.service.freshness import Wanted
+from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.versions import Selection, Usable, Versions
 from qkms_node.service.waiting import wait_for
 from qkms_node.service.work.queue import WorkQueue
@@ -35,10 +35,10 @@ class KeyUseCases:
         action: str,
         key_id: str,
         number: int,
-        wanted: Wanted | None,
+        wanted: Consistency | None,
         context: Collection[str] = (),
         implied_by: str = "",
-    ) -> tuple[Selection, Wanted]:
+    ) -> tuple[Selection, Consistency]:
         """Returns version `number` (0: the primary one), and the consistency that was satisfied.
 
         `wanted` None means the key's own staleness bound. Raises QkmsError PERMISSION_DENIED, RATE_LIMITED, and
@@ -54,8 +54,8 @@ class KeyUseCases:
         effective = self._versions.is_fresh(selection, wanted) or self._wait_until_fresh(key_id, number, wanted)
         return selection, effective
 
-    def _wait_until_fresh(self, key_id: str, number: int, wanted: Wanted | None) -> Wanted:
-        def start() -> Wanted | asyncio.Future[Wanted]:
+    def _wait_until_fresh(self, key_id: str, number: int, wanted: Consistency | None) -> Consistency:
+        def start() -> Consistency | asyncio.Future[Consistency]:
             return asyncio.create_task(self._versions.fresh(key_id, wanted, number))
 
         return wait_for("fresh", start)

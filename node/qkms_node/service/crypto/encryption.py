@@ -18,7 +18,7 @@ from qkms_node.keys.errors import PlaintextTooLong
 from qkms_node.keys.scheme import Scheme, SealingScheme
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
-from qkms_node.service.freshness import Wanted
+from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.versions import Usable
 
 MAX_BYTES = 65_536
@@ -36,8 +36,14 @@ class Encryption(KeyUseCases):
     """
 
     def encrypt(
-        self, principal: str, key_id: str, plaintext: bytes, context: Context, aad: bytes, wanted: Wanted | None
-    ) -> tuple[bytes, VersionRecord, Wanted]:
+        self,
+        principal: str,
+        key_id: str,
+        plaintext: bytes,
+        context: Context,
+        aad: bytes,
+        wanted: Consistency | None,
+    ) -> tuple[bytes, VersionRecord, Consistency]:
         """Encrypts under the primary version."""
         selection, effective = self._admit(principal, "crypto.encrypt", key_id, 0, wanted, context)
         if len(plaintext) > MAX_BYTES:
@@ -63,11 +69,11 @@ class Encryption(KeyUseCases):
         number: int,
         context: Context,
         aad: bytes,
-        wanted: Wanted | None,
-    ) -> tuple[bytes, VersionRecord, Wanted]:
+        wanted: Consistency | None,
+    ) -> tuple[bytes, VersionRecord, Consistency]:
         """Decrypts a ciphertext of this key, with one error code for every failed verification."""
         selection, effective = self._admit(
-            principal, "crypto.decrypt", key_id, number or _named(ciphertext), wanted, context
+            principal, "crypto.decrypt", key_id, number or _read_version(ciphertext), wanted, context
         )
         scheme = self._versions.scheme(selection, ENCRYPTION, "decrypt")
         try:
@@ -84,14 +90,22 @@ class Encryption(KeyUseCases):
         return plaintext, used.version, effective
 
     def rewrap(
-        self, principal: str, key_id: str, ciphertext: bytes, context: Context, aad: bytes, wanted: Wanted | None
-    ) -> tuple[bytes, int, VersionRecord, Wanted]:
+        self,
+        principal: str,
+        key_id: str,
+        ciphertext: bytes,
+        context: Context,
+        aad: bytes,
+        wanted: Consistency | None,
+    ) -> tuple[bytes, int, VersionRecord, Consistency]:
         """Rewraps a ciphertext under the primary version; also returns the number of its previous version.
 
         A ciphertext that is already under the primary version is returned unchanged, so that
         callers who rewrap everything need to write only the changed ones.
         """
-        selection, effective = self._admit(principal, "crypto.rewrap", key_id, _named(ciphertext), wanted, context)
+        selection, effective = self._admit(
+            principal, "crypto.rewrap", key_id, _read_version(ciphertext), wanted, context
+        )
         self._versions.scheme(selection, SEALING, "rewrap")
         try:
             number = ciphertext_version(ciphertext)
@@ -107,8 +121,8 @@ class Encryption(KeyUseCases):
         return ciphertext, number, target.version, effective
 
     def data_key(
-        self, principal: str, key_id: str, context: Context, wanted: Wanted | None, size: int = DATA_KEY_BYTES
-    ) -> tuple[bytes, bytes, VersionRecord, Wanted]:
+        self, principal: str, key_id: str, context: Context, wanted: Consistency | None, size: int = DATA_KEY_BYTES
+    ) -> tuple[bytes, bytes, VersionRecord, Consistency]:
         """Generates a data key; returns it in clear and encrypted under the key.
 
         For other sizes than the usual one, which only Vault's API offers, `crypto.encrypt` suffices as well.
@@ -121,8 +135,8 @@ class Encryption(KeyUseCases):
         return plaintext, self._encrypt(used, plaintext, context, b""), used.version, effective
 
     def derive(
-        self, principal: str, key_id: str, number: int, context: Context, length: int, wanted: Wanted | None
-    ) -> tuple[bytes, VersionRecord, Wanted]:
+        self, principal: str, key_id: str, number: int, context: Context, length: int, wanted: Consistency | None
+    ) -> tuple[bytes, VersionRecord, Consistency]:
         """Derives a key from a version and a context; `number` 0: the primary version, `length` 0: 32 bytes."""
         selection, effective = self._admit(principal, "crypto.derive", key_id, number, wanted, context)
         if not context:
@@ -179,7 +193,7 @@ def _draw_nonces() -> Iterator[bytes]:
             yield block[at : at + RANDOM_BYTES]
 
 
-def _named(ciphertext: bytes) -> int:
+def _read_version(ciphertext: bytes) -> int:
     """The version named in a ciphertext; 0 if it names none."""
     try:
         return ciphertext_version(ciphertext)

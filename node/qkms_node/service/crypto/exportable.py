@@ -48,10 +48,10 @@ class ExportableKeys(KeyUseCases):
         require_context(used, {})
         cipher, nonce = _cipher(used), nonce or secrets.token_bytes(NONCE_BYTES)
         try:
-            sealed = cipher.encrypt(nonce, plaintext, aad)
+            encrypted = cipher.encrypt(nonce, plaintext, aad)
         except ValueError:
             raise InvalidField("IV/counter/nonce", "must have 8 to 128 bytes") from None
-        return sealed[:-TAG_BYTES], nonce, sealed[-TAG_BYTES:]
+        return encrypted[:-TAG_BYTES], nonce, encrypted[-TAG_BYTES:]
 
     def decrypt(
         self, principal: str, key_id: str, number: int, ciphertext: bytes, aad: bytes, nonce: bytes, tag: bytes

@@ -5,15 +5,15 @@ from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import KEMS
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
-from qkms_node.service.freshness import Wanted
+from qkms_node.service.freshness import Consistency
 
 
 class Encapsulation(KeyUseCases):
     """Encapsulates and decapsulates shared secrets."""
 
     def encapsulate(
-        self, principal: str, key_id: str, wanted: Wanted | None
-    ) -> tuple[bytes, bytes, VersionRecord, Wanted]:
+        self, principal: str, key_id: str, wanted: Consistency | None
+    ) -> tuple[bytes, bytes, VersionRecord, Consistency]:
         """Returns a ciphertext for the primary version and the shared secret in it. Raises QkmsError."""
         selection, effective = self._admit(principal, "crypto.encapsulate", key_id, 0, wanted)
         used = self._versions.to_protect(selection, KEMS, "encapsulate")
@@ -22,8 +22,8 @@ class Encapsulation(KeyUseCases):
         return ciphertext, secret, used.version, effective
 
     def decapsulate(
-        self, principal: str, key_id: str, number: int, ciphertext: bytes, wanted: Wanted | None
-    ) -> tuple[bytes, VersionRecord, Wanted]:
+        self, principal: str, key_id: str, number: int, ciphertext: bytes, wanted: Consistency | None
+    ) -> tuple[bytes, VersionRecord, Consistency]:
         """Returns the shared secret in a ciphertext for a version. Raises QkmsError."""
         selection, effective = self._admit(principal, "crypto.decapsulate", key_id, number, wanted)
         used = self._versions.to_process(selection, KEMS, "decapsulate")

@@ -1,8 +1,8 @@
-"""Lends the key of one context to a service, which then encrypts and decrypts by itself.
+"""Leases the key of one context to a service, which then encrypts and decrypts by itself.
 
 A lease ends `max_staleness` after the last moment at which a quorum confirmed the ledger that allowed it. So a
-revoked key, version or right ends at a service within the same time as at a node that is cut off. Renewals need
-the same rights as the first lease, and the same material: after a restore, version numbers are assigned again.
+revoked key, version or permission ends at a service as soon as at a partitioned node. Renewals need the same
+permissions as the first lease, and the same material: after a restore, version numbers are assigned again.
 """
 
 from collections.abc import Collection, Mapping
@@ -17,7 +17,7 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.keys.transitions import ENCRYPTS
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import missing_pairs, require_context
-from qkms_node.service.freshness import Level, Wanted
+from qkms_node.service.freshness import Consistency, Level
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.work.queue import WorkQueue
 
@@ -51,8 +51,8 @@ class Leasing(KeyUseCases):
         *,
         held: bool,
         check_value: bytes,
-    ) -> tuple[Lease, Wanted]:
-        """Lends the key of a version (0: the primary one) and a context. Raises QkmsError.
+    ) -> tuple[Lease, Consistency]:
+        """Leases the key of a version (0: the primary one) and a context. Raises QkmsError.
 
         `check_value`: that of the material which the caller holds; empty if unknown.
         """
@@ -61,7 +61,7 @@ class Leasing(KeyUseCases):
         self._guard.unlimited(principal, "crypto.encrypt", key_id, context, selection.grade)
         self._guard.unlimited(principal, "crypto.decrypt", key_id, context, selection.grade)
         # With a state at most half as old as allowed, at least half of the time is left.
-        wanted = Wanted(Level.BOUNDED, 0, max(1, selection.key.max_staleness_ms // 2 if selection.key else 0))
+        wanted = Consistency(Level.BOUNDED, 0, max(1, selection.key.max_staleness_ms // 2 if selection.key else 0))
         effective = self._versions.is_fresh(selection, wanted) or self._wait_until_fresh(key_id, number, wanted)
         if number:
             used = self._versions.to_process(selection, SEALING, "lease")
@@ -103,7 +103,7 @@ def primary_for(key: KeyRecord, version: VersionRecord, context: Collection[str]
     return key.primary if version.state in ENCRYPTS and not missing_pairs(key, context) else 0
 
 
-def note_uses(encrypted: int, decrypted: int) -> None:
+def record_uses(encrypted: int, decrypted: int) -> None:
     """Adds the uses that a caller reports to the audit record of this call, even if the call is refused."""
     known = trail.get()
     if known is not None:

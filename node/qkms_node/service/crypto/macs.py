@@ -14,7 +14,7 @@ from qkms_node.keys.scheme import MacScheme
 from qkms_node.ledger.keys.records import VersionRecord, VersionState
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
-from qkms_node.service.freshness import Wanted
+from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.versions import Selection, Usable
 
 HASHES = {
@@ -35,8 +35,14 @@ class Macs(KeyUseCases):
     """Computes and verifies MACs. `hash_name`: one of HASHES; empty: that of the key."""
 
     def mac(
-        self, principal: str, key_id: str, number: int, data: bytes, wanted: Wanted | None, hash_name: str = ""
-    ) -> tuple[bytes, VersionRecord, Wanted]:
+        self,
+        principal: str,
+        key_id: str,
+        number: int,
+        data: bytes,
+        wanted: Consistency | None,
+        hash_name: str = "",
+    ) -> tuple[bytes, VersionRecord, Consistency]:
         """Computes a MAC with the primary version, which must be `number` unless that is 0. Raises QkmsError.
 
         A derived HMAC key may also be that of a superseded version.
@@ -60,9 +66,9 @@ class Macs(KeyUseCases):
         number: int,
         data: bytes,
         mac: bytes,
-        wanted: Wanted | None,
+        wanted: Consistency | None,
         hash_name: str = "",
-    ) -> tuple[bool, VersionRecord, Wanted]:
+    ) -> tuple[bool, VersionRecord, Consistency]:
         """Verifies a MAC by a version. Raises QkmsError."""
         selection, effective, derives = self._admit_mac(
             principal, "crypto.verify_mac", key_id, number, wanted, hash_name
@@ -75,8 +81,8 @@ class Macs(KeyUseCases):
         return used.scheme.verify(used.material, data, mac), used.version, effective
 
     def _admit_mac(
-        self, principal: str, action: str, key_id: str, number: int, wanted: Wanted | None, hash_name: str
-    ) -> tuple[Selection, Wanted, bool]:
+        self, principal: str, action: str, key_id: str, number: int, wanted: Consistency | None, hash_name: str
+    ) -> tuple[Selection, Consistency, bool]:
         """Like `_admit`; also returns whether the HMAC key is derived."""
         key = self._versions.select(key_id, number).key if hash_name else None
         if not hash_name or (key is not None and key.algorithm not in SEALING):

@@ -10,7 +10,7 @@ from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.scheme import Manner, SignatureScheme
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
-from qkms_node.service.freshness import Wanted
+from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.versions import Usable
 
 
@@ -27,9 +27,9 @@ class Signing(KeyUseCases):
         number: int,
         message: bytes,
         manner: Manner,
-        wanted: Wanted | None,
+        wanted: Consistency | None,
         hash_name: str = "",
-    ) -> tuple[bytes, VersionRecord, Wanted]:
+    ) -> tuple[bytes, VersionRecord, Consistency]:
         """Signs with the primary version, which must be `number` unless that is 0. Raises QkmsError."""
         selection, effective = self._admit(principal, "crypto.sign", key_id, number, wanted)
         used = self._versions.to_protect(selection, SIGNATURES, "sign")
@@ -45,9 +45,9 @@ class Signing(KeyUseCases):
         message: bytes,
         signature: bytes,
         manner: Manner,
-        wanted: Wanted | None,
+        wanted: Consistency | None,
         hash_name: str = "",
-    ) -> tuple[bool, VersionRecord, Wanted]:
+    ) -> tuple[bool, VersionRecord, Consistency]:
         """Verifies a signature by a version. Raises QkmsError."""
         selection, effective = self._admit(principal, "crypto.verify", key_id, number, wanted)
         used = self._versions.to_process(selection, SIGNATURES, "verify")
@@ -59,12 +59,12 @@ class Signing(KeyUseCases):
         return valid, used.version, effective
 
     def public_key(
-        self, principal: str, key_id: str, number: int, wanted: Wanted | None
-    ) -> tuple[str, VersionRecord, Wanted]:
+        self, principal: str, key_id: str, number: int, wanted: Consistency | None
+    ) -> tuple[str, VersionRecord, Consistency]:
         """Returns the algorithm, and the version with its public key; `number` 0: primary. Raises QkmsError."""
         _, effective = self._admit(principal, "crypto.public_key", key_id, number, wanted)
         selection = self._versions.select(key_id, number or self._versions.primary_number(key_id))
-        # Opening the version checks the public key, so that one replaced in this node's ledger is not returned.
+        # Unwrapping checks the public key, so that one replaced in this node's ledger is not returned.
         used = self._versions.to_process(selection, WITH_PUBLIC_KEY, "get public key")
         return used.key.algorithm, used.version, effective
 

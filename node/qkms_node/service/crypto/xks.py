@@ -54,16 +54,16 @@ def version_and_salt(content: bytes) -> tuple[int, bytes]:
     return int.from_bytes(content[1:5], "big"), content[5:]
 
 
-def seal(key: bytes, plaintext: bytes, aad: bytes, about: bytes, nonce: bytes) -> Parts:
+def encrypt(key: bytes, plaintext: bytes, aad: bytes, header: bytes, nonce: bytes) -> Parts:
     """Encrypts with a message key."""
-    sealed = AESGCM(key).encrypt(nonce, plaintext, _bound(aad, about))
-    return Parts(sealed[:-TAG_BYTES], about, nonce, sealed[-TAG_BYTES:])
+    encrypted = AESGCM(key).encrypt(nonce, plaintext, _build_aad(aad, header))
+    return Parts(encrypted[:-TAG_BYTES], header, nonce, encrypted[-TAG_BYTES:])
 
 
-def open_sealed(key: bytes, parts: Parts, aad: bytes) -> bytes:
+def decrypt(key: bytes, parts: Parts, aad: bytes) -> bytes:
     """Decrypts. Raises Altered."""
     try:
-        return AESGCM(key).decrypt(parts.nonce, parts.ciphertext + parts.tag, _bound(aad, parts.metadata))
+        return AESGCM(key).decrypt(parts.nonce, parts.ciphertext + parts.tag, _build_aad(aad, parts.metadata))
     except InvalidTag:
         raise Altered from None
 
@@ -73,9 +73,9 @@ def integrity(parts: Parts, aad: bytes) -> bytes:
     return hashlib.sha256(aad + parts.metadata + parts.nonce + parts.ciphertext + parts.tag).digest()
 
 
-def _bound(aad: bytes, about: bytes) -> bytes:
+def _build_aad(aad: bytes, header: bytes) -> bytes:
     """Both with their lengths, so that neither can pass for a part of the other."""
-    return len(aad).to_bytes(2, "big") + aad + bytes((len(about),)) + about
+    return len(aad).to_bytes(2, "big") + aad + bytes((len(header),)) + header
 
 
 class MessageKeys(KeyUseCases):

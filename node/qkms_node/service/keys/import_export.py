@@ -21,8 +21,8 @@ from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.commands import ImportVersion, NewVersion, OpenImport, Outcome, Request
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.keys.usage import Use, version_for
-from qkms_node.service.access.authorization import EXACT, decided_twice
-from qkms_node.service.freshness import Wanted
+from qkms_node.service.access.authorization import EXACT, authorize_twice
+from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.staging import voters
 from qkms_node.service.keys.versions import Versions
@@ -34,7 +34,7 @@ IMPORT_TTL_MS = 3_600_000
 WRAP_MS = 1.0
 UNWRAP_MS = 6.0
 
-_NOTHING = NewVersion(0, 0, b"", b"")
+_NO_VERSION = NewVersion(0, 0, b"", b"")
 
 
 class ImportExport:
@@ -81,16 +81,16 @@ class ImportExport:
         self._guard.require(request.principal, "keys.import", key_id)
 
         async def propose() -> ImportVersion:
-            new = await self._taken_in(request.principal, key_id, import_id, wrapped)
+            new = await self._unwrap_import(request.principal, key_id, import_id, wrapped)
             return ImportVersion(request, key_id, import_id, new, voters(self._replica))
 
         return await self._materials.submit(propose)
 
     async def export(
-        self, principal: str, key_id: str, number: int, method: Method, public: bytes, wanted: Wanted
+        self, principal: str, key_id: str, number: int, method: Method, public: bytes, wanted: Consistency
     ) -> tuple[bytes, VersionRecord]:
         """Returns the material of a version of an exportable key, wrapped to `public`. Raises QkmsError."""
-        await decided_twice(
+        await authorize_twice(
             lambda: self._guard.require(principal, "keys.export", key_id),
             lambda: self._versions.fresh(key_id, wanted),
             lambda: self._guard.still(principal, "keys.export", key_id),
@@ -104,7 +104,7 @@ class ImportExport:
         with self._materials.open(key, version, root) as material:
             try:
                 wrapped = await self._work.run(
-                    principal, WRAP_MS, _wrapped, material, key.algorithm, method, public, purpose
+                    principal, WRAP_MS, _wrap_material, material, key.algorithm, method, public, purpose
                 )
             except (WrappingRejected, InvalidInput) as error:
                 raise InvalidField("public_key", str(error), code="WRAPPING_REJECTED") from error
@@ -114,14 +114,14 @@ class ImportExport:
             version_for(state, key_id, version.version, Use.PROCESS)
         return wrapped, version
 
-    async def _taken_in(self, principal: str, key_id: str, import_id: str, wrapped: bytes) -> NewVersion:
+    async def _unwrap_import(self, principal: str, key_id: str, import_id: str, wrapped: bytes) -> NewVersion:
         with self._store.view() as state:
             key = state.key(key_id)
             known = state.wrappings.get(key_id)
             root = state.roots.get(known.epoch) if known is not None else None
         if known is None or known.import_id != import_id or root is None:
-            # Already used, perhaps by this very request: the ledger then repeats its answer, or refuses.
-            return _NOTHING
+            # Already used, perhaps by this very request: the ledger then replays its outcome, or refuses.
+            return _NO_VERSION
         private = open_import_key(self._roots.kek(root), known.sealed, _binding(known))
         cost_ms = ALGORITHMS[key.algorithm].cost_ms("import")
         try:
@@ -151,7 +151,7 @@ def _generation_ms(method: Method) -> float:
     return ALGORITHMS[f"RSA_{bits}_OAEP_SHA256" if bits else "ML_KEM_768"].cost_ms("draw")
 
 
-def _wrapped(material: VersionSecret, algorithm: str, method: Method, public: bytes, purpose: str) -> bytes:
+def _wrap_material(material: VersionSecret, algorithm: str, method: Method, public: bytes, purpose: str) -> bytes:
     return wrap(method, public, exported_material(algorithm, material), purpose)
 
 

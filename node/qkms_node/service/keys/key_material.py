@@ -1,4 +1,4 @@
-"""Creates, opens and proposes the material of key versions.
+"""Generates, unwraps and proposes the material of key versions.
 
 A proposal names the version number and the epoch it was made for. If the ledger has changed in the meantime, the
 proposal is made again. `version_factory` generates and validates the material.
@@ -17,7 +17,7 @@ from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, accepted
+from qkms_node.service.proposer import Proposer, require_accepted
 from qkms_node.service.root_store.roots import RootStore
 
 STALE_ATTEMPTS = 5
@@ -26,7 +26,7 @@ RECENT_S = 0.3
 
 
 class Materials:
-    """Creates, opens and proposes the material of versions."""
+    """Generates, unwraps and proposes the material of versions."""
 
     def __init__(
         self,
@@ -42,16 +42,16 @@ class Materials:
         self._proposer = proposer
         self._freshness = freshness
 
-    async def draw(self, principal: str, key_id: str, version: int, algorithm: str) -> NewVersion:
+    async def generate(self, principal: str, key_id: str, version: int, algorithm: str) -> NewVersion:
         """Generates random material. Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED."""
-        return await self._factory.draw(principal, key_id, version, algorithm)
+        return await self._factory.generate(principal, key_id, version, algorithm)
 
     def wrap(self, material: VersionSecret, key_id: str, version: int, algorithm: str) -> NewVersion:
         """Validates material and wraps it for a proposal. Raises QkmsError ROOT_NOT_READY."""
         return self._factory.wrap(material, key_id, version, algorithm)
 
     def open(self, key: KeyRecord, version: VersionRecord, root: RootRecord) -> VersionSecret:
-        """Opens the material of a version, and compares it with its check value and its public key.
+        """Unwraps the material of a version, and compares it with its check value and its public key.
 
         Raises QkmsError ROOT_NOT_READY, WrapRejected, CheckValueMismatch.
         """
@@ -84,7 +84,7 @@ class Materials:
                 continue
             outcome = await self._proposer.submit(command)
             if outcome.code != PROPOSAL_STALE:
-                return accepted(outcome)
+                return require_accepted(outcome)
         raise QkmsError(
             "NOT_COMMITTED",
             "nothing was written: the key changed during every attempt; retry",

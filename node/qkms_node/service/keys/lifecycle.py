@@ -30,7 +30,7 @@ from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.roots.provenance import provenance_of
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import Freshness, Wanted
+from qkms_node.service.freshness import Consistency, Freshness
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.listing import KeyFilter, scan
 from qkms_node.service.ledger_store import LedgerStore
@@ -71,7 +71,7 @@ class Keys:
         async def propose() -> CreateKey:
             if not with_version:
                 return command
-            new = await self._materials.draw(command.request.principal, command.key_id, 1, command.algorithm)
+            new = await self._materials.generate(command.request.principal, command.key_id, 1, command.algorithm)
             return replace(command, new=new)
 
         return await self._materials.submit(propose)
@@ -83,7 +83,7 @@ class Keys:
         async def propose() -> RotateKey:
             with self._store.view() as state:
                 key = state.key(key_id)
-            new = await self._materials.draw(request.principal, key_id, key.version_count + 1, key.algorithm)
+            new = await self._materials.generate(request.principal, key_id, key.version_count + 1, key.algorithm)
             return RotateKey(request, key_id, expected_primary, new)
 
         return await self._materials.submit(propose)
@@ -91,22 +91,22 @@ class Keys:
     async def update(self, request: Request, key_id: str, changes: KeyChanges, expected_revision: int) -> Outcome:
         """Changes settings of a key; only if it is at `expected_revision`, unless that is 0."""
         self._guard.require(request.principal, "keys.update", key_id)
-        return await self._proposer.effect(UpdateKey(request, key_id, changes, expected_revision))
+        return await self._proposer.execute(UpdateKey(request, key_id, changes, expected_revision))
 
     async def switch(self, action: str, request: Request, key_id: str) -> Outcome:
         """Disables or enables a key; `action` is one of KEY_CHANGES."""
         self._guard.require(request.principal, action, key_id)
-        return await self._proposer.effect(KEY_CHANGES[action](request, key_id))
+        return await self._proposer.execute(KEY_CHANGES[action](request, key_id))
 
     async def delete(self, request: Request, key_id: str, expected_revision: int) -> Outcome:
         """Deletes a key whose versions are all destroyed."""
         self._guard.require(request.principal, "keys.delete", key_id)
-        return await self._proposer.effect(DeleteKey(request, key_id, expected_revision))
+        return await self._proposer.execute(DeleteKey(request, key_id, expected_revision))
 
     async def change(self, action: str, request: Request, key_id: str, version: int) -> Outcome:
         """Disables, enables or restores a version; `action` is one of VERSION_CHANGES."""
         self._guard.require(request.principal, action, key_id)
-        return await self._proposer.effect(VERSION_CHANGES[action](request, key_id, version))
+        return await self._proposer.execute(VERSION_CHANGES[action](request, key_id, version))
 
     def can_deactivate(self) -> bool:
         """Whether every member can apply `deactivate`."""
@@ -117,26 +117,26 @@ class Keys:
         """Ends the use of a version for new data, permanently, if `can_deactivate`. Raises QkmsError."""
         self._guard.require(command.request.principal, "keys.disable", command.key_id, implied_by="keys.update")
         if self.can_deactivate():
-            await self._proposer.effect(command)
+            await self._proposer.execute(command)
 
     async def compromise(self, request: Request, key_id: str, version: int, reason: str) -> Outcome:
         """Marks a version as compromised, permanently."""
         self._guard.require(request.principal, "keys.compromise", key_id)
-        return await self._proposer.effect(CompromiseVersion(request, key_id, version, reason))
+        return await self._proposer.execute(CompromiseVersion(request, key_id, version, reason))
 
     async def destroy(self, request: Request, key_id: str, version: int, grace_ms: int) -> Outcome:
         """Schedules a version's destruction after `grace_ms`."""
         self._guard.require(request.principal, "keys.destroy", key_id)
-        return await self._proposer.effect(DestroyVersion(request, key_id, version, grace_ms))
+        return await self._proposer.execute(DestroyVersion(request, key_id, version, grace_ms))
 
-    async def get(self, principal: str, key_id: str, wanted: Wanted) -> KeyRecord:
+    async def get(self, principal: str, key_id: str, wanted: Consistency) -> KeyRecord:
         """Returns one key."""
         await admit(self._guard, self._freshness, wanted, principal, "keys.get", key_id)
         with self._store.view() as state:
             return state.key(key_id)
 
     async def page(
-        self, principal: str, passing: KeyFilter, after: str, limit: int, wanted: Wanted
+        self, principal: str, passing: KeyFilter, after: str, limit: int, wanted: Consistency
     ) -> list[KeyRecord]:
         """Returns up to `limit` keys that the principal may see, by key_id, after `after`."""
         await admit(self._guard, self._freshness, wanted, principal, "keys.list")
@@ -158,7 +158,7 @@ class Keys:
         states: frozenset[VersionState],
         after: int,
         limit: int,
-        wanted: Wanted,
+        wanted: Consistency,
     ) -> list[tuple[VersionRecord, tuple[str, ...]]]:
         """Returns up to `limit` versions after number `after` in `states` (empty: any), with their QKD key ids."""
         await admit(self._guard, self._freshness, wanted, principal, "keys.get", key_id)

@@ -1,7 +1,7 @@
 """Rotates keys on the leader, when their period has ended or when the root has QKD again.
 
 The ledger records, in its own time, which rotations are due, and which keys prefer QKD but have a primary version
-without it. The request id is derived from key, version and due time, so that two leaders, or a repeated attempt,
+without it. The request id is derived from key, version and due time, so that two leaders, or a retry,
 cause one rotation. If a rotation is not possible yet (the root lacks the grade, a version is staged, the key or
 its primary version is disabled), it stays due and is retried.
 """
@@ -22,8 +22,7 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionState
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
-from qkms_node.service.proposer import request as make_request
+from qkms_node.service.proposer import Proposer, make_request
 from qkms_node.service.searching import Search
 
 log = structlog.get_logger(__name__)
@@ -34,13 +33,13 @@ QKD_PRINCIPAL = "qkms:qkd-resumed"
 QKD_METHOD = "rotation for QKD"
 
 # Number of concurrent rotations, and the maximum per pass over the ledger.
-TOGETHER = 16
+CONCURRENT = 16
 PER_PASS = 256
 RETRY_MS = 5_000
 
-LASTING = frozenset({"QUOTA_EXCEEDED", "RELAYS_REFUSED", "QBER_TOO_HIGH"})
+PERSISTENT = frozenset({"QUOTA_EXCEEDED", "RELAYS_REFUSED", "QBER_TOO_HIGH"})
 """Refusals that last until an operator or a new root ends them. Each attempt costs a log entry and a new key."""
-LASTING_RETRY_MS = 300_000
+PERSISTENT_RETRY_MS = 300_000
 
 STOPPED = frozenset({VersionState.SUSPENDED, VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED})
 """States of a primary version with which an operator has stopped the key from encrypting."""
@@ -114,8 +113,8 @@ class Rotator:
             return
         due = await self._search.run(lambda state: state.rotation_due, self._by_period, PER_PASS)
         due += await self._search.run(lambda state: state.awaiting_qkd, self._for_qkd, PER_PASS - len(due))
-        for start in range(0, len(due), TOGETHER):
-            await asyncio.gather(*(self._rotate(one) for one in due[start : start + TOGETHER]))
+        for start in range(0, len(due), CONCURRENT):
+            await asyncio.gather(*(self._rotate(one) for one in due[start : start + CONCURRENT]))
 
     def _by_period(self, state: State, key_ids: Iterable[str]) -> Iterator[Due]:
         return (Due(key, state.rotation_due[key.key_id]) for key in self._ready(state, key_ids))
@@ -145,15 +144,15 @@ class Rotator:
         # Set this before the attempt: a failure is a log entry too, and wakes this loop again.
         self._retry_ms[key.key_id] = self._now_ms() + RETRY_MS
         try:
-            new = await self._materials.draw(PRINCIPAL, key.key_id, key.version_count + 1, key.algorithm)
+            new = await self._materials.generate(PRINCIPAL, key.key_id, key.version_count + 1, key.algorithm)
             command = RotateKey(due.request, key.key_id, key.primary, new, due.due_ms, due.for_qkd)
             outcome = await self._proposer.submit(command)
         except QkmsError as error:
             self._log_wait(due, error.code, error.message)
             return
         if outcome.code:
-            if outcome.code in LASTING:
-                self._retry_ms[key.key_id] = self._now_ms() + LASTING_RETRY_MS
+            if outcome.code in PERSISTENT:
+                self._retry_ms[key.key_id] = self._now_ms() + PERSISTENT_RETRY_MS
             self._log_wait(due, outcome.code, outcome.message)
             return
         self._retry_ms.pop(key.key_id, None)

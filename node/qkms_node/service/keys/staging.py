@@ -47,7 +47,7 @@ class Staging:
         async def propose() -> StageVersion:
             with self._store.view() as state:
                 key = state.key(key_id)
-            new = await self._materials.draw(request.principal, key_id, key.version_count + 1, key.algorithm)
+            new = await self._materials.generate(request.principal, key_id, key.version_count + 1, key.algorithm)
             return StageVersion(request, key_id, new, voters(self._replica))
 
         return await self._materials.submit(propose)
@@ -57,17 +57,17 @@ class Staging:
         self._guard.require(request.principal, "keys.validate", key_id)
         await self._freshness.ensure(LINEARIZABLE)
         await self._store.wait_for(lambda state: _settled(state, key_id, version), EVIDENCE_S)
-        return await self._proposer.effect(ValidateVersion(request, key_id, version))
+        return await self._proposer.execute(ValidateVersion(request, key_id, version))
 
     async def activate(self, request: Request, key_id: str, version: int, expected_primary: int) -> Outcome:
         """Makes a validated version the primary one. Raises QkmsError."""
         self._guard.require(request.principal, "keys.activate", key_id)
-        return await self._proposer.effect(ActivateVersion(request, key_id, version, expected_primary))
+        return await self._proposer.execute(ActivateVersion(request, key_id, version, expected_primary))
 
     async def abort(self, request: Request, key_id: str, version: int, reason: str) -> Outcome:
         """Aborts a staged version."""
         self._guard.require(request.principal, "keys.abort", key_id)
-        return await self._proposer.effect(AbortVersion(request, key_id, version, reason))
+        return await self._proposer.execute(AbortVersion(request, key_id, version, reason))
 
 
 def voters(replica: Replica) -> tuple[str, ...]:

@@ -1,7 +1,7 @@
-"""Generates new key versions: wraps them under the active root epoch, then opens and compares them.
+"""Generates new key versions: wraps them under the active root epoch, then unwraps and compares them.
 
-A version that cannot be opened, or whose public key does not match its material, is never proposed. Slow keys are
-generated in the work queue.
+A version that cannot be unwrapped, or whose public key does not match its material, is never proposed. Slow keys
+are generated in the work queue.
 """
 
 import secrets
@@ -28,7 +28,7 @@ class VersionFactory:
         self._work = work
         self._generated: defaultdict[Scheme, list[VersionSecret]] = defaultdict(list)
 
-    async def draw(self, principal: str, key_id: str, version: int, algorithm: str) -> NewVersion:
+    async def generate(self, principal: str, key_id: str, version: int, algorithm: str) -> NewVersion:
         """Generates a version, ready to be proposed. Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED."""
         with await self._material(principal, ALGORITHMS[algorithm]) as material:
             # Look up the root afterwards: generating a key may take longer than an epoch lasts.

@@ -1,4 +1,4 @@
-"""Finds the key version that a call may use, and opens its material.
+"""Finds the key version that a call may use, and unwraps its material.
 
 `ledger.usage` decides, again after every command that the ledger applies. The cache of loaded versions is the only
 place where version material stays in memory. It wipes versions that must no longer be used (suspended, destroyed),
@@ -21,7 +21,7 @@ from qkms_node.kmip_labels import require_active_object
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.keys.usage import Use, version_for
-from qkms_node.service.freshness import LINEARIZABLE, STALE_OK, Freshness, Level, Wanted, bounded
+from qkms_node.service.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness, Level, bounded
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.telemetry.state import CacheUse
@@ -46,7 +46,7 @@ class Usable(Generic[S_co]):
 
 @dataclass(slots=True)
 class Selection:
-    """What the ledger says about a key and one of its versions; holds until it applies the next command.
+    """A cached lookup of a key and one of its versions; valid until the ledger applies the next command.
 
     `default`: the consistency that the key asks for; None if key or version are unknown here, or still staged.
     """
@@ -57,26 +57,26 @@ class Selection:
     key: KeyRecord | None
     version: VersionRecord | None
     grade: int
-    default: Wanted | None
+    default: Consistency | None
     usable: dict[bool, Usable[Scheme]] = field(default_factory=dict)
     """By whether the version applies protection."""
 
 
 class Versions:
-    """Finds and opens the versions that calls use."""
+    """Finds and unwraps the versions that calls use."""
 
     def __init__(self, store: LedgerStore, roots: RootStore, freshness: Freshness) -> None:
         self._store = store
         self._roots = roots
         self._freshness = freshness
-        self._opened: OrderedDict[tuple[str, int, bytes], tuple[VersionSecret, ContextKeys]] = OrderedDict()
+        self._cache: OrderedDict[tuple[str, int, bytes], tuple[VersionSecret, ContextKeys]] = OrderedDict()
         self._selections: dict[tuple[str, int], Selection] = {}
         self._selected_at = -1
         self._hits = self._misses = 0
 
     def cache_use(self) -> CacheUse:
         """Cache statistics since the start."""
-        return CacheUse(self._hits, self._misses, len(self._opened))
+        return CacheUse(self._hits, self._misses, len(self._cache))
 
     def select(self, key_id: str, number: int = 0) -> Selection:
         """Looks up a version in this node's ledger; `number` 0: the primary one."""
@@ -94,7 +94,7 @@ class Versions:
             found = self._selections[key_id, number] = Selection(key_id, number, key, version, grade, default)
         return found
 
-    def is_fresh(self, selection: Selection, wanted: Wanted | None) -> Wanted | None:
+    def is_fresh(self, selection: Selection, wanted: Consistency | None) -> Consistency | None:
         """Like `fresh`, without waiting; None if a wait may be necessary."""
         effective = selection.default
         if effective is not None and wanted is not None:
@@ -103,7 +103,7 @@ class Versions:
             return None
         return effective if self._freshness.within(effective.max_staleness_ms / 1000) else None
 
-    async def fresh(self, key_id: str, wanted: Wanted | None, number: int = 0) -> Wanted:
+    async def fresh(self, key_id: str, wanted: Consistency | None, number: int = 0) -> Consistency:
         """Waits until the ledger is as fresh as requested; returns the consistency that was satisfied.
 
         The key's own staleness bound always applies, even if the caller would accept more. A revoked version
@@ -170,7 +170,7 @@ class Versions:
         with self._store.view() as state:
             gone = [
                 cached
-                for cached in self._opened
+                for cached in self._cache
                 if (version := state.versions.get(cached[:2])) is None
                 or version.wrapped != cached[2]
                 or version.state not in DECRYPTS
@@ -180,12 +180,12 @@ class Versions:
 
     def wipe(self) -> None:
         """Wipes every cached key version."""
-        for cached in list(self._opened):
+        for cached in list(self._cache):
             self._drop(cached)
 
     def _drop(self, cached: tuple[str, int, bytes]) -> None:
         self._selections.clear()
-        material, derived = self._opened.pop(cached)
+        material, derived = self._cache.pop(cached)
         material.wipe()
         derived.forget()
 
@@ -193,7 +193,7 @@ class Versions:
         usable: Any = selection.usable.get(protects)
         if usable is not None:
             self._hits += 1
-            self._opened.move_to_end((selection.key_id, usable.version.version, usable.version.wrapped))
+            self._cache.move_to_end((selection.key_id, usable.version.version, usable.version.wrapped))
             return usable  # type: ignore[no-any-return]  # its scheme is that of the key
         key_id = selection.key_id
         with self._store.view() as state:
@@ -203,7 +203,7 @@ class Versions:
         if protects:
             require_active_object(key.key_id, key.labels, version.version, time.time())
         cached = (key_id, version.version, version.wrapped)
-        opened = self._opened.get(cached)
+        opened = self._cache.get(cached)
         if opened is not None:
             self._hits += 1
         else:
@@ -212,10 +212,10 @@ class Versions:
             bound = VersionBinding(key_id, version.version, key.algorithm, version.epoch)
             material = unwrap_version(self._roots.kek(root), version.wrapped, bound)
             check_version(material, key_id, version.version, version.public_key, version.check_value)
-            opened = self._opened[cached] = material, ContextKeys(material, key.algorithm, key_id, version.version)
-            if len(self._opened) > CACHED_VERSIONS:
-                self._drop(next(iter(self._opened)))
-        self._opened.move_to_end(cached)
+            opened = self._cache[cached] = material, ContextKeys(material, key.algorithm, key_id, version.version)
+            if len(self._cache) > CACHED_VERSIONS:
+                self._drop(next(iter(self._cache)))
+        self._cache.move_to_end(cached)
         found = Usable(key, version, scheme, *opened)
         selection.usable[protects] = found
         return found

@@ -96,18 +96,18 @@ class Watch:
             await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.watch", key_id)
             after = self._store.revision
             yield Delivery((), token(after), after)
-        told = time.monotonic()
+        sent_s = time.monotonic()
         while not self._closing:
             delivery, after = self._after(principal, key_id, after)
-            if delivery.events or time.monotonic() - told >= BOOKMARK_S:
+            if delivery.events or time.monotonic() - sent_s >= BOOKMARK_S:
                 yield delivery
             else:
-                await self._grown(after, told + BOOKMARK_S - time.monotonic())
+                await self._wait_for_revision(after, sent_s + BOOKMARK_S - time.monotonic())
                 continue
-            told = time.monotonic()
+            sent_s = time.monotonic()
         raise QkmsError("SHUTTING_DOWN", "this node is stopping; resume the watch at another node", 0.1)
 
-    async def _grown(self, revision: int, timeout_s: float) -> None:
+    async def _wait_for_revision(self, revision: int, timeout_s: float) -> None:
         await self._store.wait_for(lambda state: self._closing or state.revision > revision, timeout_s)
 
     def _after(self, principal: str, key_id: str, after: int) -> tuple[Delivery, int]:

@@ -89,7 +89,7 @@ class MaintenanceLoop:
 
     async def _run_pass(self) -> str:
         with self._store.view() as state:
-            is_member = self._members.holds_me(state)
+            is_member = self._members.includes_me(state)
         current = Pass(self._replica.status(), is_member)
         try:
             for task in self._tasks:

@@ -93,7 +93,7 @@ class RootMaintenance:
         if current.status.staleness_s is not None:
             await current.attempt("erasing ended roots", self._voter.erase_ended())
         await current.attempt("registering this node", self._voter.register())
-        await current.attempt("opening root envelopes", self._voter.catch_up())
+        await current.attempt("unwrapping root envelopes", self._voter.catch_up())
         await current.attempt("wrapping the root for recovery", self._recovery.step(leader, connected))
         with self._store.view() as state:
             peers = self._peers(state)
@@ -117,7 +117,7 @@ class MemberMaintenance:
     async def reset(self, current: Pass) -> None:
         """Clears what this node reported as the leader."""
         if current.has_leader and not current.leads:
-            self._membership.rest()
+            self._membership.reset()
 
 
 class EpochMaintenance:
@@ -163,4 +163,4 @@ class LedgerClock:
         # If this node's clock is ahead of the cluster's time, the same entry stays due: do not repeat it at once.
         if due_ms <= ledger_ms or due_ms != last_ms or now >= at + PERIOD_S:
             self._last_advance = due_ms, now
-            await self._proposer.effect(AdvanceTime())
+            await self._proposer.execute(AdvanceTime())

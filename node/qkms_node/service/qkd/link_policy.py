@@ -12,7 +12,7 @@ from typing import NamedTuple
 from qkms_node.keys.secret import QkdSecret
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 from qkms_node.service.qkd.monitoring.refusal import refusal
-from qkms_node.service.qkd.monitoring.sample import LinkSample, sample_of
+from qkms_node.service.qkd.monitoring.sample import LinkSample, make_sample
 from qkms_qkd.admission import AdmissionRules, admit
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus, QkdKey
@@ -44,10 +44,10 @@ class LinkPolicy:
     def look(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
         """Records one status sample of a KME."""
         now_s = time.time()
-        sample = LinkSample(now_s, problem=seen.code) if isinstance(seen, LinkError) else sample_of(seen, now_s)
+        sample = LinkSample(now_s, problem=seen.code) if isinstance(seen, LinkError) else make_sample(seen, now_s)
         # A link that was replaced, or whose peer has left, adds no samples.
         if not self._retired:
-            self._monitor.take(self._peer, sample, kme_id)
+            self._monitor.record(self._peer, sample, kme_id)
 
     def refusal(self, kme_id: str, status: LinkStatus) -> LinkError | None:
         """Returns why no key may be drawn from a KME with this status; None: it may."""
@@ -55,12 +55,12 @@ class LinkPolicy:
         return refusal(self._rules, alarm, self._monitor.min_store, self._peer, status)
 
     def drew(self, kme_id: str, number: int, size_bits: int) -> None:
-        """Records keys that were drawn ahead."""
+        """Records prefetched keys."""
         view = self._monitor.view(self._peer, kme_id)
         for _ in range(number):
             view.use(time.time(), size_bits, drawn=True)
 
-    def took(self, key: QkdKey, *, drawn: bool) -> None:
+    def record_use(self, key: QkdKey, *, drawn: bool) -> None:
         """Records a key delivered by its KME, as master (`drawn`) or as slave."""
         self._monitor.view(self._peer, key.kme).use(time.time(), len(key.key) * 8, drawn=drawn)
 

@@ -2,7 +2,7 @@
 
 Polls the KME for the status of every link each `poll_s`, keeps the last status or error, and passes samples to the
 monitor (`monitoring`). Applies the admission rules to every key that is drawn or collected. Refuses to draw while
-a QBER alarm forbids it. A link may have several KMEs, each monitored separately, and may hold keys drawn ahead.
+a QBER alarm forbids it. A link may have several KMEs, each monitored separately, and may hold prefetched keys.
 Knows nothing of root epochs.
 """
 
@@ -60,7 +60,7 @@ class Links:
     """The links from this node, by peer node id.
 
     `make` opens a link, given this node's SAE id and the peer's; without it the set of links is fixed.
-    `stamp` changes when the certificate used by the links has been renewed. `prefetched`: stores keys drawn ahead;
+    `stamp` changes when the certificate used by the links has been renewed. `prefetched`: stores prefetched keys;
     closed together with the links. `kme_id`: the preferred KME, or the only one.
     """
 
@@ -82,11 +82,11 @@ class Links:
         self._poll_s = poll_s
         self._make = make
         self._stamp = stamp
-        self._made_for: dict[str, tuple[object, ...]] = {}
+        self._opened_with: dict[str, tuple[object, ...]] = {}
         self._unopened: dict[str, str] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._retired: list[Link] = []
-        self._given: deque[str] = deque(maxlen=REMEMBERED)
+        self._drawn_ids: deque[str] = deque(maxlen=REMEMBERED)
         self.monitor = monitor if monitor is not None else LinkMonitor.plain(rules.max_qber)
         self._policies = {peer: LinkPolicy(peer, rules, self.monitor, kme_id) for peer in links}
         self.last_statuses: dict[str, LastStatus] = {}
@@ -102,12 +102,12 @@ class Links:
             return
         for peer in [p for p in self._links if p not in peer_saes]:
             self._retire(peer, self._links.pop(peer))
-            self._made_for.pop(peer, None)
+            self._opened_with.pop(peer, None)
             self.last_statuses.pop(peer, None)
             self.monitor.forget(peer, time.time())
         for peer, sae in peer_saes.items():
             wanted = (local_sae, sae, self._stamp())
-            if self._made_for.get(peer) != wanted:
+            if self._opened_with.get(peer) != wanted:
                 policy = LinkPolicy(peer, self._rules, self.monitor, self.kme_id)
                 try:
                     fresh = self._make(local_sae, sae, policy)
@@ -118,9 +118,9 @@ class Links:
                     self._retire(peer, self._links[peer])
                 self._links[peer] = fresh
                 self._policies[peer] = policy
-                self._made_for[peer] = wanted
+                self._opened_with[peer] = wanted
                 self._unopened.pop(peer, None)
-                self._meanwhile(self._sample(peer, fresh))
+                self._spawn(self._sample(peer, fresh))
 
     def _leave_unopened(self, peer: str, sae: str, why: str, policy: LinkPolicy) -> None:
         """Keeps the existing link if the TLS files are unusable; without one, adds a link that reports why."""
@@ -142,9 +142,9 @@ class Links:
             await link.close()
             self._retired.remove(link)
 
-        self._meanwhile(close())
+        self._spawn(close())
 
-    def _meanwhile(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -196,7 +196,7 @@ class Links:
         others = [kme.problem for kme in status.kmes if kme.kme_id != status.kme]
         return why and LinkError(why.kme, why.code, "; and ".join((why.message, *filter(None, others))))
 
-    def ends(self, peer: str) -> str:
+    def describe_kmes(self, peer: str) -> str:
         """Names the KMEs at both ends of a link, as last seen, for messages that must not blame one of them."""
         seen = self.last_statuses.get(peer)
         status = seen.status if seen is not None else None
@@ -210,7 +210,7 @@ class Links:
         keys that are too old or suspect, and the keys drawn with them.
         """
         link, policy = self._link(peer)
-        status = self._at_hand(peer) or await self._fetch(peer, link)
+        status = self._get_prefetched_status(peer) or await self._fetch(peer, link)
         why = self._refusal(peer, status)
         if why is not None:
             raise why
@@ -222,18 +222,18 @@ class Links:
             drawn = await link.draw(number, KEY_BITS)
             for key in drawn:
                 if not key.prefetched:
-                    policy.took(key, drawn=True)
+                    policy.record_use(key, drawn=True)
                 try:
-                    admitted = policy.admitted(key, asked_s, lambda k: k in self._given or used(k))
+                    admitted = policy.admitted(key, asked_s, lambda k: k in self._drawn_ids or used(k))
                 except LinkError as error:
                     if error.code not in DISCARDED:
                         raise
                     unfit = error
                     discarded += 1
                 else:
-                    self._given.append(key.key_id)
+                    self._drawn_ids.append(key.key_id)
                     return admitted
-            # Keys drawn ahead are checked one by one: there are few.
+            # Prefetched keys are checked one by one: there are few.
             batch = 1 if drawn[-1].prefetched else min(status.max_key_per_request, DISCARD_BATCH)
             if left is not None:
                 # A KME delivers all requested keys or none.
@@ -247,8 +247,8 @@ class Links:
             "and the next attempt continues with them",
         )
 
-    def _at_hand(self, peer: str) -> LinkStatus | None:
-        """The last status, if it is recent and keys drawn ahead are available: these need no KME."""
+    def _get_prefetched_status(self, peer: str) -> LinkStatus | None:
+        """The last status, if it is recent and prefetched keys are available: these need no KME."""
         seen = self.last_statuses.get(peer)
         if seen is None or seen.status is None or not seen.status.prefetched:
             return None
@@ -259,7 +259,7 @@ class Links:
         link, policy = self._link(peer)
         asked_s = time.time()
         [key] = await link.collect([key_id], KEY_BITS)
-        policy.took(key, drawn=False)
+        policy.record_use(key, drawn=False)
         return policy.admitted(key, asked_s, lambda _: False)
 
     async def poll(self) -> None:
@@ -283,7 +283,7 @@ class Links:
                 await self.prefetched.close()
             except PrefetchError as error:
                 log.warning("prefetch.not_closed", error=str(error))
-        self.monitor.keep(time.time())
+        self.monitor.save(time.time())
 
     def _link(self, peer: str) -> tuple[Link, LinkPolicy]:
         link = self._links.get(peer)

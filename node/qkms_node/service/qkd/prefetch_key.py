@@ -1,4 +1,4 @@
-"""Manages the key that encrypts QKD keys drawn ahead on this node's disk. Available while the node is unsealed.
+"""Manages the key that encrypts prefetched QKD keys on this node's disk. Available while the node is unsealed.
 
 Created at the first start and stored beside the keys, sealed like the root store. If the node's seal no longer
 opens it, a new key is created and the keys encrypted under the old one are discarded; they are replaceable. Not
@@ -28,7 +28,7 @@ PERIOD_S = 0.5
 PAUSE_S = 5.0
 
 
-class PrefetchUnlocking:
+class PrefetchUnlocker:
     """Unlocks `store` when the node is unsealed. Its key is in `data_dir`/prefetch."""
 
     def __init__(self, store: PrefetchStore, data_dir: Path, roots: RootStore) -> None:
@@ -56,13 +56,13 @@ class PrefetchUnlocking:
         self._store.lock()
 
     async def _key(self) -> bytes:
-        """Opens the stored key, or creates a new one. Raises QkmsError SEALED, SealError, OSError."""
+        """Loads the stored key, or creates a new one. Raises QkmsError SEALED, SealError, OSError."""
         if self._path.exists():
             try:
-                return await self._roots.open_own(self._path.read_bytes(), PURPOSE)
+                return await self._roots.decrypt_local(self._path.read_bytes(), PURPOSE)
             except SealRejected as error:
                 log.warning("prefetch.key_made_anew", file=str(self._path), reason=str(error))
         self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         key = secrets.token_bytes(KEY_BYTES)
-        replace_durably(self._path, await self._roots.seal_own(key, PURPOSE))
+        replace_durably(self._path, await self._roots.encrypt_local(key, PURPOSE))
         return key

@@ -1,4 +1,4 @@
-"""Sealing and unsealing this node.
+"""Seals and unseals this node.
 
 Sealing must work without a quorum or a token, so it wipes memory first and informs the cluster afterwards. A node
 that keeps nothing on disk (mode `peers`) reports to the ledger that it no longer holds the roots. A leader
@@ -76,7 +76,9 @@ class NodeSeal:
             log.warning("node.sealed", principal=principal)
             with suppress(QkmsError):
                 if self._roots.mode == "peers":
-                    await self._voter.give_up("an operator sealed this node, which keeps no root on disk")
+                    await self._voter.report_lost_roots(
+                        "an operator sealed this node, which keeps no root on disk"
+                    )
             if self._replica.status().role is Role.LEADER:
                 with suppress(ConsensusError):
                     await self._replica.transfer_leadership(None, HAND_OVER_S)

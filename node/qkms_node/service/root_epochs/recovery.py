@@ -1,7 +1,7 @@
-"""The recovery key: setting it, sealing every epoch to it, and recovering roots from its holder.
+"""The recovery key: setting it, wrapping every root for it, and recovering roots from its holder.
 
 Nodes know only its public half; its shares exist only where an operator keeps them. The node that would
-redistribute an epoch (`service.root_epochs.redistribution`) seals it to the recovery key before the epoch becomes
+redistribute an epoch (`service.root_epochs.redistribution`) wraps it for the recovery key before the epoch becomes
 active, so that the shares can recover every epoch in use. Recovered roots are checked against the commitments in
 the ledger: a wrong root is refused, whoever supplies it.
 """
@@ -60,7 +60,7 @@ class Recovery:
         self._redistribution = redistribution
 
     async def step(self, leader_id: str, connected: frozenset[str]) -> None:
-        """Seals to the recovery key every epoch that lacks it and that this node is responsible for."""
+        """Wraps for the recovery key every root that lacks this and that this node is responsible for."""
         with self._store.view() as state:
             recovery = next(iter(state.recovery.values()), None)
             if recovery is None:
@@ -68,15 +68,15 @@ class Recovery:
             behind = [r for r in state.roots.values() if r.state in NEEDED and r.recovery_set != recovery.set_id]
         public = HybridPublicKey(recovery.mlkem_public, recovery.x25519_public)
         for root in behind:
-            if not self._redistribution.is_mine(root, leader_id, connected):
+            if not self._redistribution.is_responsible(root, leader_id, connected):
                 continue
             purpose = sealed_root(self._cluster_id, recovery.set_id, root.epoch)
             sealed = seal_to(public, self._roots.root(root).reveal(), purpose)
-            outcome = await self._proposer.effect(SealToRecovery(root.epoch, recovery.set_id, sealed))
+            outcome = await self._proposer.execute(SealToRecovery(root.epoch, recovery.set_id, sealed))
             log.info("root.sealed_to_recovery", epoch=root.epoch, set=recovery.set_id, note=outcome.note)
 
     def get(self, principal: str) -> RecoveryView:
-        """Returns the recovery key and the roots sealed to it, as this node knows them."""
+        """Returns the recovery key and the roots wrapped for it, as this node knows them."""
         self._guard.require(principal, "recovery.get")
         with self._store.view() as state:
             if not state.revision:
@@ -95,10 +95,10 @@ class Recovery:
             try_out(HybridPublicKey(command.mlkem_public, command.x25519_public))
         except CryptoError as error:
             raise InvalidField("recovery.public_key", str(error)) from error
-        return await self._proposer.effect(command)
+        return await self._proposer.execute(command)
 
-    async def open(self, principal: str, set_id: str, sealed_roots: dict[int, bytes]) -> list[int]:
-        """Imports roots opened with the recovery key, all or none. Returns the epochs this node then holds.
+    async def recover(self, principal: str, set_id: str, sealed_roots: dict[int, bytes]) -> list[int]:
+        """Imports roots unwrapped with the recovery key, all or none. Returns the epochs this node then holds.
 
         Raises QkmsError SEALED, EPOCH_NOT_FOUND, RECOVERY_REJECTED.
         """
@@ -121,7 +121,7 @@ class Recovery:
                     epoch=epoch,
                 ) from error
             taken[epoch, record.commitment] = root
-        await self._roots.keep_all(taken)
+        await self._roots.store_all(taken)
         log.warning("root.recovered", principal=principal, set=set_id, epochs=sorted(e for e, _ in taken))
         return self._roots.open_epochs()
 

@@ -51,7 +51,7 @@ class _Attempts:
 
 
 class Redistribution:
-    """Seals root envelopes. `waiting` says which node lacks a root and why. `now_s`: a monotonic clock."""
+    """Makes root envelopes. `waiting` says which node lacks a root and why. `now_s`: a monotonic clock."""
 
     def __init__(
         self,
@@ -75,8 +75,10 @@ class Redistribution:
         self._tried: dict[tuple[int, str], _Attempts] = {}
         self.waiting = ""
 
-    def seal(self, root: RootSecret, epoch: int, node: NodeRecord, psk: AdmittedKey | None) -> EnvelopeRecord:
-        """Seals the root for `node`, under a QKD key if there is one."""
+    def make_envelope(
+        self, root: RootSecret, epoch: int, node: NodeRecord, psk: AdmittedKey | None
+    ) -> EnvelopeRecord:
+        """Wraps the root for `node`, under a QKD key if there is one."""
         bound = Binding(self._cluster_id, epoch, self._node_id, node.node_id, psk.key_id if psk else "")
         public = HybridPublicKey(node.mlkem_public, node.x25519_public)
         envelope = seal_envelope(root, bound, public, psk.secret if psk else None)
@@ -95,7 +97,7 @@ class Redistribution:
         """Sends the root of every epoch in use to the peers that lack it, if that is this node's task."""
         self.waiting = ""
         with self._store.view() as state:
-            epochs = [root for root in _in_use(state) if self.is_mine(root, leader_id, connected)]
+            epochs = [root for root in _in_use(state) if self.is_responsible(root, leader_id, connected)]
         shared = {root.epoch: root for root in epochs}
         # Keep the attempts for peers that have not confirmed yet.
         self._tried = {
@@ -108,12 +110,12 @@ class Redistribution:
                 if peer in root.rejected or (peer not in root.shares and peer not in root.confirmed):
                     await self._send(root, peer, node)
 
-    def used(self, key_id: str) -> bool:
+    def is_key_used(self, key_id: str) -> bool:
         """Whether a QKD key was ever used for a root epoch or a root envelope."""
         with self._store.view() as state:
             return key_id in state.qkd_key_epochs
 
-    def is_mine(self, root: RootRecord, leader_id: str, connected: frozenset[str]) -> bool:
+    def is_responsible(self, root: RootRecord, leader_id: str, connected: frozenset[str]) -> bool:
         """Whether this node is the one that redistributes the root of an epoch."""
         if not self._roots.holds(root):
             return False
@@ -135,19 +137,19 @@ class Redistribution:
                 self.waiting = f"{peer} needs root epoch {root.epoch}: {self._links.problem(peer)}"
                 return
             try:
-                psk = await self._links.draw(peer, self.used)
+                psk = await self._links.draw(peer, self.is_key_used)
             except LinkError as error:
-                self._note(root, peer, str(error))
+                self._record_attempt(root, peer, str(error))
                 self.waiting = f"{peer} needs root epoch {root.epoch}: {error}"
                 return
             if await self._would_worsen(root.epoch, Provenance(bool(psk.relays), _qber(psk))):
-                trouble = _too_bad(psk, peer)
-                self._note(root, peer, trouble)
+                trouble = _describe_worse_provenance(psk, peer)
+                self._record_attempt(root, peer, trouble)
                 self.waiting = f"{peer} needs root epoch {root.epoch}: {trouble}"
                 return
-        self._note(root, peer)
-        envelope = self.seal(self._roots.root(root), root.epoch, node, psk)
-        outcome = await self._proposer.effect(ReplaceEnvelope(root.epoch, envelope))
+        self._record_attempt(root, peer)
+        envelope = self.make_envelope(self._roots.root(root), root.epoch, node, psk)
+        outcome = await self._proposer.execute(ReplaceEnvelope(root.epoch, envelope))
         log.info("root.shared_anew", epoch=root.epoch, peer=peer, note=outcome.note)
 
     async def _would_worsen(self, epoch: int, added: Provenance) -> bool:
@@ -161,7 +163,7 @@ class Redistribution:
         # In a thread: scanning a large ledger must not block calls.
         return await asyncio.to_thread(would_worsen, epoch, now, then, keys, versions, importing)
 
-    def _note(self, root: RootRecord, peer: str, trouble: str = "") -> None:
+    def _record_attempt(self, root: RootRecord, peer: str, trouble: str = "") -> None:
         """Records an attempt and schedules the next."""
         times = self._tried[root.epoch, peer].times if (root.epoch, peer) in self._tried else 0
         backoff_s = self._retry_s * 2 ** min(times, MAX_DOUBLINGS)
@@ -170,11 +172,11 @@ class Redistribution:
 
 def has_valid_keys(node: NodeRecord) -> bool:
     """Whether the node's public keys are valid; a member may have registered anything."""
-    return _sound(node.mlkem_public, node.x25519_public)
+    return _is_valid_key(node.mlkem_public, node.x25519_public)
 
 
 @lru_cache(maxsize=256)
-def _sound(mlkem: bytes, x25519: bytes) -> bool:
+def _is_valid_key(mlkem: bytes, x25519: bytes) -> bool:
     try:
         try_out(HybridPublicKey(mlkem, x25519))
     except KemRejected:
@@ -186,7 +188,7 @@ def _qber(psk: AdmittedKey) -> float:
     return QBER_UNTOLD if psk.qber is None else psk.qber
 
 
-def _too_bad(psk: AdmittedKey, peer: str) -> str:
+def _describe_worse_provenance(psk: AdmittedKey, peer: str) -> str:
     qber = "an unknown QBER" if psk.qber is None else f"a QBER of {psk.qber:.2%}"
     passed = f"passed relays {', '.join(psk.relays)} and " if psk.relays else ""
     why = "which keys under the epoch refuse"

@@ -1,7 +1,7 @@
 """Rewraps key versions under the active root epoch, then destroys old epochs. Runs on the leader.
 
 Each batch is one log entry with a compare-and-swap per version, so a new leader can continue, and two leaders at
-once are harmless. The ledger itself records the progress. The first batch waits until every member has opened the
+once are harmless. The ledger itself records the progress. The first batch waits until every member holds the
 new epoch; otherwise some could not use the rewrapped versions. Versions stay in their epoch until a suitable one
 is active if their grade is higher than the active epoch's, or if their keys demand better QKD keys than it used
 (`provenance_rules`).
@@ -63,7 +63,7 @@ class Rewrapper:
 
     async def step(self) -> None:
         """Rewraps one batch, or destroys the epochs that nothing uses any more."""
-        self.waiting = self._damage()
+        self.waiting = self._describe_damage()
         with self._store.view() as state:
             active = state.roots.get(state.active_epoch)
             retired = [root for root in state.roots.values() if root.state is EpochState.RETIRED]
@@ -76,27 +76,27 @@ class Rewrapper:
         if not self._queue:
             if self._now_ms() < self._check_ms:
                 return
-            self._queue = await self._behind(active)
+            self._queue = await self._find_outdated(active)
         if self._queue:
             await self._move_batch(active)
         else:
             self._check_ms = self._now_ms() + self._pause_ms
-            await self._end(retired)
+            await self._destroy_unused(retired)
 
-    def _damage(self) -> str:
+    def _describe_damage(self) -> str:
         if not self._damaged:
             return ""
         names = ", ".join(f"keys/{key_id}/versions/{number}" for key_id, number in sorted(self._damaged)[:3])
         return f"{len(self._damaged)} key versions cannot be unwrapped and were not rewrapped: {names}"
 
-    async def _behind(self, active: RootRecord) -> list[VersionId]:
+    async def _find_outdated(self, active: RootRecord) -> list[VersionId]:
         with self._store.view() as state:
             if set(state.versions.counts["epoch"]) <= {active.epoch}:
                 return []
             keys = state.keys.capture()
             versions = state.versions.capture()
         # In a thread: scanning a large ledger must not block calls.
-        found, spent_s = await asyncio.to_thread(_movable, keys, versions, active)
+        found, spent_s = await asyncio.to_thread(_find_movable, keys, versions, active)
         self._pause_ms = max(CHECK_AGAIN_MS, int(20 * 1000 * spent_s))
         return [i for i in found if i not in self._damaged]
 
@@ -104,18 +104,18 @@ class Rewrapper:
         moved: list[Rewrapped] = []
         size = 0
         while self._queue and len(moved) < BATCH_VERSIONS and size < BATCH_BYTES:
-            item = self._rewrapped(self._queue.pop(), active)
+            item = self._rewrap(self._queue.pop(), active)
             if item is not None:
                 moved.append(item)
                 size += len(item.wrapped)
         if moved:
-            outcome = await self._proposer.effect(RewrapVersions(active.epoch, tuple(moved)))
+            outcome = await self._proposer.execute(RewrapVersions(active.epoch, tuple(moved)))
             log.info("root.rewrapped", epoch=active.epoch, left=len(self._queue), note=outcome.note)
         if not self._queue:
             # This node could not rewrap the remaining versions: pause before searching again.
             self._check_ms = 0 if moved else self._now_ms() + self._pause_ms
 
-    def _rewrapped(self, version_id: VersionId, active: RootRecord) -> Rewrapped | None:
+    def _rewrap(self, version_id: VersionId, active: RootRecord) -> Rewrapped | None:
         key_id, number = version_id
         with self._store.view() as state:
             key, version = state.keys.get(key_id), state.versions.get(version_id)
@@ -125,7 +125,7 @@ class Rewrapper:
         if not movable(version, active, demands_of(key)):
             return None
         if not self._roots.holds(source):
-            self.waiting = f"the leader has not opened root epoch {source.epoch}, which key versions still use"
+            self.waiting = f"the leader does not hold root epoch {source.epoch}, which key versions still use"
             return None
         try:
             wrapped = self._wrap(key_id, key.algorithm, version, source, active)
@@ -143,7 +143,7 @@ class Rewrapper:
             target = VersionBinding(key_id, version.version, algorithm, active.epoch)
             return wrap_version(self._roots.kek(active), material, target, secrets.token_bytes(12))
 
-    async def _end(self, retired: list[RootRecord]) -> None:
+    async def _destroy_unused(self, retired: list[RootRecord]) -> None:
         with self._store.view() as state:
             used = state.versions.counts["epoch"] + state.sessions.counts["epoch"] + state.sae_keys.counts["epoch"]
             imports = {wrapping.epoch for wrapping in state.wrappings.values()}
@@ -154,10 +154,10 @@ class Rewrapper:
             log.info("root.destroyed", epoch=root.epoch, note=outcome.note, refused=outcome.code)
 
 
-def _movable(
+def _find_movable(
     keys: Captured[KeyRecord], versions: Captured[VersionRecord], active: RootRecord
 ) -> tuple[list[VersionId], float]:
-    """Ids of the versions to rewrap under the active epoch, and the processor time that this took, in seconds."""
+    """Ids of the versions to rewrap under the active epoch, and the CPU time that this took, in seconds."""
     begun_s = time.thread_time()
     kept = names_demanding_more(keys, provenance_of_root(active))
     behind = (
@@ -175,12 +175,12 @@ class EpochPruner:
     def __init__(self, store: LedgerStore, proposer: Proposer) -> None:
         self._store = store
         self._proposer = proposer
-        self._looked_at = 0
+        self._checked_epoch = 0
 
     async def step(self) -> None:
         """Deletes all but the latest aborted epochs, if there are many and every member can."""
         with self._store.view() as state:
-            if state.last_epoch < self._looked_at + MAX_ABORTED:
+            if state.last_epoch < self._checked_epoch + MAX_ABORTED:
                 return
             aborted = sorted(e for e, root in state.roots.items() if root.state is EpochState.ABORTED)
             last, version = state.last_epoch, cluster_version(state)
@@ -188,5 +188,5 @@ class EpochPruner:
             command = ForgetEpochs(aborted[-KEPT_ABORTED])
             if version < needed(command):
                 return
-            await self._proposer.effect(command)
-        self._looked_at = last
+            await self._proposer.execute(command)
+        self._checked_epoch = last

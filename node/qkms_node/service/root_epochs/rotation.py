@@ -27,7 +27,7 @@ class RootRotation:
         Raises QkmsError EPOCH_CONFLICT, or STORE_EXHAUSTED if the policy is to refuse when QKD keys run out.
         """
         self._guard.require(request.principal, "root.rotate")
-        outcome = await self._proposer.effect(RequestRoot(request, expected_epoch))
+        outcome = await self._proposer.execute(RequestRoot(request, expected_epoch))
         if self._policy.on_exhaustion == "refuse":
             await self._await_decision(expected_epoch, outcome.revision)
         return outcome

@@ -44,7 +44,7 @@ class SeedKeys:
         self._failing_since_ms: int | None = None
         self._retry_ms = 0
         self._failures = 0
-        self._drawn_out = False
+        self._exhausted = False
         self.trouble = ""
         self.waiting = ""
 
@@ -65,7 +65,7 @@ class SeedKeys:
             await self._links.poll()
         problems = self.unusable(peers)
         if problems and self._is_refused(peers):
-            await self._refuse(_told(problems))
+            await self._refuse(_join_problems(problems))
             return None
         if self._now_ms() < self._retry_ms:
             self.waiting = self.trouble
@@ -74,17 +74,17 @@ class SeedKeys:
         codes = set()
         for peer in () if problems else peers:
             try:
-                drawn[peer] = await self._links.draw(peer, self._redistribution.used)
+                drawn[peer] = await self._links.draw(peer, self._redistribution.is_key_used)
             except LinkError as error:
                 problems[peer] = str(error)
                 codes.add(error.code)
         # If a KME reports no key count, only a failed draw shows that its store is empty.
-        self._drawn_out = codes == {"STORE_EXHAUSTED"}
+        self._exhausted = codes == {"STORE_EXHAUSTED"}
         if not problems:
             return drawn
-        self.fail(_told(problems))
+        self.fail(_join_problems(problems))
         if self._is_refused(peers):
-            await self._refuse(_told(problems))
+            await self._refuse(_join_problems(problems))
         return None
 
     def fail(self, trouble: str) -> None:
@@ -102,7 +102,7 @@ class SeedKeys:
         """Resets the failure state."""
         self._failing_since_ms = None
         self._failures = self._retry_ms = 0
-        self._drawn_out = False
+        self._exhausted = False
         self.trouble = self.waiting = ""
 
     def unusable(self, peers: dict[str, NodeRecord]) -> dict[str, str]:
@@ -111,7 +111,7 @@ class SeedKeys:
 
     def _may_fall_back(self, peers: dict[str, NodeRecord]) -> bool:
         with self._store.view() as state:
-            needed = asked_for(state)
+            needed = is_epoch_required(state)
         if not self.preferred or not needed or self._failing_since_ms is None:
             return False
         if self._policy.on_exhaustion != "fall_back" and self._lacks_only_keys(peers):
@@ -128,7 +128,7 @@ class SeedKeys:
     def _lacks_only_keys(self, peers: dict[str, NodeRecord]) -> bool:
         """Whether the links work and the only problem is that some stores have too few keys."""
         unusable = self.unusable(peers)
-        return all(self._links.is_exhausted(peer) for peer in unusable) if unusable else self._drawn_out
+        return all(self._links.is_exhausted(peer) for peer in unusable) if unusable else self._exhausted
 
     async def _refuse(self, why: str) -> None:
         """Records one refusal in the ledger, for the caller and for watchers."""
@@ -138,13 +138,13 @@ class SeedKeys:
             stands = epoch in state.root_refusals and not state.root_requested
         if not stands:
             log.warning("root.refused", epoch=epoch, reason=why)
-            await self._proposer.effect(RefuseRoot(epoch, why))
+            await self._proposer.execute(RefuseRoot(epoch, why))
 
 
-def asked_for(state: State) -> bool:
+def is_epoch_required(state: State) -> bool:
     """Whether an epoch is needed for a reason other than its age or the return of QKD."""
     return state.active_epoch == 0 or state.root_requested or state.root_needed
 
 
-def _told(problems: dict[str, str]) -> str:
+def _join_problems(problems: dict[str, str]) -> str:
     return "; ".join(f"{peer}: {why}" for peer, why in sorted(problems.items()))

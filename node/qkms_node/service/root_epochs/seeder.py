@@ -5,7 +5,7 @@ Each pass reads the ledger and takes the next step that is due:
     no epoch, or one is requested or due        ->  seed and StageRoot
     below the policy, and all links work        ->  seed and StageRoot
     staged, rejected by a node                  ->  AbortRoot with the reason
-    staged, not sealed to the recovery key      ->  SealToRecovery (root_epochs.recovery)
+    staged, not wrapped for the recovery key    ->  SealToRecovery (root_epochs.recovery)
     staged, quorum confirmed                    ->  ActivateRoot
     staged too long                             ->  AbortRoot
     no keys, and the policy is to refuse        ->  RefuseRoot (root_epochs.seed_keys)
@@ -32,7 +32,7 @@ from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_epochs.redistribution import Redistribution, has_valid_keys
-from qkms_node.service.root_epochs.seed_keys import SeedKeys, asked_for
+from qkms_node.service.root_epochs.seed_keys import SeedKeys, is_epoch_required
 from qkms_node.service.root_store.roots import RootStore
 
 log = structlog.get_logger(__name__)
@@ -77,7 +77,7 @@ class Seeder:
         self.waiting = ""
         with self._store.view() as state:
             staged = state.roots.get(state.staged_epoch)
-            wanted = self._wanted(state)
+            wanted = self._needs_epoch(state)
         if staged is not None:
             await self._settle(staged)
         elif wanted:
@@ -111,9 +111,9 @@ class Seeder:
         active = state.roots.get(state.active_epoch)
         return self._config.root.policy != "pqc_only" and active is not None and active.grade is Grade.PQC
 
-    def _wanted(self, state: State) -> bool:
+    def _needs_epoch(self, state: State) -> bool:
         active = state.roots.get(state.active_epoch)
-        if asked_for(state):
+        if is_epoch_required(state):
             return True
         assert active is not None
         period_ms = self._config.root.rotation_period_ms
@@ -140,7 +140,7 @@ class Seeder:
             reason = "; ".join(f"{node}: {why}" for node, why in sorted(staged.rejected.items()))
             await self._abort(staged, reason)
         elif complete or (len(staged.confirmed) >= quorum(staged) and age_ms > straggler_ms):
-            outcome = await self._proposer.effect(ActivateRoot(staged.epoch))
+            outcome = await self._proposer.execute(ActivateRoot(staged.epoch))
             log.info("root.activated", epoch=staged.epoch, grade=staged.grade.name, note=outcome.note)
             self._keys.recover()
             self._good_since_ms = None
@@ -154,7 +154,7 @@ class Seeder:
 
     async def _abort(self, staged: RootRecord, reason: str) -> None:
         log.error("root.aborted", epoch=staged.epoch, reason=reason)
-        await self._proposer.effect(AbortRoot(staged.epoch, reason))
+        await self._proposer.execute(AbortRoot(staged.epoch, reason))
         self._keys.fail(reason)
         self.waiting = reason
 
@@ -165,11 +165,11 @@ class Seeder:
             voters = self._members.voters(state)
             peers = self._voting_peers(state)
             missing = sorted(set(voters) - set(peers) - {self._node_id})
-        if missing and not self._enough(peers, voters):
+        if missing and not self._may_seed_without_missing(peers, voters):
             self.waiting = f"waiting for {', '.join(missing)} to register a public key for root envelopes"
             return
         if base is not None and not self._roots.holds(base):
-            self.waiting = f"the leader has not opened root epoch {base.epoch} yet"
+            self.waiting = f"the leader does not hold root epoch {base.epoch} yet"
             return
         psks = await self._keys.draw(peers)
         if psks is None:
@@ -183,10 +183,11 @@ class Seeder:
         check = commitment(root, self._config.cluster.id, epoch)
         grade = Grade.QKD_PQC if psks and len(psks) == len(peers) else Grade.PQC
         shares = {
-            peer: self._redistribution.seal(root, epoch, node, psks.get(peer)) for peer, node in peers.items()
+            peer: self._redistribution.make_envelope(root, epoch, node, psks.get(peer))
+            for peer, node in peers.items()
         }
-        await self._roots.keep(epoch, check, root)
-        outcome = await self._proposer.effect(
+        await self._roots.store(epoch, check, root)
+        outcome = await self._proposer.execute(
             StageRoot(
                 epoch=epoch,
                 base_epoch=base.epoch if base is not None else 0,
@@ -201,7 +202,7 @@ class Seeder:
         )
         log.info("root.staged", epoch=epoch, grade=grade.name, note=outcome.note)
 
-    def _enough(self, peers: dict[str, NodeRecord], voters: tuple[str, ...]) -> bool:
+    def _may_seed_without_missing(self, peers: dict[str, NodeRecord], voters: tuple[str, ...]) -> bool:
         """Whether to seed without members that never registered: with a quorum, after a delay."""
         self._missing_since_ms = self._missing_since_ms or self._now_ms()
         patient = self._now_ms() - self._missing_since_ms < NEWCOMER_MS

@@ -1,7 +1,7 @@
-"""Opens this node's root envelopes, stores the roots, and confirms them.
+"""Unwraps this node's root envelopes, stores the roots, and confirms them.
 
 For each epoch in the ledger whose root this node lacks: collects from its own KME the QKD key that the envelope
-names, opens the envelope, checks the commitment, stores the root durably, and only then confirms. Every step may
+names, unwraps the root, checks the commitment, stores the root durably, and only then confirms. Every step may
 be repeated after a crash: confirming a stored root again changes nothing. Definite failures are rejected with a
 reason. Others are retried for as long as the KME is down, and otherwise for `root.confirm_timeout_ms`.
 """
@@ -70,11 +70,11 @@ class Voter:
         with self._store.view() as state:
             known = state.nodes.get(self._node_id)
         if known is None or (known.mlkem_public, known.x25519_public) != (public.mlkem, public.x25519):
-            await self._proposer.effect(RegisterNode(self._node_id, public.mlkem, public.x25519))
+            await self._proposer.execute(RegisterNode(self._node_id, public.mlkem, public.x25519))
             log.info("node.registered")
 
     async def catch_up(self) -> None:
-        """Opens and confirms every root that the ledger has for this node; one pass."""
+        """Unwraps and confirms every root that the ledger has for this node; one pass."""
         self.waiting = ""
         with self._store.view() as state:
             epochs = [root for root in state.roots.values() if root.state not in ENDED]
@@ -90,7 +90,7 @@ class Voter:
             elif self._node_id not in root.rejected:
                 await self._open(root)
 
-    async def give_up(self, reason: str) -> None:
+    async def report_lost_roots(self, reason: str) -> None:
         """Reports that this node no longer holds the root of any epoch in use."""
         with self._store.view() as state:
             in_use = [r for r in state.roots.values() if r.state in (EpochState.ACTIVE, EpochState.RETIRED)]
@@ -131,7 +131,7 @@ class Voter:
                 f"the root envelope names no QKD key, but the epoch has grade {root.grade.name}",
             )
             return
-        if envelope.qkd_key_id and (gone := self._why_gone(root, envelope)):
+        if envelope.qkd_key_id and (gone := self._explain_lost_key(root, envelope)):
             await self._reject(root, envelope.sealed, gone)
             return
         try:
@@ -142,21 +142,23 @@ class Voter:
             else:
                 await self._reject(root, envelope.sealed, str(error))
             return
-        if psk is not None and (untold := set(psk.relays) - set(envelope.relays)):
+        if psk is not None and (unreported := set(psk.relays) - set(envelope.relays)):
             # The ledger would record fewer relays for the epoch than there were.
-            passed = f"QKD key {psk.key_id} passed relays {', '.join(sorted(untold))} according to this node's KME"
+            passed = (
+                f"QKD key {psk.key_id} passed relays {', '.join(sorted(unreported))} according to this node's KME"
+            )
             await self._reject(
                 root, envelope.sealed, f"{passed}, but the KME of {envelope.leader_id} does not report them"
             )
             return
         try:
-            secret = self._unseal(root, envelope, psk)
+            secret = self._unwrap_root(root, envelope, psk)
         except CryptoError as error:
-            ends = self._links.ends(envelope.leader_id)
+            ends = self._links.describe_kmes(envelope.leader_id)
             source = f" (QKD key {envelope.qkd_key_id} from {ends})" if envelope.qkd_key_id else ""
             await self._reject(root, envelope.sealed, f"{error}{source}")
             return
-        await self._roots.keep(root.epoch, root.commitment, secret)
+        await self._roots.store(root.epoch, root.commitment, secret)
         await self._confirm(root)
 
     def _should_retry(self, root: RootRecord, envelope: EnvelopeRecord) -> bool:
@@ -171,7 +173,7 @@ class Voter:
             base = state.roots.get(root.base_epoch)
         return not (root.state is EpochState.STAGED and base is not None and base.grade is Grade.PQC)
 
-    def _why_gone(self, root: RootRecord, envelope: EnvelopeRecord) -> str:
+    def _explain_lost_key(self, root: RootRecord, envelope: EnvelopeRecord) -> str:
         """Why the QKD key of an envelope can never be collected; empty if its KME may have it."""
         if self._node_id in root.confirmed:
             # Do not ask for it: some KMEs answer as if they did not know this node, which may be temporary.
@@ -186,7 +188,7 @@ class Voter:
             return None
         return await self._links.collect(envelope.leader_id, envelope.qkd_key_id)
 
-    def _unseal(self, root: RootRecord, envelope: EnvelopeRecord, psk: AdmittedKey | None) -> RootSecret:
+    def _unwrap_root(self, root: RootRecord, envelope: EnvelopeRecord, psk: AdmittedKey | None) -> RootSecret:
         bound = Binding(self._cluster_id, root.epoch, envelope.leader_id, self._node_id, envelope.qkd_key_id)
         sealed = RootEnvelope(HybridCiphertext(envelope.mlkem_ciphertext, envelope.x25519_public), envelope.sealed)
         secret = open_envelope(sealed, bound, self._roots.envelope_key, psk.secret if psk else None)

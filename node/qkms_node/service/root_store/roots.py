@@ -28,7 +28,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.root import derive_kek
 from qkms_node.keys.secret import KeyEncryptionKey, RootSecret
 from qkms_node.ledger.roots.records import RootRecord
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.root_store.seals.seal import Seal, SealError, SealRejected, SecretNeeded
 
 FILE_NAME = "roots.sealed"
@@ -75,10 +75,10 @@ class _Opened:
 class RootStore:
     """Roots in wipeable memory. Raises RootStoreError if the store cannot be opened, unless it needs a secret."""
 
-    def __init__(self, folder: Path, maker: SealMaker, cluster_id: str, node_id: str) -> None:
+    def __init__(self, folder: Path, factory: SealFactory, cluster_id: str, node_id: str) -> None:
         self._path = folder / FILE_NAME
         self._mark = folder / MARK_NAME
-        self._maker = maker
+        self._factory = factory
         self._cluster_id = cluster_id
         self._node_id = node_id
         self._seal: Seal | None = None
@@ -102,7 +102,7 @@ class RootStore:
     @property
     def mode(self) -> str:
         """The seal mode."""
-        return self._maker.mode
+        return self._factory.mode
 
     @property
     def sealed(self) -> bool:
@@ -112,7 +112,7 @@ class RootStore:
     @property
     def needs_secret(self) -> bool:
         """Whether `unseal` needs the secret as an argument."""
-        return self._maker.needs_secret
+        return self._factory.needs_secret
 
     @property
     def stored(self) -> bool:
@@ -121,7 +121,7 @@ class RootStore:
 
     @property
     def envelope_key(self) -> HybridPrivateKey:
-        """The private key that opens this node's root envelopes. Raises QkmsError SEALED."""
+        """The private key that unwraps this node's root envelopes. Raises QkmsError SEALED."""
         if self._envelope_key is None:
             raise self._refusal()
         return self._envelope_key
@@ -138,7 +138,7 @@ class RootStore:
         if held is None:
             raise QkmsError(
                 "ROOT_NOT_READY",
-                f"node {self._node_id} has not opened root epoch {record.epoch} yet; retry, or ask another node",
+                f"node {self._node_id} does not hold root epoch {record.epoch} yet; retry, or ask another node",
                 retry_after_s=0.5,
                 epoch=record.epoch,
             )
@@ -152,11 +152,11 @@ class RootStore:
             kek = self._keks[record.epoch, record.commitment] = derive_kek(root, record.epoch)
         return kek
 
-    async def keep(self, epoch: int, commitment: bytes, root: RootSecret) -> None:
-        """Like `keep_all`, for one root."""
-        await self.keep_all({(epoch, commitment): root})
+    async def store(self, epoch: int, commitment: bytes, root: RootSecret) -> None:
+        """Like `store_all`, for one root."""
+        await self.store_all({(epoch, commitment): root})
 
-    async def keep_all(self, roots: dict[RootId, RootSecret]) -> None:
+    async def store_all(self, roots: dict[RootId, RootSecret]) -> None:
         """Stores roots. On return they are durable, except in mode peers.
 
         Raises QkmsError SEALED, or RootStoreError; then the roots are not held, so that nobody confirms them.
@@ -225,24 +225,24 @@ class RootStore:
     @property
     def stores(self) -> bool:
         """Whether this node may keep sealed secrets on its disk; not in mode peers."""
-        return self._maker.stores
+        return self._factory.stores
 
-    async def seal_own(self, payload: bytes, purpose: str) -> bytes:
-        """Seals another secret of this node like the roots. It can only be opened for the same purpose.
+    async def encrypt_local(self, payload: bytes, purpose: str) -> bytes:
+        """Encrypts another secret of this node with its seal. It can only be decrypted for the same purpose.
 
         Raises QkmsError SEALED, SealError.
         """
-        return await self._use(self._opened().seal, msgspec.msgpack.encode((purpose, payload)))
+        return await self._use(self._require_seal().seal, msgspec.msgpack.encode((purpose, payload)))
 
-    async def open_own(self, sealed: bytes, purpose: str) -> bytes:
-        """The inverse of `seal_own`. Raises QkmsError SEALED, SealRejected, another SealError."""
-        opened = await self._use(self._opened().open, sealed)
+    async def decrypt_local(self, sealed: bytes, purpose: str) -> bytes:
+        """The inverse of `encrypt_local`. Raises QkmsError SEALED, SealRejected, another SealError."""
+        opened = await self._use(self._require_seal().open, sealed)
         found, payload = msgspec.msgpack.decode(opened, type=tuple[str, bytes])
         if found != purpose:
-            raise SealRejected(f"a secret sealed for {found} cannot be opened for {purpose}")
+            raise SealRejected(f"a secret encrypted for {found} cannot be used for {purpose}")
         return payload
 
-    def _opened(self) -> Seal:
+    def _require_seal(self) -> Seal:
         if self._seal is None:
             raise self._refusal()
         return self._seal
@@ -265,10 +265,10 @@ class RootStore:
 
     def _open(self, secret: bytes, wiped: threading.Event) -> _Opened:
         """Changes nothing, so that it can run in a thread. Raises SealError."""
-        if not self._maker.stores:
+        if not self._factory.stores:
             return _Opened(None, HybridPrivateKey.generate(), {})
         stored = self._path.read_bytes() if self._path.exists() else None
-        seal = self._maker.make(stored, secret, wiped)
+        seal = self._factory.create(stored, secret, wiped)
         try:
             if stored is None:
                 envelope_key = HybridPrivateKey.generate()

@@ -136,7 +136,7 @@ class _Lane:
 def _deliver(job: _Job, value: object, error: Exception | None) -> None:
     """Runs on the event loop, as wiping does: a result that may come from a half-wiped key never leaves."""
     if job.wanted() and job.lost_secret():
-        why = "the key version was closed at this node while the call was queued; retry"
+        why = "the key version was wiped from this node's memory while the call was queued; retry"
         job.future.set_exception(QkmsError("ROOT_NOT_READY", why, retry_after_s=0.05))
     if not job.wanted():
         if isinstance(value, Secret):

@@ -74,14 +74,14 @@ async def one_request_of_each(crypto: Any) -> dict[str, Any]:
     }
 
 
-async def test_every_unary_method_of_the_descriptor_is_carried(node: LocalNode) -> None:
+async def test_every_unary_method_of_the_descriptor_can_be_batched(node: LocalNode) -> None:
     service: Any = pb.DESCRIPTOR.services_by_name["CryptoService"]
     unary = {m.name for m in service.methods if not m.client_streaming and not m.server_streaming} - {"Batch"}
-    assert {carried.method for carried in BY_FIELD.values()} == unary
+    assert {batched.method for batched in BY_FIELD.values()} == unary
     numbers: Any = pb.CryptoCall.DESCRIPTOR.fields_by_name
     answer_numbers: Any = pb.CryptoAnswer.DESCRIPTOR.fields_by_name
-    for field, carried in BY_FIELD.items():
-        assert field == carried.answer_field
+    for field, batched in BY_FIELD.items():
+        assert field == batched.answer_field
         assert numbers[field].number == answer_numbers[field].number
     async with node.channel() as channel:
         crypto = crypto_pb2_grpc.CryptoServiceStub(channel)
@@ -242,7 +242,7 @@ async def test_a_stopping_node_answers_pending_calls_and_ends_its_streams(
         await ending
 
 
-async def test_each_carried_call_has_its_own_audit_record(node: LocalNode) -> None:
+async def test_each_batched_call_has_its_own_audit_record(node: LocalNode) -> None:
     def records(method: str) -> int:
         folder = node.config.node.data_dir / "audit"
         lines = [line for path in folder.glob("calls*") for line in path.read_bytes().splitlines()]

@@ -239,9 +239,9 @@ BEFORE_THE_HANDLER = (concurrency_limit, expired_credential, audit_failure)
 async def check(node, subject, row, code, condition):
     """Returns what is wrong with the response to a row or with its audit record."""
     seen = len(node.recorded)
-    told = (await row.send(node, subject)).replace("OVERLOADED", "RESOURCE_EXHAUSTED")  # as encryptors know it
-    if told not in (code, UNTOLD) or (told == UNTOLD and code == "OK"):
-        return f"{row}: the client got {told}, not {code}"
+    reported = (await row.send(node, subject)).replace("OVERLOADED", "RESOURCE_EXHAUSTED")  # as encryptors know it
+    if reported not in (code, UNTOLD) or (reported == UNTOLD and code == "OK"):
+        return f"{row}: the client got {reported}, not {code}"
     if condition is audit_failure or (row.label == "scrape" and code == "OK"):
         return None
     records = [each for each in node.recorded[seen:] if each["code"] == code and each["principal"] == BOB.uri]

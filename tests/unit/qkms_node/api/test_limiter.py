@@ -1,4 +1,4 @@
-"""One caller cannot take all places of a node; status is always served."""
+"""One caller cannot take all concurrency slots of a node; status is always served."""
 
 import asyncio
 from collections.abc import AsyncIterator

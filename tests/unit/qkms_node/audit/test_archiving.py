@@ -18,7 +18,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.audit.archive import delete_archived
 from qkms_node.audit.chain_files import segments
 from qkms_node.config.sections import AuditSection, MetricsSection
-from qkms_node.service.audit.archiving import Archiving
+from qkms_node.service.audit.archiving import Archiver
 
 SECOND = 1 / 86_400
 DAY_S = 86_400
@@ -100,7 +100,7 @@ def test_a_clock_that_is_ahead_deletes_nothing(tmp_path: Path) -> None:
     written_s = time.time() - 150 * DAY_S
     os.utime(copy, (written_s, written_s))
     ledger_s = [written_s + 50 * DAY_S, time.time()]
-    archiving = Archiving(config(tmp_path, material, (), audit=audit), lambda: ledger_s.pop(0))
+    archiving = Archiver(config(tmp_path, material, (), audit=audit), lambda: ledger_s.pop(0))
     for exists in (True, False):
         archiving._step(copy.parent)
         assert (copy.exists(), archiving.failure) == (exists, "")

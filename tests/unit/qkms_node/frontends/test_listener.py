@@ -16,13 +16,13 @@ from qkms.pki.development import DevelopmentPki, Identity
 from qkms_dev.cluster.waits import patient
 from qkms_node.access.identity import ExternalNames
 from qkms_node.frontends import connection, connection_limit, listener
-from qkms_node.frontends.connection import Served
+from qkms_node.frontends.connection import ListenerProtocol
 from qkms_node.frontends.connection_limit import ConnectionLimit
 
 DROPPED = "qkms_connections_dropped_total"
 
 
-class Echo(Served):
+class Echo(ListenerProtocol):
     callers = []
 
     def connection_made(self, transport):
@@ -54,7 +54,7 @@ async def opened(served, name, authority=None):
     return streams
 
 
-async def shake_hands(served, name):
+async def schedule_handshake(served, name):
     """Connects with the hybrid group, which `ssl` may lack, and sends a byte with the last handshake message."""
     files = served.authority.issue(Identity("service", name))
     session = tls.Session(tls.client_context([files.ca], files.certificate, files.private_key), "127.0.0.1")
@@ -71,7 +71,7 @@ async def test_caller_comes_from_the_certificate(tmp_path):
     async with listening(tmp_path, Echo) as served:
         end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=60)
         served.authority.issue(Identity("service", "alice"), not_after=end)
-        await shake_hands(served, "alice")
+        await schedule_handshake(served, "alice")
         assert served.metric("qkms_tls_handshakes_total", group=tls.HYBRID_GROUP) == 1
     [caller] = Echo.callers
     anchor = hashlib.sha256(ssl.PEM_cert_to_DER_cert(served.ca.read_text())).hexdigest()
@@ -81,7 +81,7 @@ async def test_caller_comes_from_the_certificate(tmp_path):
 
 async def test_hybrid_group_can_be_required(tmp_path):
     async with listening(tmp_path, Echo, require_hybrid=True) as served:
-        await shake_hands(served, "alice")
+        await schedule_handshake(served, "alice")
         classical = served.client("alice")
         classical.set_ecdh_curve("prime256v1")
         with pytest.raises(ssl.SSLError):

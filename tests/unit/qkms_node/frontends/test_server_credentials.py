@@ -15,7 +15,7 @@ import pytest
 from cryptography import x509
 
 from qkms.pki.development import DevelopmentPki, Identity, Material
-from qkms_node.frontends.grpc.credentials import RenewedCertificates
+from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 
 NODE = Identity("node", "node-1")
 CLIENTS = 16
@@ -98,7 +98,7 @@ def test_new_connections_use_renewed_certificates(
 
 def test_a_changed_certificate_is_reported_only_once(authority: DevelopmentPki, material: Material) -> None:
     """Every configuration returned makes gRPC replace the object that handshakes start from."""
-    certificates = RenewedCertificates(material)
+    certificates = ReloadingCredentials(material)
     assert certificates.newer() is None
     renew(authority)
     assert certificates.newer() is not None

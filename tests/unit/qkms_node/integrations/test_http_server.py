@@ -42,8 +42,8 @@ class Echo:
             raise RuntimeError("a secret")
         if request.path == "/large":
             return Response(200, bytes(1 << 20))
-        told = f"{request.method} {request.path} {request.query.get('q', '')} {len(request.body)}"
-        return Response(200 if caller.principal else 403, told.encode(), content_type="text/plain")
+        reported = f"{request.method} {request.path} {request.query.get('q', '')} {len(request.body)}"
+        return Response(200 if caller.principal else 403, reported.encode(), content_type="text/plain")
 
     async def refuse(self, caller, request, error):
         return Response(getattr(error, "status", 429), error.message.encode())

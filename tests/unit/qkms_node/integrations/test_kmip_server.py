@@ -36,10 +36,10 @@ def api():
 
 
 async def test_versions_are_agreed_on(api):
-    status, _, payload = result(await api.answer("alice", message(Operation.DISCOVER_VERSIONS)))
+    status, _, payload = result(await api.respond("alice", message(Operation.DISCOVER_VERSIONS)))
     assert (status, len(payload.value)) == (0, 7)
-    assert result(await api.answer("alice", message(Operation.QUERY, (3, 0))))[:2] == (1, 4)
-    assert result(await api.answer("alice", message(99)))[:2] == (1, 5)
+    assert result(await api.respond("alice", message(Operation.QUERY, (3, 0))))[:2] == (1, 4)
+    assert result(await api.respond("alice", message(99)))[:2] == (1, 5)
 
 
 async def test_any_message_is_answered(api):
@@ -48,7 +48,7 @@ async def test_any_message_is_answered(api):
         data = bytearray(valid)
         for _ in range(chance.randrange(1, 5)):
             data[chance.randrange(len(data))] = chance.randrange(256)
-        assert result(await api.answer("alice", bytes(data)))[0] in (0, 1)
+        assert result(await api.respond("alice", bytes(data)))[0] in (0, 1)
 
 
 async def test_a_connection_carries_many_messages_until_one_is_too_long(api, tmp_path):

@@ -228,7 +228,7 @@ async def test_logins_and_renewals_take_no_room_in_the_ledger(vault):
 
 @either_version
 async def test_renewal_that_gains_nothing_is_not_written(vault, monkeypatch):
-    monkeypatch.setattr("qkms_node.service.access.tokens.LEAST_GAIN_MS", 60_000)
+    monkeypatch.setattr("qkms_node.service.access.tokens.MIN_GAIN_MS", 60_000)
     token = (await vault.log_in())["client_token"]
     revision = vault.node.node.base.store.revision
     assert await vault.renew(token) > 3_000
@@ -239,7 +239,7 @@ async def test_renewal_that_gains_nothing_is_not_written(vault, monkeypatch):
 async def test_flood_of_renewals_leaves_the_operator_in_control(vault):
     issued = await vault.sdk.create_token(BOB.uri, ttl=HOUR)
     async with AsyncClient(vault.node.profile(BOB)) as bob:
-        with pytest.raises(errors.LedgerFull, match="kept for others"):  # noqa: PT012
+        with pytest.raises(errors.LedgerFull, match="reserved for others"):  # noqa: PT012
             for _ in range(100):
                 await bob.renew_token(issued.record)
     await vault.sdk.create_key("payments")

@@ -1,4 +1,4 @@
-"""What AWS KMS is told when a request fails, what the audit has of it, and which credentials count."""
+"""Error responses to AWS KMS, their audit records, and which credentials are valid."""
 
 import errno
 import json

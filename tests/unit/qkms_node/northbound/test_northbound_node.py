@@ -45,7 +45,7 @@ PAIRS = Rule(
 
 
 @dataclass
-class Served:
+class ListenerProtocol:
     """A node and two encryptors."""
 
     node: LocalNode
@@ -65,7 +65,7 @@ SERVICES = Rule(principals=("spiffe://qkms.dev/service/*",), actions=("*",))
 @asynccontextmanager
 async def serving(
     folder: Path, rules: tuple[Rule, ...] = (PAIRS, SERVICES), saes: tuple[str, ...] = (A, B), **fields: Any
-) -> AsyncIterator[Served]:
+) -> AsyncIterator[ListenerProtocol]:
     etsi014, skip, metrics = (f"127.0.0.1:{port}" for port in free_ports(3))
     section = NorthboundSection(
         saes=saes, etsi014=ListenerSection(listen=etsi014), skip=ListenerSection(listen=skip), **fields
@@ -75,7 +75,7 @@ async def serving(
         await node.node.wait_root()
         urls = {NODE: f"https://{etsi014}"}
         async with Encryptor(A, urls, node.authority) as a, Encryptor(B, urls, node.authority) as b:
-            yield Served(node, a, b, urls[NODE], f"https://{skip}", metrics)
+            yield ListenerProtocol(node, a, b, urls[NODE], f"https://{skip}", metrics)
 
 
 def http(encryptor: Encryptor) -> httpx.AsyncClient:
@@ -115,8 +115,8 @@ async def test_a_key_drawn_over_one_protocol_can_be_collected_once_over_the_othe
         assert bytes.fromhex(collected["key"]) == key
         assert (await skip.get(url, params={"remoteSystemID": A})).status_code == 400
         assert (await served.b.collect(NODE, A, key_id)).said == NOT_FOUND
-        told = (await skip.get(f"{served.skip_url}/capabilities")).json()
-        assert (told["localSystemID"], told["remoteSystemID"], told["algorithm"]) == (B, [A], "QKMS")
+        reported = (await skip.get(f"{served.skip_url}/capabilities")).json()
+        assert (reported["localSystemID"], reported["remoteSystemID"], reported["algorithm"]) == (B, [A], "QKMS")
 
 
 async def test_an_sae_can_be_identified_by_its_uri(tmp_path: Path) -> None:
@@ -128,8 +128,8 @@ async def test_an_sae_can_be_identified_by_its_uri(tmp_path: Path) -> None:
         assert (await served.b.draw(NODE, a)).status == 401
         assert (await served.a.draw(NODE, "sae:b")).status == 400
         async with http(served.a) as skip:
-            told = (await skip.get(f"{served.skip_url}/capabilities")).json()
-    assert (told["localSystemID"], told["remoteSystemID"]) == (a, ["spiffe://qkms.dev/sae/*"])
+            reported = (await skip.get(f"{served.skip_url}/capabilities")).json()
+    assert (reported["localSystemID"], reported["remoteSystemID"]) == (a, ["spiffe://qkms.dev/sae/*"])
 
 
 async def test_unknown_callers_get_401_without_a_body(tmp_path: Path) -> None:
@@ -137,15 +137,15 @@ async def test_unknown_callers_get_401_without_a_body(tmp_path: Path) -> None:
         for name in ("c", "unheard of"):
             files = served.node.authority.issue(Identity("sae", name))
             context = client_context(TlsFiles(files.ca, files.certificate, files.private_key))
-            async with httpx.AsyncClient(verify=context, trust_env=False, timeout=patient(5)) as stranger:
+            async with httpx.AsyncClient(verify=context, trust_env=False, timeout=patient(5)) as outsider:
                 for url in (f"{served.url}/api/v1/keys/{B}/enc_keys", f"{served.skip_url}/capabilities"):
-                    answer = await stranger.get(url)
+                    answer = await outsider.get(url)
                     assert (answer.status_code, answer.content) == (401, b"")
         other = DevelopmentPki(tmp_path / "other").issue(Identity("sae", "a"))
         pretender = client_context(TlsFiles(served.a.files.ca, other.certificate, other.private_key))
-        async with httpx.AsyncClient(verify=pretender, trust_env=False, timeout=patient(5)) as stranger:
+        async with httpx.AsyncClient(verify=pretender, trust_env=False, timeout=patient(5)) as outsider:
             with pytest.raises(ssl.SSLError, match="unknown ca"):
-                await stranger.get(f"{served.url}/api/v1/keys/{B}/enc_keys")
+                await outsider.get(f"{served.url}/api/v1/keys/{B}/enc_keys")
 
 
 async def test_a_key_is_withheld_without_its_audit_record_and_further_draws_are_refused(
@@ -186,16 +186,16 @@ async def test_every_request_has_its_audit_record_with_the_decision(tmp_path: Pa
         ]
         async with served.node.channel() as channel:
             verified = await audit_pb2_grpc.AuditServiceStub(channel).VerifyAudit(audit_pb2.VerifyAuditRequest())
-    told = [line for line in lines if str(line.get("method", "")).startswith("northbound/")]
-    assert [(r["method"], r["code"], r["principal"][-5:]) for r in told] == [
+    reported = [line for line in lines if str(line.get("method", "")).startswith("northbound/")]
+    assert [(r["method"], r["code"], r["principal"][-5:]) for r in reported] == [
         ("northbound/etsi014.draw", "OK", "sae/a"),
         ("northbound/etsi014.draw", "PERMISSION_DENIED", "sae/b"),
         ("northbound/etsi014.draw", "REQUEST_REFUSED", "sae/a"),
         ("northbound/etsi014.collect", "OK", "sae/b"),
     ]
-    assert told[0]["resource"] == f"saePairs/{A}/{B}"
-    assert told[0]["decisions"][0][:3] == ["northbound.draw", f"saePairs/{A}/{B}", True]
-    assert told[1]["decisions"][0][:3] == ["northbound.draw", f"saePairs/{B}/{A}", False]
+    assert reported[0]["resource"] == f"saePairs/{A}/{B}"
+    assert reported[0]["decisions"][0][:3] == ["northbound.draw", f"saePairs/{A}/{B}", True]
+    assert reported[1]["decisions"][0][:3] == ["northbound.draw", f"saePairs/{B}/{A}", False]
     assert all(verdict.intact for verdict in verified.verdicts)
 
 
@@ -238,7 +238,7 @@ async def test_a_renewed_certificate_is_used_for_the_next_connection(tmp_path: P
         assert renewed == ssl.PEM_cert_to_DER_cert(aside.certificate.read_text())
 
 
-def certificate_at(served: Served) -> bytes:
+def certificate_at(served: ListenerProtocol) -> bytes:
     """Returns the certificate that the listener presents, as DER."""
     host, port = served.url.removeprefix("https://").split(":")
     session = Session(client_context(served.a.files).get_context(), host)

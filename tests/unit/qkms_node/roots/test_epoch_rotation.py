@@ -90,7 +90,7 @@ async def test_versions_follow_a_new_epoch_and_the_old_root_is_erased_everywhere
     assert [site.roots.open_epochs() for site in cluster.sites.values()] == [[2], [2], [2]]
     cluster.restart(*NODES)
     assert [site.roots.open_epochs() for site in cluster.sites.values()] == [[2], [2], [2]]
-    with pytest.raises(QkmsError, match="not opened root epoch 1"):
+    with pytest.raises(QkmsError, match="does not hold root epoch 1"):
         cluster.sites["node-1"].roots.kek(cluster.root(1))
 
 
@@ -163,7 +163,7 @@ async def test_roots_survive_every_restart_in_every_mode(tmp_path: Path, mode: s
     lost = mode == "peers" and down == NODES
     for node in NODES:
         if lost:
-            with pytest.raises(QkmsError, match="has not opened root epoch 1"):
+            with pytest.raises(QkmsError, match="does not hold root epoch 1"):
                 material(cluster, node, "payments")
         else:
             assert material(cluster, node, "payments") == MATERIAL
@@ -177,7 +177,7 @@ async def test_peers_send_a_restarted_node_the_root_under_a_new_qkd_key(tmp_path
     create(cluster, "payments")
     drawn = len(cluster.fibre.keys)
     cluster.restart("node-2")
-    with pytest.raises(QkmsError, match="has not opened root epoch 1"):
+    with pytest.raises(QkmsError, match="does not hold root epoch 1"):
         material(cluster, "node-2", "payments")
     await turns(cluster, 4, leader=leader)
     assert material(cluster, "node-2", "payments") == MATERIAL

@@ -21,7 +21,7 @@ from qkms_node.config.sections import SealSection
 from qkms_node.keys.secret import RootSecret
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals import hsm
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 
 
 @dataclass
@@ -113,15 +113,15 @@ async def test_late_response_does_not_unseal(tmp_path, token, monkeypatch):
 
 async def test_write_times_out_and_the_session_survives(tmp_path, token, monkeypatch):
     def open_store():
-        return RootStore(tmp_path, SealMaker(token.section, "test", "node-1"), "test", "node-1")
+        return RootStore(tmp_path, SealFactory(token.section, "test", "node-1"), "test", "node-1")
 
     roots = open_store()
-    await roots.keep(1, b"one", RootSecret(bytes(32)))
+    await roots.store(1, b"one", RootSecret(bytes(32)))
     token.hang()
     with monkeypatch.context() as patch:
         patch.setattr(hsm, "TIMEOUT_S", 0.1)
         with pytest.raises(RootStoreError, match="has not responded"):
-            await roots.keep(2, b"two", RootSecret(bytes(32)))
+            await roots.store(2, b"two", RootSecret(bytes(32)))
     with pytest.raises(RootStoreError, match="has not responded"):
         await roots.erase([(1, b"one")])
     assert roots.held() == [], "a root that is not durable must not be confirmed"

@@ -12,9 +12,11 @@ from qkms_node.ledger.roots.records import QBER_UNTOLD, EpochState
 
 
 @pytest.mark.parametrize(("told", "noted"), [(0.021, 0.021), (None, QBER_UNTOLD)])
-async def test_an_epoch_records_the_qber_of_its_links(tmp_path: Path, told: float | None, noted: float) -> None:
+async def test_an_epoch_records_the_qber_of_its_links(
+    tmp_path: Path, reported: float | None, noted: float
+) -> None:
     cluster = Cluster(tmp_path)
-    cluster.fibre.qber = told
+    cluster.fibre.qber = reported
     await turns(cluster, 4)
     root = cluster.root(1)
     assert (cluster.active, root.grade, root.qber) == (1, Grade.QKD_PQC, noted)

@@ -80,12 +80,12 @@ async def test_shares_open_a_cluster_that_lost_every_root(tmp_path: Path) -> Non
     async with local_node(tmp_path, seal=PEERS, ledger=ledger) as node, AsyncClient(node.profile()) as kms:
         with pytest.raises(e.RootNotReady):
             await kms.decrypt("payments", sealed, timeout=patient(1))
-        for texts, told in (
+        for texts, reported in (
             (shares.texts[:2], "3 are required"),
             ([*shares.texts[:2], shares.texts[2][:-1] + ("a" if shares.texts[2][-1] != "a" else "b")], "number 3"),
             (["nonsense"], "begin with"),
         ):
-            with pytest.raises(e.RecoveryFailed, match=told):
+            with pytest.raises(e.RecoveryFailed, match=reported):
                 await kms.open_recovery("node-1", texts)
         assert await kms.verify_recovery(shares.texts[2:]) == (2,)
         assert (await kms.status("node-1")).open_epochs == ()

@@ -23,7 +23,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.cli.unseal import UnsealFailed, unseal
 from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.roots import RootStoreError
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 
 PASSPHRASE = b"correct horse battery staple"
 WITH_STORE = ("keyfile", "passphrase", "passphrase from a file", "pkcs11", "pkcs11 with a PIN file")
@@ -171,7 +171,7 @@ def configure_secret(folder, content):
     section = SealSection(
         mode="passphrase", secret_file=folder / "secret", argon2_memory_kib=8192, argon2_passes=1
     )
-    return SealMaker(section, "test", "node-1")
+    return SealFactory(section, "test", "node-1")
 
 
 @pytest.mark.parametrize(
@@ -179,11 +179,11 @@ def configure_secret(folder, content):
     [*((content, TYPED.encode()) for content in TEXT_FILES.values()), (BINARY, BINARY), (b"a\r\nb\r\n", b"a\nb")],
 )
 def test_secret_file_is_normalized_and_opens_old_stores(tmp_path, content, passphrase):
-    maker = configure_secret(tmp_path, content)
-    new = maker.make(None, b"").seal(b"roots")
-    assert maker.make(new, passphrase).open(new) == b"roots"
-    old = maker.make(None, content.removesuffix(b"\n").removesuffix(b"\r")).seal(b"roots")
-    assert maker.make(old, b"").open(old) == b"roots"
+    factory = configure_secret(tmp_path, content)
+    new = factory.create(None, b"").seal(b"roots")
+    assert factory.create(new, passphrase).open(new) == b"roots"
+    old = factory.create(None, content.removesuffix(b"\n").removesuffix(b"\r")).seal(b"roots")
+    assert factory.create(old, b"").open(old) == b"roots"
 
 
 @pytest.mark.parametrize("mode", ["passphrase"], indirect=True)
@@ -204,7 +204,7 @@ async def test_both_unseal_commands_open_old_stores(tmp_path, mode, content):
 @pytest.mark.parametrize("mode", ["pkcs11 with a PIN file"], indirect=True)
 def test_pin_file_in_utf_16_opens_token(mode):
     mode.section.secret_file.write_text(f"{softhsm.PIN.decode()}\r\n", encoding="utf-16")
-    SealMaker(mode.section, "test", "node-1").make(None, b"").wipe()
+    SealFactory(mode.section, "test", "node-1").make(None, b"").wipe()
 
 
 def test_plain_pin_costs_one_attempt():

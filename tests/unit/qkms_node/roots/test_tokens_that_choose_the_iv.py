@@ -60,4 +60,4 @@ def test_a_token_that_hides_its_iv_is_refused_at_once(real: Path, tmp_path: Path
         pytest.skip("there is no C compiler")
     said = " ".join(use(own))
     assert said.startswith("refused: token qkms of ")
-    assert "cannot open what it sealed" in said
+    assert "cannot unwrap what it wrapped" in said

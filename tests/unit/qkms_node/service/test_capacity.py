@@ -15,7 +15,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.service import capacity
 from qkms_node.service.capacity import Capacity
-from qkms_node.service.ledger_store import HOUR_MS, Holdings, LedgerStore
+from qkms_node.service.ledger_store import HOUR_MS, LedgerStore, PrincipalUsage
 from qkms_node.service.proposer import Proposer
 
 
@@ -27,15 +27,15 @@ class World:
 
     async def keys(self, count: int) -> None:
         for command in fill.root():
-            await self.proposer.effect(command)
+            await self.proposer.execute(command)
         for number in range(count):
-            await self.proposer.effect(fill.create(fill.key_id(number), 1))
+            await self.proposer.execute(fill.create(fill.key_id(number), 1))
 
     async def flood(self, command: Callable[[int], c.AnyCommand]) -> QkmsError:
         """Proposes commands until one is refused."""
         with pytest.raises(QkmsError) as refused:  # noqa: PT012
             for number in range(1_000):
-                await self.proposer.effect(command(number))
+                await self.proposer.execute(command(number))
         assert refused.value.code == "LEDGER_FULL"
         return refused.value
 
@@ -60,7 +60,7 @@ async def test_a_full_ledger_refuses_more_and_stays_unchanged(
     with pytest.raises(QkmsError, match=f"nothing was written.*limits.{limit}") as refused:  # noqa: PT012
         for number in range(11):
             warned, before = world.capacity.warnings, world.store.digest()
-            await world.proposer.effect(more(number))
+            await world.proposer.execute(more(number))
     assert refused.value.code == "LEDGER_FULL"
     assert f"limits.{limit}" in " ".join(warned)
     assert world.store.digest() == before
@@ -69,11 +69,11 @@ async def test_a_full_ledger_refuses_more_and_stays_unchanged(
 async def test_a_full_ledger_accepts_endings_and_repetitions() -> None:
     world = World(max_requests=2)
     await world.keys(2)
-    again = await world.proposer.effect(fill.create(fill.key_id(1), 1))
+    again = await world.proposer.execute(fill.create(fill.key_id(1), 1))
     assert again.replayed
-    assert (await world.proposer.effect(c.DisableKey(request(), fill.key_id(1)))).changed
+    assert (await world.proposer.execute(c.DisableKey(request(), fill.key_id(1)))).changed
     with pytest.raises(QkmsError, match="for a day"):
-        await world.proposer.effect(c.EnableKey(request(), fill.key_id(1)))
+        await world.proposer.execute(c.EnableKey(request(), fill.key_id(1)))
 
 
 KEY = fill.key_id(0)
@@ -98,14 +98,14 @@ async def test_one_principal_leaves_room_for_others(limit: str, command: Callabl
     assert "mallory holds" in refusal.message
     assert 175 <= world.used(limit) <= 185
     for number in range(15):
-        await world.proposer.effect(command("carol", number))
+        await world.proposer.execute(command("carol", number))
 
 
 async def test_withdrawals_work_in_a_full_ledger_and_take_no_room() -> None:
     world = World(max_requests=20)
     await world.keys(1)
     for command in (c.RaiseVersion(6), grant("alice", 0), c.CreateToken(request(), "t", "bob", HOUR_MS)):
-        await world.proposer.effect(command)
+        await world.proposer.execute(command)
     await world.flood(lambda number: enable(f"service-{number}"))
     assert world.used("max_requests") == 20
     for command in (
@@ -124,7 +124,7 @@ async def test_withdrawals_work_in_a_full_ledger_and_take_no_room() -> None:
         c.CompromiseVersion(request(), KEY, 1, ""),
         c.DisableKey(request(), KEY),
     ):
-        assert (await world.proposer.effect(command)).changed, command
+        assert (await world.proposer.execute(command)).changed, command
     assert world.used("max_requests") == 20
     await world.flood(lambda _: c.UpdateKey(request(), KEY, c.KeyChanges(min_decrypt=1, rotation_period_ms=5)))
     await world.flood(lambda _: c.UpdateKey(request(), KEY, c.KeyChanges(labels={})))
@@ -135,20 +135,20 @@ async def test_repeated_withdrawals_cannot_grow_the_ledger(version: int, monkeyp
     monkeypatch.setattr(capacity, "RESERVE", 10)
     world = World(max_requests=20)
     await world.keys(1)
-    await world.proposer.effect(c.RaiseVersion(version))
+    await world.proposer.execute(c.RaiseVersion(version))
     for _ in range(100):
         with suppress(QkmsError):
-            await world.proposer.effect(c.DisableKey(request(principal="mallory"), KEY))
+            await world.proposer.execute(c.DisableKey(request(principal="mallory"), KEY))
     assert world.used("max_requests") == {5: 31, 6: 19}[version]
-    assert (await world.proposer.effect(c.CreatePolicy(request(), "deny", "", DENY))).changed
+    assert (await world.proposer.execute(c.CreatePolicy(request(), "deny", "", DENY))).changed
 
 
-def test_holdings_end_with_the_hour_of_their_entries() -> None:
-    holdings = Holdings()
+def test_usage_counts_end_with_the_hour_of_their_entries() -> None:
+    usage = PrincipalUsage()
     for principal, until_ms in (("alice", 1), ("alice", 2), ("alice", HOUR_MS + 1), ("bob", 1)):
-        holdings.add(principal, until_ms)
+        usage.add(principal, until_ms)
     counts = []
     for now_ms in (2, HOUR_MS, 2 * HOUR_MS):
-        holdings.expire(now_ms)
-        counts.append((holdings.of("alice"), holdings.of("bob")))
+        usage.expire(now_ms)
+        counts.append((usage.of("alice"), usage.of("bob")))
     assert counts == [(3, 1), (1, 0), (0, 0)]

@@ -55,7 +55,7 @@ async def test_one_older_or_absent_member_holds_the_version_back() -> None:
     world = World()
     await world.versions.step()
     assert world.now == 1, "a cluster without members has nothing to raise"
-    await world.proposer.effect(c.FoundMembers(FOUNDERS))
+    await world.proposer.execute(c.FoundMembers(FOUNDERS))
     for seen in ({}, {"node-2": SUPPORTED}, {"node-2": SUPPORTED, "node-3": 1}, {"node-2": 2, "node-3": 2}):
         world.replica.versions = seen
         await world.versions.step()
@@ -77,10 +77,10 @@ async def test_one_older_or_absent_member_holds_the_version_back() -> None:
 async def test_a_node_stops_where_the_cluster_has_left_its_release_behind() -> None:
     world = World()
     raised = c.RaiseVersion(SUPPORTED)
-    assert (await world.proposer.effect(raised)).changed
-    assert not (await world.proposer.effect(raised)).changed
+    assert (await world.proposer.execute(raised)).changed
+    assert not (await world.proposer.execute(raised)).changed
     with pytest.raises(c.UnknownCommand, match="upgrade this node"):
-        await world.proposer.effect(c.RaiseVersion(SUPPORTED + 1))
+        await world.proposer.execute(c.RaiseVersion(SUPPORTED + 1))
     with world.store.view() as state:
         state.cluster_versions[SUPPORTED + 1] = 0
         chunks = list(snapshot(state))

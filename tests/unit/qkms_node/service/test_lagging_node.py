@@ -16,18 +16,18 @@ from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.service.crypto.encryption import Encryption
-from qkms_node.service.freshness import Freshness, Level, Wanted
+from qkms_node.service.freshness import Consistency, Freshness, Level
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.waiting import MustWait
 from qkms_node.service.work.queue import WorkQueue
 
-BOUND = Wanted(Level.BOUNDED, 0, 60_000)
+BOUND = Consistency(Level.BOUNDED, 0, 60_000)
 CHECK = commitment(RootSecret(bytes(32)), "test", 1)
 
 
@@ -66,7 +66,7 @@ class Node:
         self.replica = Behind(self.store)
         self.roots = RootStore(
             folder / name,
-            SealMaker(SealSection(mode="keyfile", key_file=folder / name / "seal.key"), "test", name),
+            SealFactory(SealSection(mode="keyfile", key_file=folder / name / "seal.key"), "test", name),
             "test",
             name,
         )
@@ -106,19 +106,19 @@ class Pair:
 async def pair(tmp_path: Path) -> Pair:
     made = Pair(tmp_path)
     for node in (made.ahead, made.behind):
-        await node.roots.keep(1, CHECK, RootSecret(bytes(32)))
+        await node.roots.store(1, CHECK, RootSecret(bytes(32)))
     made.both(
         c.StageRoot(1, 0, Grade.PQC, "node-1", CHECK, (), NODES, {}),
         *(c.ConfirmRoot(1, n, CHECK) for n in NODES),
         c.ActivateRoot(1),
     )
-    new = await made.ahead.materials.draw("alice", "payments", 1, "AES_256_GCM")
+    new = await made.ahead.materials.generate("alice", "payments", 1, "AES_256_GCM")
     made.both(c.CreateKey(request(), "payments", "AES_256_GCM", 0, 0, {}, new))
     return made
 
 
 async def test_the_node_catches_up_on_a_version_it_knows_only_as_staged(pair: Pair) -> None:
-    new = await pair.ahead.materials.draw("alice", "payments", 2, "AES_256_GCM")
+    new = await pair.ahead.materials.generate("alice", "payments", 2, "AES_256_GCM")
     pair.both(c.StageVersion(request(), "payments", new, NODES))
     pair.later(
         *(c.ConfirmVersion("payments", 2, n, new.check_value, 10_000) for n in NODES[:2]),
@@ -131,7 +131,7 @@ async def test_the_node_catches_up_on_a_version_it_knows_only_as_staged(pair: Pa
 async def test_the_node_catches_up_on_an_unknown_version(pair: Pair) -> None:
     pair.later(
         c.RotateKey(
-            request(), "payments", 1, await pair.ahead.materials.draw("alice", "payments", 2, "AES_256_GCM")
+            request(), "payments", 1, await pair.ahead.materials.generate("alice", "payments", 2, "AES_256_GCM")
         )
     )
     assert await pair.opened(await pair.sealed()) == b"data"
@@ -141,7 +141,7 @@ async def test_without_a_quorum_it_refuses_with_an_error_that_clients_retry_else
     pair.both(c.UpdateKey(request(), "payments", c.KeyChanges(max_staleness_ms=60_000)))
     pair.later(
         c.RotateKey(
-            request(), "payments", 1, await pair.ahead.materials.draw("alice", "payments", 2, "AES_256_GCM")
+            request(), "payments", 1, await pair.ahead.materials.generate("alice", "payments", 2, "AES_256_GCM")
         )
     )
     sealed = await pair.sealed()

@@ -120,11 +120,11 @@ async def test_a_cancellation_during_a_wake_up_is_not_lost() -> None:
     """Otherwise a loop of the node would continue, and the node's shutdown would wait for it."""
     store = LedgerStore(asyncio.get_running_loop())
 
-    async def look_again_and_again() -> None:
+    async def poll() -> None:
         while True:
             await store.wait_for(lambda _: False, 60)
 
-    loop = asyncio.create_task(look_again_and_again())
+    loop = asyncio.create_task(poll())
     await asyncio.sleep(0)
     store.wake()
     asyncio.get_running_loop().call_soon(loop.cancel)

@@ -57,7 +57,7 @@ class Watched:
             sample = LinkSample(
                 self.now_s, up=up, qber=qber, skr_bps=skr, stored=stored, capacity=1_000, key_bits=256
             )
-        self.monitor.take("peer", sample)
+        self.monitor.record("peer", sample)
         return [(step.kind, step.severity) for step in self.monitor.steps[seen:]]
 
     def see_all(self, qbers: Iterable[float]) -> list[Step]:
@@ -221,7 +221,7 @@ def test_a_removed_link_has_no_alarms() -> None:
     assert link.monitor.steps[-1].severity is CLEARED
 
 
-LOOKS = st.lists(
+SAMPLES = st.lists(
     st.tuples(
         st.one_of(st.none(), st.floats(0, 0.5), st.just(math.nan)),
         st.booleans(),
@@ -232,13 +232,13 @@ LOOKS = st.lists(
 )
 
 
-@given(LOOKS)
+@given(SAMPLES)
 def test_the_history_always_matches_the_raised_alarms(
-    looks: list[tuple[float | None, bool, int, bool]],
+    samples: list[tuple[float | None, bool, int, bool]],
 ) -> None:
     link = Watched()
     raised: dict[AlarmKind, Alarm] = {}
-    for qber, up, stored, silent in looks:
+    for qber, up, stored, silent in samples:
         seen = len(link.monitor.steps)
         link.see(qber, up=up, stored=stored, problem="KME_UNREACHABLE" if silent else "")
         for step in link.monitor.steps[seen:] if seen < STEPS_KEPT else ():

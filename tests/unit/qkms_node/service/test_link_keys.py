@@ -20,7 +20,7 @@ from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.link_keys import LinkKeySource
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds
-from qkms_node.service.qkd.monitoring.monitor import LinkMonitor, scraped
+from qkms_node.service.qkd.monitoring.monitor import LinkMonitor, collect_metrics
 from qkms_node.service.qkd.monitoring.reporting import PAUSE_S, AlarmReporter
 from qkms_node.telemetry.links import LinkState
 from qkms_node.telemetry.metrics import Metrics
@@ -207,7 +207,7 @@ async def test_a_scrape_shows_a_link_and_its_alarm() -> None:
     site.store.distilled, site.store.qber = [OLD] * 50, 0.057
     await site.links.poll()
     metrics = Metrics()
-    metrics.collect_from(LinkState(lambda: scraped(site.monitor)))
+    metrics.collect_from(LinkState(lambda: collect_metrics(site.monitor)))
     value = metrics.registry.get_sample_value
     assert value("qkms_link_qber", {"peer": "peer", "kme": "kme-1"}) == 0.057
     assert value("qkms_link_qber_baseline", {"peer": "peer", "kme": "kme-1"}) == 0.033
@@ -244,8 +244,8 @@ async def test_each_alarm_change_is_reported_once_and_a_flapping_link_is_rate_li
     assert await world.see(0.057) == [EventType.LINK_ALARM_RAISED]
     assert await world.see(0.057) == []
     assert await world.see(0.033) == [EventType.LINK_ALARM_CLEARED], "clearing is reported at once"
-    told = [step for _ in range(50) for qber in (0.057, 0.033) for step in await world.see(qber)]
-    assert told == []
+    reported = [step for _ in range(50) for qber in (0.057, 0.033) for step in await world.see(qber)]
+    assert reported == []
     world.now_s += PAUSE_S
     assert await world.see(0.057) == [EventType.LINK_ALARM_RAISED]
 
@@ -283,19 +283,22 @@ def test_losing_and_regaining_qkd_are_separate_events() -> None:
     for epoch, grade in ((2, Grade.PQC), (3, Grade.PQC), (4, Grade.QKD_PQC), (5, Grade.QKD_PQC)):
         world.root(epoch, grade)
     changes = (EventType.QKD_FELL_BACK, EventType.QKD_RESUMED)
-    told = [(e.type, e.name) for e in world.state.events if e.type in changes]
-    assert told == [(changes[0], "rootEpochs/2"), (changes[1], "rootEpochs/4")]
+    reported = [(e.type, e.name) for e in world.state.events if e.type in changes]
+    assert reported == [(changes[0], "rootEpochs/2"), (changes[1], "rootEpochs/4")]
     assert sum(b"qkd_fell_back" in line for line in world.state.audit) == 1
 
 
 def test_only_a_first_epoch_that_fell_back_reports_a_fallback_and_its_reason() -> None:
     changes = (EventType.QKD_FELL_BACK, EventType.QKD_RESUMED)
-    for why, told in (("kme-1 is down", [(changes[0], "rootEpochs/1"), (changes[1], "rootEpochs/3")]), ("", [])):
+    for why, reported in (
+        ("kme-1 is down", [(changes[0], "rootEpochs/1"), (changes[1], "rootEpochs/3")]),
+        ("", []),
+    ):
         world = World()
         for epoch in (1, 2):
             world.root(epoch, Grade.PQC, fallback=why)
             assert world.state.roots[epoch].fallback == why
         if why:
             world.root(3)
-        assert [(e.type, e.name) for e in world.state.events if e.type in changes] == told
-        assert sum(b"qkd_fell_back" in line for line in world.state.audit) == len(told) // 2
+        assert [(e.type, e.name) for e in world.state.events if e.type in changes] == reported
+        assert sum(b"qkd_fell_back" in line for line in world.state.audit) == len(reported) // 2

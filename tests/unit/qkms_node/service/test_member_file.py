@@ -20,10 +20,10 @@ def config(tmp_path):
 
 
 def test_file_exists_only_while_there_are_unlisted_members(config):
-    founders = Members(config).founders
-    save_members(config, select_unlisted(config, [*founders, LATER]))
+    initial = Members(config).initial
+    save_members(config, select_unlisted(config, [*initial, LATER]))
     assert [(m.id, m.raft_address) for m in load_members(config)] == [("node-2", "127.0.0.2:9101")]
-    save_members(config, select_unlisted(config, founders))
+    save_members(config, select_unlisted(config, initial))
     assert not member_file(config).exists()
 
 

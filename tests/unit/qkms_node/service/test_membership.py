@@ -17,10 +17,9 @@ from qkms_node.consensus.model.replica import ChangeRefused, NotCommitted, Repli
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.cluster.reconciler import Membership, due, heirs
+from qkms_node.service.cluster.reconciler import Membership, due, list_successors
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
-from qkms_node.service.proposer import request as make_request
+from qkms_node.service.proposer import Proposer, make_request
 from qkms_node.service.qkd.links import Links
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.link import LinkStatus, QkdKey
@@ -81,8 +80,11 @@ def test_a_successor_stays_is_connected_and_has_caught_up() -> None:
     wanted = {n: record(n) for n in IDS if n != "node-2"}
     held = {"node-2": 100, "node-3": 99, "node-4": 100, "node-5": 1}
     connected = frozenset(IDS) - {"node-1"}
-    assert heirs(wanted, status_of(configuration, held=held, connected=connected)) == ["node-4", "node-3"]
-    assert heirs(wanted, status_of(configuration, held=held, connected=frozenset({"node-5"}))) == []
+    assert list_successors(wanted, status_of(configuration, held=held, connected=connected)) == [
+        "node-4",
+        "node-3",
+    ]
+    assert list_successors(wanted, status_of(configuration, held=held, connected=frozenset({"node-5"}))) == []
 
 
 @dataclass
@@ -125,12 +127,12 @@ class Leader:
         self.engine = Engine(self.store, Configuration({n: ADDRESSES[n] for n in IDS[:3]}))
         self.proposer = Proposer(self.engine, 1.0)
         members = Members(settings)
-        members.founders = tuple(record(n) for n in IDS[:3])
+        members.initial = tuple(record(n) for n in IDS[:3])
         self.membership = Membership(settings, members, self.engine, self.store, self.proposer)
 
     async def do(self, kind: type[c.Mutation], **fields: object) -> None:
         request = make_request(f"{kind.__name__}-{fields}", "operator", kind.__name__, b"")
-        await self.proposer.effect(kind(request, **fields))
+        await self.proposer.execute(kind(request, **fields))
 
     async def passes(self, count: int, now_ms: int = 0) -> None:
         for _ in range(count):
@@ -145,7 +147,7 @@ async def test_a_member_is_added_promoted_and_removed_as_recorded(tmp_path: Path
     await leader.do(c.AddMember, node_id="node-4", raft_address="node-4:1", rpc_address="node-4:2", sae_id="s")
     await leader.passes(1)
     assert leader.engine.configuration.learners == {"node-4": "node-4:1"}
-    await leader.proposer.effect(c.RegisterNode("node-4", b"m", b"x"))
+    await leader.proposer.execute(c.RegisterNode("node-4", b"m", b"x"))
     await leader.do(c.PromoteMember, node_id="node-4")
     await leader.do(c.RemoveMember, node_id="node-2")
     leader.engine.lagging = {"node-4"}

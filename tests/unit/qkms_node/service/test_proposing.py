@@ -50,19 +50,19 @@ async def test_a_mutation_authorised_on_an_old_ledger_is_not_proposed(staleness_
     machine = Machine()
     proposer = Proposer(Healed(machine, staleness_s), 1.0, decided_within_s=30.0)
     with pytest.raises(QkmsError) as caught:
-        await proposer.effect(c.RequestRoot(request(), 0))
+        await proposer.execute(c.RequestRoot(request(), 0))
     assert (caught.value.code, machine.applied) == ("NOT_COMMITTED", 0)
-    assert (await proposer.effect(c.RequestRoot(request(), 0))).changed, "the repeated call is authorised again"
+    assert (await proposer.execute(c.RequestRoot(request(), 0))).changed, "the repeated call is authorised again"
 
 
 async def test_proposals_of_the_node_itself_need_no_authorisation() -> None:
     machine = Machine()
-    assert (await Proposer(Healed(machine, None), 1.0).effect(c.AdvanceTime())).changed
+    assert (await Proposer(Healed(machine, None), 1.0).execute(c.AdvanceTime())).changed
 
 
 async def test_a_node_that_is_still_cut_off_says_so() -> None:
     replica = Healed(Machine(), 99.0)
     replica.cut()
     with pytest.raises(QkmsError) as caught:
-        await Proposer(replica, 1.0).effect(c.RequestRoot(request(), 0))
+        await Proposer(replica, 1.0).execute(c.RequestRoot(request(), 0))
     assert caught.value.code == "NO_QUORUM"

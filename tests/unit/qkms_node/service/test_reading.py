@@ -10,7 +10,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import LINEARIZABLE, Freshness, Level, Wanted
+from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness, Level
 
 RULE = RuleRecord(("keys.get",))
 
@@ -22,7 +22,7 @@ class Catching(Freshness):
         self._world = world
         self._arriving = arriving
 
-    async def ensure(self, wanted: Wanted) -> Wanted:
+    async def ensure(self, wanted: Consistency) -> Consistency:
         for command in self._arriving:
             assert self._world.do(command).changed
         return wanted
@@ -47,7 +47,7 @@ async def test_a_right_revoked_during_the_wait_no_longer_counts() -> None:
         await admit(guard, catching, LINEARIZABLE, "alice", "keys.get", "k")
 
 
-BOUNDED = Wanted(Level.BOUNDED, max_staleness_ms=1_000)
+BOUNDED = Consistency(Level.BOUNDED, max_staleness_ms=1_000)
 
 
 async def test_an_unauthorised_bounded_read_is_refused_without_a_wait() -> None:
@@ -58,8 +58,8 @@ async def test_an_unauthorised_bounded_read_is_refused_without_a_wait() -> None:
     assert "r" in world.state.roles
 
 
-@pytest.mark.parametrize("wanted", [LINEARIZABLE, Wanted(Level.AT_LEAST, revision=1)], ids=str)
-async def test_a_right_learned_during_an_exact_read_counts(wanted: Wanted) -> None:
+@pytest.mark.parametrize("wanted", [LINEARIZABLE, Consistency(Level.AT_LEAST, revision=1)], ids=str)
+async def test_a_right_learned_during_an_exact_read_counts(wanted: Consistency) -> None:
     world, guard = allowed()
     catching = Catching(world, c.CreateRole(request(), "s", "", ("eve",), ("p",)))
     await admit(guard, catching, wanted, "eve", "keys.get", "k")

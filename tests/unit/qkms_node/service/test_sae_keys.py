@@ -24,7 +24,7 @@ from qkms_node.service.freshness import Freshness
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys, pair_name
 
 CHECK = commitment(RootSecret(bytes(32)), "test", 1)
@@ -62,7 +62,7 @@ class Node:
         self.store = LedgerStore(asyncio.get_running_loop())
         self.replica = Faulty(self.store)
         seal = SealSection(mode="keyfile", key_file=folder / "seal.key")
-        self.roots = RootStore(folder, SealMaker(seal, "test", "node-1"), "test", "node-1")
+        self.roots = RootStore(folder, SealFactory(seal, "test", "node-1"), "test", "node-1")
         self.rules = rules
         self.apply(c.StageRoot(1, 0, Grade.PQC, "node-1", CHECK, (), NODES, {}))
         for node in NODES:
@@ -89,7 +89,7 @@ class Node:
 
 async def start(folder: Path, rules: list[Rule]) -> Node:
     node = Node(folder, rules)
-    await node.roots.keep(1, CHECK, RootSecret(bytes(32)))
+    await node.roots.store(1, CHECK, RootSecret(bytes(32)))
     return node
 
 
@@ -148,7 +148,7 @@ async def test_a_node_that_cannot_open_a_key_consumes_nothing(node: Node) -> Non
     await refused(node.collect(drawn.key_id), "SEALED")
     await refused(node.draw(), "SEALED")
     assert await node.roots.unseal(b"")
-    await node.roots.keep(1, CHECK, RootSecret(bytes(32)))
+    await node.roots.store(1, CHECK, RootSecret(bytes(32)))
     assert await node.collect(drawn.key_id) == {drawn.key_id: drawn.key}
 
 
@@ -181,7 +181,7 @@ async def test_draw_and_collect_are_separate_rights(tmp_path: Path) -> None:
 
 async def test_a_draw_interrupted_by_a_new_epoch_is_repeated_under_it(node: Node) -> None:
     second = commitment(RootSecret(bytes([2] * 32)), "test", 2)
-    await node.roots.keep(2, second, RootSecret(bytes([2] * 32)))
+    await node.roots.store(2, second, RootSecret(bytes([2] * 32)))
 
     def next_epoch() -> None:
         node.replica.before = lambda: None

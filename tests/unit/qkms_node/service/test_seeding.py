@@ -40,7 +40,7 @@ from qkms_node.service.root_epochs.rewrapper import Rewrapper
 from qkms_node.service.root_epochs.seeder import Seeder
 from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.root_store.roots import RootStore, RootStoreError
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus, QkdKey
@@ -104,7 +104,7 @@ class FibreLink:
         key_id = self._fibre.repeat or f"q{len(self._fibre.keys)}"
         key = self._fibre.keys.setdefault(key_id, bytes([len(self._fibre.keys) + 1]) * 32)
         self._fibre.passed.setdefault(key_id, self._fibre.relays)
-        return [QkdKey(key_id, key, 0.0, self._told(key_id))]
+        return [QkdKey(key_id, key, 0.0, self._reported(key_id))]
 
     async def collect(self, key_ids: Sequence[str], size_bits: int = 256) -> list[QkdKey]:
         self._alive()
@@ -114,9 +114,9 @@ class FibreLink:
             self._fibre.spent.update(key_ids)
         wrong = self._local in self._fibre.wrong
         keys = [bytes(32) if wrong else self._fibre.keys[i] for i in key_ids]
-        return [QkdKey(i, key, relays=self._told(i)) for i, key in zip(key_ids, keys, strict=True)]
+        return [QkdKey(i, key, relays=self._reported(i)) for i, key in zip(key_ids, keys, strict=True)]
 
-    def _told(self, key_id: str) -> tuple[str, ...]:
+    def _reported(self, key_id: str) -> tuple[str, ...]:
         return () if self._local in self._fibre.untold else self._fibre.passed[key_id]
 
     async def close(self) -> None:
@@ -129,8 +129,8 @@ class Site:
     def __init__(self, cluster: "Cluster", node_id: str) -> None:
         config = cluster.config(node_id)
         links = {n: cluster.fibre.link(node_id, n) for n in NODES if n != node_id}
-        maker = SealMaker(config.seal, "test", node_id)
-        self.roots = RootStore(config.node.data_dir, maker, "test", node_id)
+        factory = SealFactory(config.seal, "test", node_id)
+        self.roots = RootStore(config.node.data_dir, factory, "test", node_id)
         self.links = Links(f"kme-of-{node_id}", links, AdmissionRules(allow_relays=True), poll_s=60)
         proposer = Proposer(cluster.replica, 1.0)
         self.voter = Voter(config, cluster.store, self.roots, self.links, proposer, lambda: cluster.now_ms / 1000)
@@ -215,7 +215,7 @@ class Cluster:
         self.restart(*NODES)
 
     async def turn(self, leader: str = "node-1", only: Sequence[str] = NODES, passing_ms: int = 2_000) -> None:
-        """Runs one upkeep pass at each site and advances the clock."""
+        """Runs one maintenance pass at each site and advances the clock."""
         for name in only:
             await self.sites[name].links.poll()
             await self.sites[name].voter.erase_ended()
@@ -234,7 +234,7 @@ class Cluster:
 
     async def ask(self, epoch: int) -> None:
         """Requests a new epoch to replace this one, as an operator."""
-        await Proposer(self.replica, 1.0).effect(RequestRoot(request(), epoch))
+        await Proposer(self.replica, 1.0).execute(RequestRoot(request(), epoch))
 
     def restart(self, *nodes: str) -> None:
         """Restarts nodes, which lose everything in memory."""
@@ -264,7 +264,7 @@ async def test_a_root_is_seeded_from_every_link_and_equal_everywhere(tmp_path: P
 @pytest.mark.parametrize("unusable", [b"\xff" * 1184, b""])
 async def test_a_member_with_an_invalid_public_key_does_not_block_seeding(tmp_path: Path, unusable: bytes) -> None:
     cluster = Cluster(tmp_path)
-    await Proposer(cluster.replica, 1.0).effect(RegisterNode("node-3", unusable, bytes(32)))
+    await Proposer(cluster.replica, 1.0).execute(RegisterNode("node-3", unusable, bytes(32)))
     for _ in range(6):
         await cluster.turn(only=("node-1", "node-2"))
     assert cluster.root(cluster.active).confirmed == ("node-1", "node-2")
@@ -322,14 +322,14 @@ async def test_the_policy_can_be_to_wait_for_an_empty_store(tmp_path: Path) -> N
 @pytest.mark.parametrize("told", [True, False], ids=["the status says so", "the KME does not tell"])
 @pytest.mark.parametrize("policy", ["require_qkd", "prefer_qkd"])
 async def test_with_refuse_an_exhausted_store_refuses_each_request_once(
-    tmp_path: Path, policy: str, told: bool
+    tmp_path: Path, policy: str, reported: bool
 ) -> None:
     cluster = Cluster(tmp_path, policy)
     cluster.set_root(on_exhaustion="refuse", fallback_after_ms=0)
     for _ in range(4):
         await cluster.turn()
     assert cluster.active == 1
-    cluster.fibre.empty, cluster.fibre.tells_count = True, told
+    cluster.fibre.empty, cluster.fibre.tells_count = True, reported
     for asked in (1, 2):
         await cluster.ask(1)
         for _ in range(10):
@@ -358,14 +358,14 @@ async def test_a_rotation_by_age_is_refused_once_and_made_when_there_are_keys(tm
     cluster.fibre.empty = True
     cluster.now_ms += 60_000
     await cluster.turn()
-    told = cluster.proposals
+    reported = cluster.proposals
     with cluster.store.view() as state:
         assert 1 in state.root_refusals
     for leader in ("node-1", "node-2", "node-1"):
         for _ in range(5):
             await cluster.turn(leader)
         assert cluster.sites[leader].seeder.waiting.startswith("refused: ")
-    assert cluster.proposals == told, "no leader reports it twice"
+    assert cluster.proposals == reported, "no leader reports it twice"
     cluster.fibre.empty = False
     for _ in range(4):
         await cluster.turn()
@@ -505,13 +505,13 @@ async def test_a_lost_root_is_sent_again_whatever_the_kme_answers_about_its_spen
 async def test_a_leader_gets_a_root_that_a_removed_member_had_sealed_for_it(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     proposer = Proposer(cluster.replica, 1.0)
-    await proposer.effect(FoundMembers(Members(cluster.config("node-1")).founders))
+    await proposer.execute(FoundMembers(Members(cluster.config("node-1")).initial))
     await cluster.turn()
     cluster.fibre.down = {"node-3"}
     for _ in range(4):
         await cluster.turn()
     assert cluster.root(1).confirmed == ("node-1", "node-2")
-    await proposer.effect(RemoveMember(request(), "node-1"))
+    await proposer.execute(RemoveMember(request(), "node-1"))
     cluster.fibre.down, cluster.fibre.gone = set(), {"node-1"}
     for _ in range(10):
         await cluster.turn(leader="node-3", only=("node-2", "node-3"))
@@ -555,7 +555,7 @@ async def test_roots_survive_a_restart_of_every_node(tmp_path: Path) -> None:
 async def test_the_root_store_refuses_a_readable_or_foreign_key_file(tmp_path: Path) -> None:
     def store(node_id: str) -> RootStore:
         section = SealSection(mode="keyfile", key_file=tmp_path / "seal.key")
-        return RootStore(tmp_path, SealMaker(section, "test", node_id), "test", node_id)
+        return RootStore(tmp_path, SealFactory(section, "test", node_id), "test", node_id)
 
     store("node-1")
     (tmp_path / "seal.key").chmod(0o644)

@@ -1,4 +1,4 @@
-"""Sites with several KMEs or with keys drawn ahead: each KME is monitored separately, the serving one shown."""
+"""Sites with several KMEs or with prefetched keys: each KME is monitored separately, the serving one shown."""
 
 import asyncio
 import time
@@ -16,10 +16,10 @@ from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.link_policy import LinkPolicy
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds
-from qkms_node.service.qkd.monitoring.monitor import LinkMonitor, scraped
-from qkms_node.service.qkd.prefetch_key import PrefetchUnlocking
+from qkms_node.service.qkd.monitoring.monitor import LinkMonitor, collect_metrics
+from qkms_node.service.qkd.prefetch_key import PrefetchUnlocker
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import Link, LinkStatus, QkdKey
@@ -79,7 +79,7 @@ class Site:
     async def draw(self) -> str:
         return (await self.links.draw("node-2", lambda _: False))[0]
 
-    def told(self) -> set[tuple[str, AlarmKind, AlarmSeverity]]:
+    def reported(self) -> set[tuple[str, AlarmKind, AlarmSeverity]]:
         return {(alarm.kme, alarm.kind, alarm.severity) for alarm in self.monitor.raised_in_use}
 
 
@@ -95,7 +95,7 @@ async def test_each_kme_has_its_own_baseline(site: Site) -> None:
     site.kmes["a"].away = True
     assert await site.poll(4) == "b"
     assert [(alarm.kme, alarm.kind) for alarm in site.monitor.raised] == [("a", AlarmKind.KME_UNREACHABLE)]
-    assert site.told() == set(), "keys are still available, so nothing is reported to the cluster"
+    assert site.reported() == set(), "keys are still available, so nothing is reported to the cluster"
     assert site.links.usable("node-2")
     await site.draw()
     assert len(site.kmes["b"].distilled) == 49
@@ -119,7 +119,7 @@ async def test_an_eavesdropper_on_one_fibre_makes_the_node_use_the_other(site: S
     # Keys distilled meanwhile on that fibre are suspect, but not those of the other one.
     assert site.monitor.view("node-2", "a").is_suspect(listened_s, listened_s)
     assert not site.monitor.view("node-2", "b").is_suspect(listened_s, listened_s)
-    # A key drawn ahead may be older than reported.
+    # A prefetched key may be older than reported.
     policy, now_s = LinkPolicy("node-2", AdmissionRules(), site.monitor, "a"), time.time()
     key = QkdKey("k", bytes(32), 0.0, kme="a", prefetched=True)
     policy.admitted(key, now_s, lambda _: False)
@@ -136,8 +136,8 @@ async def test_when_no_kme_serves_each_reason_is_given_and_the_cluster_is_inform
     assert "is away" in site.links.problem("node-2")
     with pytest.raises(LinkError, match=r"over the limit.*is away.*QBER_TOO_HIGH"):
         await site.draw()
-    assert ("a", AlarmKind.KME_UNREACHABLE, AlarmSeverity.MAJOR) in site.told()
-    assert ("b", AlarmKind.QBER_HIGH, AlarmSeverity.CRITICAL) in site.told()
+    assert ("a", AlarmKind.KME_UNREACHABLE, AlarmSeverity.MAJOR) in site.reported()
+    assert ("b", AlarmKind.QBER_HIGH, AlarmSeverity.CRITICAL) in site.reported()
     site.kmes["b"].away = True
     assert await site.poll() == ""
     with pytest.raises(LinkError, match="none of them answers"):
@@ -147,7 +147,10 @@ async def test_when_no_kme_serves_each_reason_is_given_and_the_cluster_is_inform
 async def test_metrics_and_listing_show_the_serving_kme(site: Site) -> None:
     site.kmes["a"].away = True
     await site.poll()
-    assert {figures.kme: figures.gauges["serves"] for figures in scraped(site.monitor)} == {"a": False, "b": True}
+    assert {figures.kme: figures.gauges["serves"] for figures in collect_metrics(site.monitor)} == {
+        "a": False,
+        "b": True,
+    }
     seen = site.links.last_statuses["node-2"]
     view = site.links.view("node-2")
     link = link_messages.link("node-2", "me", "peer", seen, "", view, site.monitor.raised)
@@ -155,12 +158,12 @@ async def test_metrics_and_listing_show_the_serving_kme(site: Site) -> None:
     assert "is away" in link.kmes[0].error
     assert (link.qber, link.kmes[1].qber, link.alarms[0].kme_id) == (0.05, 0.05, "a")
     site.links.follow("me", {})
-    assert scraped(site.monitor) == []
+    assert collect_metrics(site.monitor) == []
     assert site.monitor.raised == []
 
 
-class Ahead:
-    """A node with one KME that draws keys ahead."""
+class PrefetchingNode:
+    """A node with one KME that prefetches keys."""
 
     def __init__(self, folder: Path) -> None:
         self.kme = Kme(0.033)
@@ -185,60 +188,60 @@ class Ahead:
 
 
 @pytest.fixture
-async def drawn_ahead(tmp_path: Path) -> AsyncIterator[Ahead]:
-    one = Ahead(tmp_path / "prefetch")
+async def prefetching(tmp_path: Path) -> AsyncIterator[PrefetchingNode]:
+    one = PrefetchingNode(tmp_path / "prefetch")
     await one.links.poll()  # lets the initial poll of a new link finish first
     await one.store.unlock(bytes(32))
     yield one
     await one.links.close()
 
 
-async def test_a_key_drawn_ahead_is_used_without_asking_the_kme(drawn_ahead: Ahead) -> None:
-    await drawn_ahead.filled()
-    view = drawn_ahead.monitor.view("node-2")
-    assert view.drawn == 4, "they left the KME's store when they were drawn ahead"
-    asked = drawn_ahead.kme.asked
-    await drawn_ahead.links.draw("node-2", lambda _: False)
-    assert (drawn_ahead.kme.asked, view.drawn) == (asked, 4)
-    drawn_ahead.kme.away = True
-    await drawn_ahead.links.poll()
-    assert drawn_ahead.links.usable("node-2")
-    await drawn_ahead.links.draw("node-2", lambda _: False)
-    await drawn_ahead.links.poll()
-    assert [alarm.kind for alarm in drawn_ahead.monitor.raised] == [AlarmKind.KME_UNREACHABLE]
-    seen = drawn_ahead.links.last_statuses["node-2"]
+async def test_a_prefetched_key_is_used_without_asking_the_kme(prefetching: PrefetchingNode) -> None:
+    await prefetching.filled()
+    view = prefetching.monitor.view("node-2")
+    assert view.drawn == 4, "they left the KME's store when they were prefetched"
+    asked = prefetching.kme.asked
+    await prefetching.links.draw("node-2", lambda _: False)
+    assert (prefetching.kme.asked, view.drawn) == (asked, 4)
+    prefetching.kme.away = True
+    await prefetching.links.poll()
+    assert prefetching.links.usable("node-2")
+    await prefetching.links.draw("node-2", lambda _: False)
+    await prefetching.links.poll()
+    assert [alarm.kind for alarm in prefetching.monitor.raised] == [AlarmKind.KME_UNREACHABLE]
+    seen = prefetching.links.last_statuses["node-2"]
     link = link_messages.link("node-2", "me", "peer", seen, "", view, ())
     assert link.prefetched_key_count == 2
     assert "2 prefetched keys are left" in link.error
 
 
-async def test_keys_drawn_ahead_during_an_attack_are_discarded(drawn_ahead: Ahead) -> None:
+async def test_keys_prefetched_during_an_attack_are_discarded(prefetching: PrefetchingNode) -> None:
     # The attack begins right after a normal sample, and the node draws keys distilled during it.
-    drawn_ahead.kme.fresh = True
-    await drawn_ahead.links.poll()
+    prefetching.kme.fresh = True
+    await prefetching.links.poll()
 
     async def four() -> bool:
-        return await drawn_ahead.store.count(PLACE, 256, 3600) == 4
+        return await prefetching.store.count(PLACE, 256, 3600) == 4
 
     await eventually(four)
-    drawn_ahead.kme.fresh = False
-    drawn_ahead.kme.distilled = [OLD - i for i in range(50)]
-    drawn_ahead.kme.qber = 0.057
-    await drawn_ahead.links.poll()
+    prefetching.kme.fresh = False
+    prefetching.kme.distilled = [OLD - i for i in range(50)]
+    prefetching.kme.qber = 0.057
+    await prefetching.links.poll()
     with pytest.raises(LinkError, match="QBER_TOO_HIGH"):
-        await drawn_ahead.links.draw("node-2", lambda _: False)
-    drawn_ahead.kme.qber = 0.033
-    await drawn_ahead.links.poll()
-    assert (await drawn_ahead.links.draw("node-2", lambda _: False))[0] == f"k-{OLD}"
-    assert drawn_ahead.monitor.view("node-2").discarded["KEY_SUSPECT"] == 4
-    assert len(drawn_ahead.kme.distilled) >= 40, "they are checked one by one, because the next may be good"
+        await prefetching.links.draw("node-2", lambda _: False)
+    prefetching.kme.qber = 0.033
+    await prefetching.links.poll()
+    assert (await prefetching.links.draw("node-2", lambda _: False))[0] == f"k-{OLD}"
+    assert prefetching.monitor.view("node-2").discarded["KEY_SUSPECT"] == 4
+    assert len(prefetching.kme.distilled) >= 40, "they are checked one by one, because the next may be good"
 
 
 async def test_the_prefetch_store_is_unlocked_while_the_node_is_unsealed(tmp_path: Path) -> None:
     section = SealSection(mode="keyfile", key_file=tmp_path / "seal.key")
-    roots = RootStore(tmp_path, SealMaker(section, "test", "node-1"), "test", "node-1")
+    roots = RootStore(tmp_path, SealFactory(section, "test", "node-1"), "test", "node-1")
     store = PrefetchStore(tmp_path / "prefetch")
-    unlocking = PrefetchUnlocking(store, tmp_path, roots)
+    unlocking = PrefetchUnlocker(store, tmp_path, roots)
     roots.on_seal = unlocking.lock
     running = asyncio.create_task(unlocking.run())
     await settled(store, locked=False)

@@ -22,12 +22,12 @@ from qkms_node.ledger.records import EventType
 from qkms_node.service.freshness import Freshness
 from qkms_node.service.keys.evidence import Witness
 from qkms_node.service.keys.key_material import Materials
-from qkms_node.service.keys.rotation import LASTING_RETRY_MS, PRINCIPAL, RETRY_MS, Rotator
+from qkms_node.service.keys.rotation import PERSISTENT_RETRY_MS, PRINCIPAL, RETRY_MS, Rotator
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.work.queue import WorkQueue
 
 ROOT = RootSecret(bytes(range(32)))
@@ -40,7 +40,7 @@ class Site:
     def __init__(self, cluster: "Cluster", folder: Path, node_id: str) -> None:
         self.roots = RootStore(
             folder,
-            SealMaker(SealSection(mode="keyfile", key_file=folder / "seal.key"), "test", node_id),
+            SealFactory(SealSection(mode="keyfile", key_file=folder / "seal.key"), "test", node_id),
             "test",
             node_id,
         )
@@ -85,7 +85,7 @@ class Cluster:
         raise AssertionError("nothing is restored here")
 
     async def do(self, command: c.AnyCommand) -> c.Outcome:
-        return await self.proposer.effect(command)
+        return await self.proposer.execute(command)
 
     async def seed(self, *holders: str, epoch: int = 1, grade: Grade = Grade.PQC) -> None:
         check = commitment(ROOT, "test", epoch)
@@ -94,17 +94,17 @@ class Cluster:
             await self.do(c.ConfirmRoot(epoch, node, check))
         await self.do(c.ActivateRoot(epoch))
         for node in holders:
-            await self.sites[node].roots.keep(epoch, check, RootSecret(ROOT.reveal()))
+            await self.sites[node].roots.store(epoch, check, RootSecret(ROOT.reveal()))
 
     async def create(
         self, rotation_period_ms: int = 0, *, key_id: str = "payments", prefer_qkd: bool = False
     ) -> None:
-        new = await self.sites["node-1"].materials.draw("alice", key_id, 1, "AES_256_GCM")
+        new = await self.sites["node-1"].materials.generate("alice", key_id, 1, "AES_256_GCM")
         made = c.CreateKey(request(), key_id, "AES_256_GCM", 0, 0, {}, new, rotation_period_ms)
         await self.do(replace(made, prefer_qkd=prefer_qkd))
 
     async def stage(self, wrapped: bytes = b"", check_value: bytes = b"") -> None:
-        new = await self.sites["node-1"].materials.draw("alice", "payments", 2, "AES_256_GCM")
+        new = await self.sites["node-1"].materials.generate("alice", "payments", 2, "AES_256_GCM")
         new = c.NewVersion(2, 1, wrapped or new.wrapped, check_value or new.check_value)
         await self.do(c.StageVersion(request(), "payments", new, NODES))
 
@@ -136,7 +136,7 @@ async def test_each_voter_with_the_root_supplies_its_evidence_once(cluster: Clus
     before = cluster.proposals
     await cluster.sites["node-3"].witness.step()
     assert cluster.proposals == before, "waiting writes nothing"
-    await cluster.sites["node-3"].roots.keep(1, commitment(ROOT, "test", 1), RootSecret(ROOT.reveal()))
+    await cluster.sites["node-3"].roots.store(1, commitment(ROOT, "test", 1), RootSecret(ROOT.reveal()))
     await cluster.sites["node-3"].witness.step()
     staging = cluster.version(2).staging
     assert staging is not None
@@ -169,7 +169,7 @@ async def test_a_voter_rejects_an_active_version_it_cannot_open_once(cluster: Cl
     await cluster.do(c.ActivateVersion(request(), "payments", 2, 1))
     # A root with the right epoch and wrong content, as after a disk error.
     third = cluster.sites["node-3"]
-    await third.roots.keep(1, commitment(ROOT, "test", 1), RootSecret(bytes(32)))
+    await third.roots.store(1, commitment(ROOT, "test", 1), RootSecret(bytes(32)))
     await third.witness.step()
     before = cluster.proposals
     await third.witness.step()
@@ -215,7 +215,7 @@ async def test_a_key_that_cannot_be_rotated_stays_due_and_is_retried_after_a_pau
     third = cluster.sites["node-3"].rotator
     await third.step()
     assert cluster.key().primary == 1, "node-3 does not hold the root"
-    await cluster.sites["node-3"].roots.keep(1, commitment(ROOT, "test", 1), RootSecret(ROOT.reveal()))
+    await cluster.sites["node-3"].roots.store(1, commitment(ROOT, "test", 1), RootSecret(ROOT.reveal()))
     await third.step()
     assert cluster.key().primary == 1, "it pauses before it tries again"
     cluster.now_ms += RETRY_MS
@@ -261,7 +261,7 @@ async def test_a_rotation_over_the_quota_is_attempted_rarely(cluster: Cluster) -
     await cluster.do(c.AdvanceTime())
     rotator = cluster.sites["node-1"].rotator
     before = cluster.proposals
-    for _ in range(LASTING_RETRY_MS // RETRY_MS):
+    for _ in range(PERSISTENT_RETRY_MS // RETRY_MS):
         await rotator.step()
         cluster.now_ms += RETRY_MS
     assert cluster.proposals == before + 1

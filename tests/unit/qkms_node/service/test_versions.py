@@ -29,9 +29,9 @@ from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, accepted
+from qkms_node.service.proposer import Proposer, require_accepted
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.factory import SealMaker
+from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.work.queue import WorkQueue
 
 QUICK = sorted(name for name in ALGORITHMS if "RSA" not in name)
@@ -64,17 +64,17 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     store = LedgerStore(asyncio.get_running_loop())
     replica = LocalReplica("node-1", store)
     section = SealSection(mode="keyfile", key_file=tmp_path / "seal.key")
-    roots = RootStore(tmp_path, SealMaker(section, "test", "node-1"), "test", "node-1")
+    roots = RootStore(tmp_path, SealFactory(section, "test", "node-1"), "test", "node-1")
     root = RootSecret(b"r" * 32)
     committed = commitment(root, "test", 1)
-    await roots.keep(1, committed, root)
+    await roots.store(1, committed, root)
     proposer, freshness = Proposer(replica, 5.0), Freshness(replica, store, 5.0)
     for command in (
         c.StageRoot(1, 0, Grade.PQC, "node-1", committed, (), ("node-1",), {}),
         c.ConfirmRoot(1, "node-1", committed),
         c.ActivateRoot(1),
     ):
-        accepted(await proposer.submit(command))
+        require_accepted(await proposer.submit(command))
     guard = Guard((Rule(principals=("*",), actions=("*",)),))
     work = WorkQueue()
     factory, versions = VersionFactory(store, roots, work), Versions(store, roots, freshness)
@@ -182,17 +182,17 @@ async def test_a_key_generated_for_a_cancelled_call_is_used_by_the_next(
         return draw(random)
 
     monkeypatch.setattr(scheme, "draw", counted)
-    left = asyncio.create_task(world.factory.draw("alice", "payments", 1, "RSA_3072_PSS_SHA256"))
+    left = asyncio.create_task(world.factory.generate("alice", "payments", 1, "RSA_3072_PSS_SHA256"))
     assert await asyncio.to_thread(begun.wait, 20)
     left.cancel()
     with pytest.raises(asyncio.CancelledError):
         await left
     cancelled.set()
     await eventually(lambda: asyncio.sleep(0, world.factory._generated[scheme]))
-    new = await world.factory.draw("alice", "payments", 1, "RSA_3072_PSS_SHA256")
+    new = await world.factory.generate("alice", "payments", 1, "RSA_3072_PSS_SHA256")
     assert (new.version, drawn) == (1, 1)
     assert new.public_key
-    await world.factory.draw("alice", "payments", 2, "RSA_3072_PSS_SHA256")
+    await world.factory.generate("alice", "payments", 2, "RSA_3072_PSS_SHA256")
     assert drawn == 2, "a generated key is used once"
 
 
@@ -207,7 +207,7 @@ async def test_an_unused_generated_key_is_wiped_at_the_end(world: World, monkeyp
         return made[0]
 
     monkeypatch.setattr(scheme, "draw", kept)
-    left = asyncio.create_task(world.factory.draw("alice", "payments", 1, "RSA_3072_PSS_SHA256"))
+    left = asyncio.create_task(world.factory.generate("alice", "payments", 1, "RSA_3072_PSS_SHA256"))
     assert await asyncio.to_thread(begun.wait, 20)
     left.cancel()
     with pytest.raises(asyncio.CancelledError):

@@ -19,7 +19,7 @@ def end_of(path: Path) -> float:
     return x509.load_pem_x509_certificate(path.read_bytes()).not_valid_after_utc.timestamp()
 
 
-def test_the_expiry_of_every_certificate_is_told(tmp_path: Path) -> None:
+def test_the_expiry_of_every_certificate_is_reported(tmp_path: Path) -> None:
     authority = DevelopmentPki(tmp_path / "pki")
     node, sae = (authority.issue(Identity("node", name)) for name in ("node-1", "sae"))
     text = NODE_TOML.replace('"ca.pem"', f'"{node.ca}"').replace('"node.pem"', f'"{node.certificate}"')

@@ -15,10 +15,10 @@ from qkms_node.telemetry.state import NodeState
 Samples = dict[str, list[tuple[dict[str, str], float]]]
 
 
-def scraped(world: World) -> Samples:
+def collect_metrics(world: World) -> Samples:
     """Returns the samples of each metric by their labels."""
     node = NodeState("node-1", "0", cast(Replica, None), lambda: nullcontext(world.state), "file", lambda: False)
-    return {metric.name: [(s.labels, s.value) for s in metric.samples] for metric in node._holdings()}
+    return {metric.name: [(s.labels, s.value) for s in metric.samples] for metric in node._ledger()}
 
 
 def test_keys_and_versions_are_counted_without_reading_records(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -32,14 +32,14 @@ def test_keys_and_versions_are_counted_without_reading_records(monkeypatch: pyte
 
     for name in ("capture", "values", "items", "__iter__"):
         monkeypatch.setattr(Table, name, looked_at)
-    seen = scraped(world)
+    seen = collect_metrics(world)
     assert seen["qkms_keys"] == [({"algorithm": "AES_256_GCM"}, 2)]
     states = {labels["state"]: count for labels, count in seen["qkms_key_versions"]}
     assert {state: count for state, count in states.items() if count} == {"ACTIVE": 1, "SUSPENDED": 1}
 
 
 def of_the_root(world: World) -> tuple[float, dict[str, float], float, float]:
-    seen = scraped(world)
+    seen = collect_metrics(world)
     epoch, relays, qber = (seen[f"qkms_root_{name}"][0][1] for name in ("epoch", "relays", "qber"))
     return epoch, {labels["grade"]: value for labels, value in seen["qkms_root_grade"]}, relays, qber
 

@@ -60,12 +60,12 @@ async def test_only_callers_with_the_right_can_read(tmp_path: Path, metrics: Met
             refused = await get(node, path, bob)
             assert refused.status_code == 403
             assert BOB.uri in json.loads(refused.text)["error"]
-        for stranger, why in (
+        for outsider, why in (
             (trusting(node), "alert certificate required"),
             (trusting(node, ALICE, DevelopmentPki(tmp_path / "other")), "alert (unknown ca|decrypt error)"),
         ):
             with pytest.raises(ssl.SSLError, match=why):
-                await get(node, "/metrics", stranger)
+                await get(node, "/metrics", outsider)
         async with AsyncClient(node.profile()) as kms:
 
             async def recorded() -> list[AuditRecord]:

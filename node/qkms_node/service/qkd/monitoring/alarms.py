@@ -13,7 +13,7 @@ import msgspec
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
 from qkms_node.service.qkd.monitoring.findings import CLEARED, Finding
 
-AT_ONCE = frozenset({AlarmKind.QBER_HIGH, AlarmKind.QBER_RISE})
+IMMEDIATE = frozenset({AlarmKind.QBER_HIGH, AlarmKind.QBER_RISE})
 
 
 class Alarm(msgspec.Struct, frozen=True):
@@ -54,11 +54,11 @@ class Alarms:
         """Severity of each raised alarm."""
         return {kind: alarm.severity for kind, alarm in self.raised.items()}
 
-    def take(self, found: Iterable[Finding], time_s: float) -> list[Alarm]:
+    def apply(self, found: Iterable[Finding], time_s: float) -> list[Alarm]:
         """Applies the findings of a sample; returns the changed alarms, cleared ones with severity CLEARED."""
-        return [step for finding in found if (step := self._take(finding, time_s)) is not None]
+        return [step for finding in found if (step := self._apply(finding, time_s)) is not None]
 
-    def _take(self, finding: Finding, time_s: float) -> Alarm | None:
+    def _apply(self, finding: Finding, time_s: float) -> Alarm | None:
         now = self.raised.get(finding.kind)
         held = now.severity if now is not None else CLEARED
         count = self._counts.setdefault(finding.kind, _Count())
@@ -66,7 +66,7 @@ class Alarms:
             self._counts[finding.kind] = _Count()
             return None
         if finding.severity > held:
-            if now is None and not self._is_sure(finding.kind, count):
+            if now is None and not self._is_confirmed(finding.kind, count):
                 return None
             severity = finding.severity
         else:
@@ -78,9 +78,9 @@ class Alarms:
         self._counts[finding.kind] = _Count()
         return self._step(now, finding, severity, time_s)
 
-    def _is_sure(self, kind: AlarmKind, count: _Count) -> bool:
+    def _is_confirmed(self, kind: AlarmKind, count: _Count) -> bool:
         count.differing += 1
-        return kind in AT_ONCE or count.differing >= self._raise_after
+        return kind in IMMEDIATE or count.differing >= self._raise_after
 
     def _step(self, now: Alarm | None, finding: Finding, severity: AlarmSeverity, time_s: float) -> Alarm:
         raise_s = now.raise_s if now is not None else time_s

@@ -14,7 +14,7 @@ TREND_S = 60.0
 """Period over which the trend of the store is measured."""
 CONSUMPTION_S = 600.0
 """Period over which this node's consumption is measured."""
-LEAST_S = 1.0
+MIN_INTERVAL_S = 1.0
 """Minimum time between two samples for computing a rate."""
 
 
@@ -38,7 +38,7 @@ def figures(samples: Sequence[LinkSample], used: Iterable[tuple[float, int]]) ->
     consumption = _consumption(answered, taken)
     first = next(sample for sample in answered if sample.time_s >= last.time_s - TREND_S)
     passed_s = last.time_s - first.time_s
-    if passed_s < LEAST_S or first.stored is None or last.stored is None:
+    if passed_s < MIN_INTERVAL_S or first.stored is None or last.stored is None:
         return Figures(consumption_bps=consumption)
     growth = (last.stored - first.stored) / passed_s
     in_trend = sum(bits for at_s, bits in taken if first.time_s < at_s <= last.time_s) / passed_s
@@ -56,6 +56,6 @@ def _consumption(answered: Sequence[LinkSample], taken: Iterable[tuple[float, in
     last = answered[-1]
     first_s = max(answered[0].time_s, last.time_s - CONSUMPTION_S)
     passed_s = last.time_s - first_s
-    if passed_s < LEAST_S:
+    if passed_s < MIN_INTERVAL_S:
         return None
     return sum(bits for at_s, bits in taken if first_s < at_s <= last.time_s) / passed_s

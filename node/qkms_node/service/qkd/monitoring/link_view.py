@@ -41,7 +41,7 @@ class LinkView:
         self._history = deque(kept.samples if kept is not None else (), HISTORY_KEPT)
         self._recent: deque[LinkSample] = deque(maxlen=RECENT_KEPT)
         self._used: deque[tuple[float, int]] = deque(maxlen=USES_KEPT)
-        self._in_order_s: float | None = None
+        self._last_normal_s: float | None = None
         self.figures = Figures()
         self.drawn = 0
         self.collected = 0
@@ -73,7 +73,7 @@ class LinkView:
         """The last sample."""
         return self._recent[-1] if self._recent else None
 
-    def take(self, sample: LinkSample) -> list[Alarm]:
+    def record(self, sample: LinkSample) -> list[Alarm]:
         """Records a sample; returns the alarm changes it caused."""
         self._recent.append(sample)
         if not self._history or sample.time_s - self._history[-1].time_s >= HISTORY_STEP_S:
@@ -83,15 +83,15 @@ class LinkView:
         self.figures = figures(self._recent, self._used)
         refused = self.refusal is not None
         held = self._alarms.held
-        steps = self._alarms.take(
+        steps = self._alarms.apply(
             findings(sample, self.figures, self.baseline, self._thresholds, held), sample.time_s
         )
         self._suspect(refused, sample)
-        in_order = sample.qber is not None and not any(kind in self._alarms.raised for kind in _QBER)
-        if in_order and sample.qber is not None and sample.up is not False:
+        is_normal = sample.qber is not None and not any(kind in self._alarms.raised for kind in _QBER)
+        if is_normal and sample.qber is not None and sample.up is not False:
             self._baseline = self._baseline.with_sample(sample.qber, sample.time_s)
         if self.refusal is None and not sample.problem:
-            self._in_order_s = sample.time_s
+            self._last_normal_s = sample.time_s
         return steps
 
     def use(self, time_s: float, bits: int, *, drawn: bool) -> None:
@@ -112,11 +112,11 @@ class LinkView:
         Takes the samples from the last one before `earliest_s` to the first one after `latest_s`. Older history
         has one sample every HISTORY_STEP_S.
         """
-        told = [(sample.time_s, sample.qber) for sample in self.samples() if sample.qber is not None]
-        first = max((n for n, (time_s, _) in enumerate(told) if time_s <= earliest_s), default=0)
-        last = min((n for n, (time_s, _) in enumerate(told) if time_s >= latest_s), default=len(told))
+        reported = [(sample.time_s, sample.qber) for sample in self.samples() if sample.qber is not None]
+        first = max((n for n, (time_s, _) in enumerate(reported) if time_s <= earliest_s), default=0)
+        last = min((n for n, (time_s, _) in enumerate(reported) if time_s >= latest_s), default=len(reported))
         # A value outside 0 to 1, NaN included, counts as the worst possible QBER.
-        return max((qber if 0 <= qber <= 1 else 1.0 for _, qber in told[first : last + 1]), default=None)
+        return max((qber if 0 <= qber <= 1 else 1.0 for _, qber in reported[first : last + 1]), default=None)
 
     def samples(self) -> Iterator[LinkSample]:
         """Samples, oldest first: one per minute for the older history, then every recent one."""
@@ -137,7 +137,7 @@ class LinkView:
 
     def _suspect(self, refused: bool, sample: LinkSample) -> None:
         if self.refusal is not None and not refused:
-            since_s = self._in_order_s if self._in_order_s is not None else sample.time_s - HISTORY_STEP_S
+            since_s = self._last_normal_s if self._last_normal_s is not None else sample.time_s - HISTORY_STEP_S
             self._suspicions.append(Suspicion(since_s))
         elif self.refusal is None and refused and self._suspicions:
             self._suspicions[-1] = Suspicion(self._suspicions[-1].since_s, sample.time_s)

@@ -23,7 +23,7 @@ from qkms_node.telemetry.links import LinkFigures
 log = structlog.get_logger(__name__)
 
 STEPS_KEPT = 1_000
-KEEP_EVERY_S = 300.0
+SAVE_EVERY_S = 300.0
 
 
 class LinkMonitor:
@@ -84,13 +84,13 @@ class LinkMonitor:
         """Sets which KME serves the link to `peer`; empty: none."""
         self.serving = {**self.serving, peer: kme}
 
-    def take(self, peer: str, sample: LinkSample, kme: str = "") -> None:
+    def record(self, peer: str, sample: LinkSample, kme: str = "") -> None:
         """Records a sample of the link to `peer` through one KME."""
-        steps = self.view(peer, kme).take(sample)
+        steps = self.view(peer, kme).record(sample)
         for step in steps:
             self._note(step)
-        if steps or sample.time_s - self._written_s >= KEEP_EVERY_S:
-            self.keep(sample.time_s)
+        if steps or sample.time_s - self._written_s >= SAVE_EVERY_S:
+            self.save(sample.time_s)
 
     def forget(self, peer: str, time_s: float) -> None:
         """Deletes the state of the link to `peer` and clears its alarms."""
@@ -103,9 +103,9 @@ class LinkMonitor:
         cause = "the peer is no longer a member"
         for alarm in (alarm for view in gone for alarm in view.raised):
             self._note(Alarm(peer, alarm.kind, AlarmSeverity.CLEARED, alarm.raise_s, time_s, cause, alarm.kme))
-        self.keep(time_s)
+        self.save(time_s)
 
-    def keep(self, time_s: float) -> None:
+    def save(self, time_s: float) -> None:
         """Writes the history to disk."""
         links = {name: view.kept() for name, view in self.views.items()}
         self._file.write(History({**self._kept, **links}, list(self._steps)))
@@ -114,8 +114,8 @@ class LinkMonitor:
     def _note(self, step: Alarm) -> None:
         self._steps.append(step)
         cleared = step.severity is AlarmSeverity.CLEARED
-        tell = log.info if cleared else log.warning
-        tell(
+        write_log = log.info if cleared else log.warning
+        write_log(
             "link.alarm_cleared" if cleared else "link.alarm_raised",
             peer=step.peer,
             kme=step.kme,
@@ -125,7 +125,7 @@ class LinkMonitor:
         )
 
 
-def scraped(monitor: LinkMonitor) -> list[LinkFigures]:
+def collect_metrics(monitor: LinkMonitor) -> list[LinkFigures]:
     """Returns the metrics of every link, by peer and KME. Runs on the scrape's thread."""
     serving = monitor.serving
     return [_figures(view, serving.get(view.peer)) for _, view in sorted(monitor.views.items())]

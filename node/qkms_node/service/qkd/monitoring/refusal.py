@@ -21,7 +21,7 @@ def refusal(
             f"alarm {alarm.kind.name} is raised for the link to {peer}: {alarm.cause}; "
             "its keys are refused until the alarm clears; look for an eavesdropper, then check the fibre",
         )
-    # A KME that reports no count may have keys; keys drawn ahead are already here.
+    # A KME that reports no count may have keys; prefetched keys are already here.
     stored = status.stored_key_count
     if stored is None or stored > min_store or status.prefetched or (status.untried and not min_store):
         return None

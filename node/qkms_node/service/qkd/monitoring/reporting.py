@@ -15,7 +15,7 @@ from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 
 PAUSE_S = 5.0
 
-_Place = tuple[str, AlarmKind]
+_AlarmId = tuple[str, AlarmKind]
 
 
 class AlarmReporter:
@@ -34,7 +34,7 @@ class AlarmReporter:
         self._store = store
         self._proposer = proposer
         self._monotonic_s = monotonic_s
-        self._reported_s: dict[_Place, float] = {}
+        self._reported_s: dict[_AlarmId, float] = {}
 
     async def step(self) -> None:
         """Reports each difference that may be reported now. Raises QkmsError."""
@@ -47,13 +47,13 @@ class AlarmReporter:
                 for a in state.link_alarms.values()
                 if a.node_id == self._node_id
             }
-        for place in sorted(raised.keys() | known.keys()):
-            severity = raised.get(place, AlarmSeverity.CLEARED)
-            differs = severity is not known.get(place, AlarmSeverity.CLEARED)
-            if differs and (severity is AlarmSeverity.CLEARED or self._may_raise(place)):
-                await self._proposer.effect(ReportLinkAlarm(self._node_id, *place, severity))
-                self._reported_s[place] = self._monotonic_s()
+        for alarm_id in sorted(raised.keys() | known.keys()):
+            severity = raised.get(alarm_id, AlarmSeverity.CLEARED)
+            differs = severity is not known.get(alarm_id, AlarmSeverity.CLEARED)
+            if differs and (severity is AlarmSeverity.CLEARED or self._may_raise(alarm_id)):
+                await self._proposer.execute(ReportLinkAlarm(self._node_id, *alarm_id, severity))
+                self._reported_s[alarm_id] = self._monotonic_s()
 
-    def _may_raise(self, place: _Place) -> bool:
-        reported_s = self._reported_s.get(place)
+    def _may_raise(self, alarm_id: _AlarmId) -> bool:
+        reported_s = self._reported_s.get(alarm_id)
         return reported_s is None or self._monotonic_s() - reported_s >= PAUSE_S

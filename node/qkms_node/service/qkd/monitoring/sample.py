@@ -10,7 +10,7 @@ class LinkSample(msgspec.Struct, frozen=True, gc=False):
     fraction.
 
     `problem`: the error code if the KME returned no status; then all other fields but `prefetched` are None.
-    `prefetched`: number of keys drawn ahead. `untried`: `stored` is 0, but keys may be available.
+    `prefetched`: number of prefetched keys. `untried`: `stored` is 0, but keys may be available.
     """
 
     time_s: float
@@ -32,7 +32,7 @@ class LinkSample(msgspec.Struct, frozen=True, gc=False):
         return self.stored / self.capacity
 
 
-def sample_of(status: LinkStatus, time_s: float) -> LinkSample:
+def make_sample(status: LinkStatus, time_s: float) -> LinkSample:
     """Converts a link status to a sample."""
     if status.failure is not None:
         return LinkSample(time_s, problem=status.failure.code, prefetched=status.prefetched)

@@ -18,7 +18,7 @@ from qkms_node.service.root_store.seals.passphrase import PassphraseSeal
 from qkms_node.service.root_store.seals.seal import Seal, SealError, SealRejected, SecretNeeded
 
 
-class SealMaker:
+class SealFactory:
     """Creates the seal of one node each time its root store is opened."""
 
     def __init__(self, section: SealSection, cluster_id: str, node_id: str) -> None:
@@ -40,12 +40,12 @@ class SealMaker:
     @property
     def needs_secret(self) -> bool:
         """Whether the node cannot read the secret itself, so that opening needs it as an argument."""
-        at_hand = self._section.secret_file is not None or (
+        is_configured = self._section.secret_file is not None or (
             self._section.secret_fd is not None and not self._descriptor_read
         )
-        return self.mode in ("passphrase", "pkcs11") and not at_hand
+        return self.mode in ("passphrase", "pkcs11") and not is_configured
 
-    def make(self, stored: bytes | None, secret: bytes, abandoned: threading.Event | None = None) -> Seal:
+    def create(self, stored: bytes | None, secret: bytes, abandoned: threading.Event | None = None) -> Seal:
         """Creates the seal. `stored`: the data to open, None for a new store; `secret`: empty: the configured one.
 
         May take as long as Argon2id or the token needs; `abandoned` ends the wait for a token. Raises SealError.
@@ -54,7 +54,7 @@ class SealMaker:
             *earlier, secret = self._list_configured(stored)
             for attempt in earlier:
                 with suppress(SealRejected):
-                    return self.make(stored, attempt, abandoned)
+                    return self.create(stored, attempt, abandoned)
         section, names = self._section, (self._cluster_id, self._node_id)
         match section.mode:
             case "keyfile":
@@ -75,11 +75,11 @@ class SealMaker:
                     lanes=section.argon2_lanes,
                 )
             case "pkcs11":
-                return self._token(secret, abandoned, may_make_key=stored is None)
+                return self._token(secret, abandoned, may_create_key=stored is None)
             case "peers":
                 raise AssertionError("nothing is sealed in mode peers")
 
-    def _token(self, pin: bytes, abandoned: threading.Event | None, *, may_make_key: bool) -> Seal:
+    def _token(self, pin: bytes, abandoned: threading.Event | None, *, may_create_key: bool) -> Seal:
         try:
             from qkms_node.service.root_store.seals.hsm import TokenSeal
         except ImportError as error:
@@ -93,7 +93,7 @@ class SealMaker:
             pin,
             self._cluster_id,
             self._node_id,
-            may_make_key=may_make_key,
+            may_create_key=may_create_key,
             abandoned=abandoned,
         )
 

@@ -31,7 +31,7 @@ _KEY_END = 1 + token_session.WRAPPED_BYTES
 
 
 class TokenSeal:
-    """A logged-in session with the token. `may_make_key`: set if there is no store yet. Raises SealError.
+    """A logged-in session with the token. `may_create_key`: set if there is no store yet. Raises SealError.
 
     Calls block for up to TIMEOUT_S, or until another thread sets `abandoned` or calls `wipe`.
     """
@@ -45,7 +45,7 @@ class TokenSeal:
         cluster_id: str,
         node_id: str,
         *,
-        may_make_key: bool,
+        may_create_key: bool,
         abandoned: threading.Event | None = None,
     ) -> None:
         self._cluster_id = cluster_id
@@ -61,7 +61,7 @@ class TokenSeal:
         except (OSError, EOFError) as error:
             raise SealError(f"cannot start a process for {self._where}: {type(error).__name__}") from None
         try:
-            self._call(token_session.log_in, module, token_label, key_label, pin, aad, may_make_key)
+            self._call(token_session.log_in, module, token_label, key_label, pin, aad, may_create_key)
         except BaseException:
             self.wipe()
             raise
@@ -120,6 +120,6 @@ class TokenSeal:
                 return
             if time.monotonic() >= deadline:
                 raise SealError(
-                    f"{self._where} has not responded for {TIMEOUT_S:g} s; check the token and the way to it"
+                    f"{self._where} has not responded for {TIMEOUT_S:g} s; check the token and its connection"
                 )
         raise SealError(f"the session with {self._where} was closed")

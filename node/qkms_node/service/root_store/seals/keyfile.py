@@ -19,7 +19,7 @@ class KeyFileSeal:
         self._path = path
         self._cluster_id = cluster_id
         self._node_id = node_id
-        self._key = LocalSealKey(_read_or_make(path))
+        self._key = LocalSealKey(_read_or_create(path))
 
     def seal(self, payload: bytes) -> bytes:
         """See Seal.seal."""
@@ -41,7 +41,7 @@ class KeyFileSeal:
         self._key.wipe()
 
 
-def _read_or_make(path: Path) -> bytes:
+def _read_or_create(path: Path) -> bytes:
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         replace_durably(path, secrets.token_bytes(KEY_BYTES))

@@ -4,7 +4,7 @@ The key is found by its label. It is created, sensitive and not extractable, onl
 store whose key is missing must not get a new one silently. The PIN is used to log in and not kept.
 
 Some tokens, such as AWS CloudHSM, accept no IV for AES-GCM. They write their own IV into the given buffer, and
-refuse a buffer that is not zero. Before sealed data is returned, the token must open it once as a test.
+refuse a buffer that is not zero. Before sealed data is returned, the token must unwrap its key once as a test.
 """
 
 import atexit
@@ -25,10 +25,10 @@ WRAPPED_BYTES = IV_BYTES + KEY_BYTES + TAG_BYTES
 _session: "_Session"
 
 
-def log_in(module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes, may_make_key: bool) -> None:
+def log_in(module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes, may_create_key: bool) -> None:
     """Opens the session of this process, until it exits. Raises SealError."""
     global _session
-    _session = _Session(module, token_label, key_label, pin, aad, may_make_key)
+    _session = _Session(module, token_label, key_label, pin, aad, may_create_key)
 
 
 def wrap(key: LocalSealKey) -> bytes:
@@ -59,7 +59,7 @@ def rejection(where: str, error: Exception) -> SealRejected:
 
 class _Session:
     def __init__(
-        self, module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes, may_make_key: bool
+        self, module: Path, token_label: str, key_label: str, pin: bytes, aad: bytes, may_create_key: bool
     ) -> None:
         self._aad = aad
         self.where = describe(module, token_label)
@@ -70,7 +70,7 @@ class _Session:
             # Report only the kind of error: the library's message might repeat the PIN.
             raise _login_error(self.where, error) from None
         atexit.register(self._close)
-        self._key = self._find(key_label, may_make_key)
+        self._key = self._find(key_label, may_create_key)
         self.wrap(secrets.token_bytes(KEY_BYTES))  # detects an unsuitable token now, not at the first root
 
     def _close(self) -> None:
@@ -78,7 +78,7 @@ class _Session:
             self._session.close()
 
     def wrap(self, fresh: bytes) -> bytes:
-        """Returns the IV and the wrapped key, after a test that the token can open it. Raises SealError."""
+        """Returns the IV and the wrapped key, after a test that the token can unwrap it. Raises SealError."""
         try:
             wrapped = self._encrypt(fresh)
         except pkcs11.MechanismInvalid as error:
@@ -93,7 +93,7 @@ class _Session:
             opens = False
         if not opens:
             raise SealError(
-                f"{self.where} cannot open what it sealed: its AES-GCM is not standard; use another token or "
+                f"{self.where} cannot unwrap what it wrapped: its AES-GCM is not standard; use another token or "
                 "another [seal] mode"
             )
         return wrapped
@@ -122,11 +122,11 @@ class _Session:
         """`iv` must be the buffer passed to the token, which may write to it."""
         return pkcs11.GCMParams(iv, self._aad, 128)  # type: ignore[arg-type]
 
-    def _find(self, label: str, may_make: bool) -> Any:  # the stubs lack a key type that encrypts
+    def _find(self, label: str, may_create: bool) -> Any:  # the stubs lack a key type that encrypts
         try:
             return self._session.get_key(pkcs11.ObjectClass.SECRET_KEY, pkcs11.KeyType.AES, label=label)
         except pkcs11.NoSuchKey:
-            if not may_make:
+            if not may_create:
                 raise SealError(
                     f"{self.where} has no AES key {label}, which sealed the root store; use the token that has "
                     "the key, or remove the store to receive the roots from the cluster again"
