@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.unit.qkms_node.service.test_seeding import Cluster
+from tests.unit.qkms_node.service.root_epochs.test_seeding import Cluster
 
 from qkms_node.keys.grade import Grade
 

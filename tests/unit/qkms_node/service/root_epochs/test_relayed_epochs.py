@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.roots.test_epoch_rotation import (
+from tests.unit.qkms_node.service.root_epochs.test_epoch_rotation import (
     MATERIAL,
     create,
     material,
@@ -13,7 +13,7 @@ from tests.unit.qkms_node.roots.test_epoch_rotation import (
     turns,
     version,
 )
-from tests.unit.qkms_node.service.test_seeding import NODES, Cluster
+from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c

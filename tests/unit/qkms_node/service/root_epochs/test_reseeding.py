@@ -1,7 +1,7 @@
 """A root below the policy is replaced without a request, and so is an envelope whose QKD key was lost."""
 
 import pytest
-from tests.unit.qkms_node.service.test_seeding import NODES, Cluster
+from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
 from qkms_node.keys.grade import Grade
 from qkms_node.telemetry.state import RootPolicyState

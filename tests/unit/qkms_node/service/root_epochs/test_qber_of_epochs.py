@@ -3,9 +3,16 @@
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.roots.test_epoch_rotation import MATERIAL, create, material, rotate, turns, version
-from tests.unit.qkms_node.roots.test_relayed_epochs import lose_store
-from tests.unit.qkms_node.service.test_seeding import NODES, Cluster
+from tests.unit.qkms_node.service.root_epochs.test_epoch_rotation import (
+    MATERIAL,
+    create,
+    material,
+    rotate,
+    turns,
+    version,
+)
+from tests.unit.qkms_node.service.root_epochs.test_relayed_epochs import lose_store
+from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.roots.records import QBER_UNTOLD, EpochState

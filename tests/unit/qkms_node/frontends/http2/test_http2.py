@@ -14,7 +14,7 @@ from qkms_node.api.limiter import Budget
 from qkms_node.frontends.http2 import frames as f
 from qkms_node.frontends.http2.connection import MAX_IDLE_FRAMES, MAX_STREAMS, MAX_UNREAD, Connection, Stream
 
-H2SPEC = shutil.which("h2spec") or shutil.which(str(Path(__file__).parents[4] / ".tools/bin/h2spec"))
+H2SPEC = shutil.which("h2spec") or shutil.which(str(Path(__file__).parents[5] / ".tools/bin/h2spec"))
 FAILED = "\N{MULTIPLICATION SIGN}"
 # It opens more streams than allowed, but each is answered before the next.
 NEVER_EXCEEDED = "advertised concurrent stream limit to be exceeded"

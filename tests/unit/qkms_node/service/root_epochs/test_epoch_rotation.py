@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.service.test_seeding import NODES, Cluster
+from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
 from ledger_world import request
 from qkms.crypto.hybrid_encryption import open_sealed_to, seal_to

@@ -2,7 +2,7 @@
 
 import time
 
-from tests.unit.qkms_node.service.test_link_keys import LATER_S, Site
+from tests.unit.qkms_node.service.qkd.test_link_keys import LATER_S, Site
 
 
 async def test_a_good_key_is_found_behind_a_few_suspect_ones() -> None:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.roots.test_seal_modes import settled
+from tests.unit.qkms_node.service.root_store.test_seal_modes import settled
 
 import softhsm
 from eventually import eventually
