@@ -114,7 +114,7 @@ async def refused(work: Awaitable[object], code: str) -> None:
 async def test_a_proposal_is_repeated_until_its_outcome_is_known(
     node: Node, monkeypatch: pytest.MonkeyPatch, faults: list[str]
 ) -> None:
-    monkeypatch.setattr(sae_keys, "PATIENCE_S", patient(sae_keys.PATIENCE_S))
+    monkeypatch.setattr(sae_keys, "RETRY_WINDOW_S", patient(sae_keys.RETRY_WINDOW_S))
     node.replica.faults = [*faults]
     [drawn] = await node.draw()
     node.replica.faults = [*faults]
@@ -130,7 +130,7 @@ async def test_a_proposal_is_repeated_until_its_outcome_is_known(
 async def test_a_key_with_an_unknown_outcome_is_returned_to_nobody(
     node: Node, monkeypatch: pytest.MonkeyPatch, last: str
 ) -> None:
-    monkeypatch.setattr(sae_keys, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(sae_keys, "RETRY_WINDOW_S", 0.1)
     [drawn] = await node.draw()
     node.replica.faults = ["lost after", *[last] * 9]
     await refused(node.collect(drawn.key_id), "OUTCOME_UNKNOWN")

@@ -26,10 +26,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 import grpc
 from qkms.pki.development import Material
-from qkms_node.frontends.grpc.credentials import RenewedCertificates
+from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 
 server = grpc.server(ThreadPoolExecutor(1))
-certificates = RenewedCertificates(Material(*map(Path, sys.argv[1:])))
+certificates = ReloadingCredentials(Material(*map(Path, sys.argv[1:])))
 print(server.add_secure_port("127.0.0.1:0", certificates.credentials()), flush=True)
 server.start()
 sys.stdin.read()

@@ -74,7 +74,7 @@ async def test_message_is_charged_until_it_is_answered(api, tmp_path, monkeypatc
         await go_on.wait()
         return b"!"
 
-    monkeypatch.setattr(api, "answer", answer)
+    monkeypatch.setattr(api, "respond", answer)
     async with listening(tmp_path, lambda: KmipConnection(api, budget)) as served:
         reader, writer = await served.connect(served.client("disks"))
         writer.write(b"\x42\x00\x78\x01" + (10_000).to_bytes(4) + bytes(10_000))

@@ -58,7 +58,7 @@ async def test_clients_retry_a_batch_only_if_it_failed_by_the_fault_of_the_node(
 
 async def test_random_bytes_are_drawn_by_calls_that_policy_and_audit_see(node):
     drawn = await node.transit("random", bytes=131_072, format=None)
-    assert len(fields.decoded("", drawn["random_bytes"])) == 131_072
+    assert len(fields.decode_base64("", drawn["random_bytes"])) == 131_072
     assert [record["method"] for record in node.records()].count("CryptoService/RandomBytes") == 2
 
 

@@ -17,7 +17,7 @@ from qkms_node.consensus.model.replica import ChangeRefused, NotCommitted, Repli
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.cluster.reconciler import Membership, due, list_successors
+from qkms_node.service.cluster.reconciler import Membership, list_changes, list_successors
 from qkms_node.service.ledger_store import LedgerStore
 from qkms_node.service.proposer import Proposer, make_request
 from qkms_node.service.qkd.links import Links
@@ -65,7 +65,7 @@ def test_single_changes_lead_to_the_recorded_configuration(
     configuration = Configuration({n: ADDRESSES[n] for n in voters}, {n: ADDRESSES[n] for n in learners - voters})
     records = {n: record(n, role) for n, role in wanted.items()}
     for _ in range(3 * len(IDS)):
-        changes = due(records, status_of(configuration))
+        changes = list_changes(records, status_of(configuration))
         if not changes:
             break
         configuration = changed(configuration, changes[0])

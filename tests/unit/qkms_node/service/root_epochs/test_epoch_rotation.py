@@ -213,9 +213,9 @@ async def test_mode_peers_needs_recovery_after_all_nodes_were_down(tmp_path: Pat
     }
     wrong = seal_to(site.roots.envelope_key.public, bytes(32), handover("test", "00" * 8, 2, "node-3"))
     with pytest.raises(QkmsError, match="no root was imported"):
-        await site.recovery.open("operator", "00" * 8, {2: wrong})
+        await site.recovery.recover("operator", "00" * 8, {2: wrong})
     assert site.roots.open_epochs() == []
-    assert await site.recovery.open("operator", "00" * 8, handed) == [2]
+    assert await site.recovery.recover("operator", "00" * 8, handed) == [2]
     await turns(cluster, 4)
     assert {material(cluster, node, "payments") for node in NODES} == {MATERIAL}
 

@@ -18,7 +18,7 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger.roots.records import QBER_UNTOLD, EpochState
 
 
-@pytest.mark.parametrize(("told", "noted"), [(0.021, 0.021), (None, QBER_UNTOLD)])
+@pytest.mark.parametrize(("reported", "noted"), [(0.021, 0.021), (None, QBER_UNTOLD)])
 async def test_an_epoch_records_the_qber_of_its_links(
     tmp_path: Path, reported: float | None, noted: float
 ) -> None:

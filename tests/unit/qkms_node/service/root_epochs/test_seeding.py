@@ -319,7 +319,7 @@ async def test_the_policy_can_be_to_wait_for_an_empty_store(tmp_path: Path) -> N
         assert ("STORE_EXHAUSTED" in cluster.root(cluster.active).fallback) == (grade is Grade.PQC)
 
 
-@pytest.mark.parametrize("told", [True, False], ids=["the status says so", "the KME does not tell"])
+@pytest.mark.parametrize("reported", [True, False], ids=["the status says so", "the KME does not tell"])
 @pytest.mark.parametrize("policy", ["require_qkd", "prefer_qkd"])
 async def test_with_refuse_an_exhausted_store_refuses_each_request_once(
     tmp_path: Path, policy: str, reported: bool

@@ -204,7 +204,7 @@ async def test_both_unseal_commands_open_old_stores(tmp_path, mode, content):
 @pytest.mark.parametrize("mode", ["pkcs11 with a PIN file"], indirect=True)
 def test_pin_file_in_utf_16_opens_token(mode):
     mode.section.secret_file.write_text(f"{softhsm.PIN.decode()}\r\n", encoding="utf-16")
-    SealFactory(mode.section, "test", "node-1").make(None, b"").wipe()
+    SealFactory(mode.section, "test", "node-1").create(None, b"").wipe()
 
 
 def test_plain_pin_costs_one_attempt():
