@@ -69,14 +69,14 @@ class Versions:
         self._store = store
         self._roots = roots
         self._freshness = freshness
-        self._cache: OrderedDict[tuple[str, int, bytes], tuple[VersionSecret, ContextKeys]] = OrderedDict()
+        self._opened: OrderedDict[tuple[str, int, bytes], tuple[VersionSecret, ContextKeys]] = OrderedDict()
         self._selections: dict[tuple[str, int], Selection] = {}
         self._selected_at = -1
         self._hits = self._misses = 0
 
     def cache_use(self) -> CacheUse:
         """Cache statistics since the start."""
-        return CacheUse(self._hits, self._misses, len(self._cache))
+        return CacheUse(self._hits, self._misses, len(self._opened))
 
     def select(self, key_id: str, number: int = 0) -> Selection:
         """Looks up a version in this node's ledger; `number` 0: the primary one."""
@@ -170,7 +170,7 @@ class Versions:
         with self._store.view() as state:
             gone = [
                 cached
-                for cached in self._cache
+                for cached in self._opened
                 if (version := state.versions.get(cached[:2])) is None
                 or version.wrapped != cached[2]
                 or version.state not in DECRYPTS
@@ -180,12 +180,12 @@ class Versions:
 
     def wipe(self) -> None:
         """Wipes every cached key version."""
-        for cached in list(self._cache):
+        for cached in list(self._opened):
             self._drop(cached)
 
     def _drop(self, cached: tuple[str, int, bytes]) -> None:
         self._selections.clear()
-        material, derived = self._cache.pop(cached)
+        material, derived = self._opened.pop(cached)
         material.wipe()
         derived.forget()
 
@@ -193,7 +193,7 @@ class Versions:
         usable: Any = selection.usable.get(protects)
         if usable is not None:
             self._hits += 1
-            self._cache.move_to_end((selection.key_id, usable.version.version, usable.version.wrapped))
+            self._opened.move_to_end((selection.key_id, usable.version.version, usable.version.wrapped))
             return usable  # type: ignore[no-any-return]  # its scheme is that of the key
         key_id = selection.key_id
         with self._store.view() as state:
@@ -203,7 +203,7 @@ class Versions:
         if protects:
             require_active_object(key.key_id, key.labels, version.version, time.time())
         cached = (key_id, version.version, version.wrapped)
-        opened = self._cache.get(cached)
+        opened = self._opened.get(cached)
         if opened is not None:
             self._hits += 1
         else:
@@ -212,10 +212,10 @@ class Versions:
             bound = VersionBinding(key_id, version.version, key.algorithm, version.epoch)
             material = unwrap_version(self._roots.kek(root), version.wrapped, bound)
             check_version(material, key_id, version.version, version.public_key, version.check_value)
-            opened = self._cache[cached] = material, ContextKeys(material, key.algorithm, key_id, version.version)
-            if len(self._cache) > CACHED_VERSIONS:
-                self._drop(next(iter(self._cache)))
-        self._cache.move_to_end(cached)
+            opened = self._opened[cached] = material, ContextKeys(material, key.algorithm, key_id, version.version)
+            if len(self._opened) > CACHED_VERSIONS:
+                self._drop(next(iter(self._opened)))
+        self._opened.move_to_end(cached)
         found = Usable(key, version, scheme, *opened)
         selection.usable[protects] = found
         return found

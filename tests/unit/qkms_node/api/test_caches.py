@@ -96,7 +96,7 @@ async def test_caches_change_no_response(seed: int, tmp_path: Path) -> None:
                 with pytest.MonkeyPatch.context() as empty:
                     empty.setattr(guard, "_decisions", {})
                     empty.setattr(versions, "_selections", {})
-                    empty.setattr(versions, "_cache", OrderedDict())
+                    empty.setattr(versions, "_opened", OrderedDict())
                     other = await outcome(call(request))
                 if isinstance(one, tuple) or isinstance(other, tuple):
                     assert one == other

@@ -61,7 +61,7 @@ def gate():
 def workers(parent=None):
     tasks = Path(f"/proc/{parent or os.getpid()}/task").glob("*/children")
     children = [int(pid) for task in tasks for pid in task.read_text().split()]
-    return [pid for pid in children if "work_process" in proc(pid, "cmdline")]
+    return [pid for pid in children if "service.work.process" in proc(pid, "cmdline")]
 
 
 def proc(pid, name):
