@@ -72,10 +72,3 @@ class Status(msgspec.Struct, frozen=True, omit_defaults=True):
     min_key_size: int
     max_SAE_ID_count: int  # noqa: N815
     status_extension: dict[str, Any] | None = None
-
-
-class Refusal(msgspec.Struct, frozen=True):
-    """Body of 400 and 503 (6.5)."""
-
-    message: str
-    details: list[dict[str, Any]] = []

@@ -16,12 +16,11 @@ from qkms.cli.exits import FAILED
 from qkms.fs.atomic import stamp
 from qkms.fs.lock import held_folder
 from qkms_qkd.cli import fail, verbatim
-from qkms_qkd.kme.database import DATABASE_NAME
-from qkms_qkd.kme.network.reading import read_network
-from qkms_qkd.kme.paths import resolve_settings
+from qkms_qkd.kme.config.network_loader import read_network
+from qkms_qkd.kme.config.resolution import resolve_settings
+from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.kme.process import serve
-from qkms_qkd.kme.settings import Settings, read_settings
-from qkms_qkd.kme.toml_files import SettingsError
+from qkms_qkd.kme.settings import DATABASE_NAME, Settings, read_settings
 from qkms_qkd.kme.trust_domain import resolve_trust_domain
 
 log = structlog.get_logger(__name__)

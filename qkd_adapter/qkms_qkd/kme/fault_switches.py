@@ -6,9 +6,9 @@ faults of links belong to `quantum_link`.
 
 import msgspec
 
-from qkms_qkd.kme.database import Database
 from qkms_qkd.kme.faults import KmeFaults
-from qkms_qkd.kme.worker import Worker
+from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.worker import Worker
 
 
 class FaultSwitches:

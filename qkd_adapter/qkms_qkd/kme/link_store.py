@@ -10,9 +10,9 @@ from collections.abc import Collection, Sequence
 
 import msgspec
 
-from qkms_qkd.kme.channel_messages import OfferedKey
-from qkms_qkd.kme.database import Database
 from qkms_qkd.kme.faults import Faults
+from qkms_qkd.kme.messages.link import OfferedKey
+from qkms_qkd.kme.store.database import Database
 
 
 class LinkStore:

@@ -19,28 +19,28 @@ from qkms.tls import server_context
 from qkms.tls.adapter import AdaptedContext
 from qkms.tls.reload import Reloader
 from qkms_qkd.http.tls import build_client_context, require_identity
-from qkms_qkd.key_wrap import load_seal
-from qkms_qkd.kme.admin_api import AdminApi
-from qkms_qkd.kme.channel import MAX_MESSAGE_BYTES, Channel
-from qkms_qkd.kme.database import Database
-from qkms_qkd.kme.delivery import Delivery
-from qkms_qkd.kme.direct_keys import DirectKeys
+from qkms_qkd.kme.api.admin import AdminApi
+from qkms_qkd.kme.api.peer import LinkApi
+from qkms_qkd.kme.delivery.direct_keys import DirectKeys
+from qkms_qkd.kme.delivery.faulty_supply import FaultySupply, slow_answers
+from qkms_qkd.kme.delivery.supply import Delivery
+from qkms_qkd.kme.delivery.uncollected_keys import UncollectedKeys
 from qkms_qkd.kme.fault_switches import FaultSwitches
-from qkms_qkd.kme.faulty_supply import FaultySupply, slow_answers
-from qkms_qkd.kme.link_api import LinkApi
+from qkms_qkd.kme.link.channel import MAX_MESSAGE_BYTES, Channel
+from qkms_qkd.kme.link.quantum_link import QuantumLink
 from qkms_qkd.kme.link_store import LinkStore
-from qkms_qkd.kme.network.carrier import Carrier
+from qkms_qkd.kme.network.forwarder import Carrier
 from qkms_qkd.kme.network.pads import PadStore
 from qkms_qkd.kme.network.shares import ShareStore
-from qkms_qkd.kme.pool import Pool
-from qkms_qkd.kme.quantum_link import QuantumLink
 from qkms_qkd.kme.settings import Settings
-from qkms_qkd.kme.sharing import Sharing
-from qkms_qkd.kme.uncollected_keys import UncollectedKeys
-from qkms_qkd.kme.worker import Worker
+from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.pool import Pool
+from qkms_qkd.kme.store.sharing import Sharing
+from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.sae_api import ETSI014
 from qkms_qkd.serving.skip_api import SKIP
 from qkms_qkd.serving.web import add_routes, listen, plain_errors
+from qkms_qkd.storage import load_seal
 
 if TYPE_CHECKING:
     from qkms_qkd.kme.network.relaying import Relaying

@@ -17,11 +17,12 @@ from qkms.fs.paths import configured_path
 from qkms_qkd.admission import MAX_QBER
 from qkms_qkd.http.identity import SaeIdentity
 from qkms_qkd.http.tls import TlsFiles
-from qkms_qkd.kme.network.section import NetworkSection, network_problems
-from qkms_qkd.kme.quotas import QuotaSection, quota_problems
-from qkms_qkd.kme.toml_files import SettingsError, decoded_toml, read_bytes
+from qkms_qkd.kme.config.network_sections import NetworkSection, QuotaSection, network_problems, quota_problems
+from qkms_qkd.kme.config.toml_files import SettingsError, decoded_toml, read_bytes
 
 DEFAULT_TRUST_DOMAIN = "qkms.dev"
+DATABASE_NAME = "kme.sqlite"
+"""The key store, in `data_dir`."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}\Z")
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import read_pem
-from qkms_qkd.kme.paths import Warn
+from qkms_qkd.kme.config.resolution import Warn
 from qkms_qkd.kme.settings import DEFAULT_TRUST_DOMAIN, Settings
 
 

@@ -25,17 +25,3 @@ class Oversight(Protocol):
     def drew(self, kme_id: str, number: int, size_bits: int) -> None:
         """Reports that this many keys were drawn ahead."""
         ...
-
-
-class NoOversight:
-    """Allows drawing from every KME and records nothing; satisfies Oversight."""
-
-    def look(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
-        """Does nothing."""
-
-    def refusal(self, kme_id: str, status: LinkStatus) -> LinkError | None:
-        """Always None."""
-        return None
-
-    def drew(self, kme_id: str, number: int, size_bits: int) -> None:
-        """Does nothing."""

@@ -7,7 +7,7 @@ import click
 from qkms.cli.arguments import STREAM, describe_input
 from qkms.cli.exits import FAILED
 from qkms_qkd.cli import fail, report, verbatim
-from qkms_qkd.kme.toml_files import SettingsError
+from qkms_qkd.kme.config.toml_files import SettingsError
 
 _DESCRIPTION = """\
 Plan a QKD network before you buy it. FILE is the plan (- for stdin). Prints the key rate that the devices of every

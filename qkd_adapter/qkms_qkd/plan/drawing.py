@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import networkx as nx
 
 from qkms_qkd.pictures import new_figure, save
-from qkms_qkd.plan.channel import repeaterless_bound
+from qkms_qkd.plan.devices import repeaterless_bound
 from qkms_qkd.plan.report import Result
 
 if TYPE_CHECKING:

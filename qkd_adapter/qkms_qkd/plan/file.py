@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from qkms_qkd.kme.toml_files import SettingsError, decoded_toml, read_bytes
+from qkms_qkd.kme.config.toml_files import SettingsError, decoded_toml, read_bytes
 from qkms_qkd.plan.devices import Bb84, Device, Mdi, Repeater, TwinField
 
 BUILT_IN: dict[str, Device] = {

@@ -17,9 +17,8 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from qkms_qkd.key_wrap import Seal, SealError
 from qkms_qkd.link import QkdKey
-from qkms_qkd.secret_sqlite import opened, transaction
+from qkms_qkd.storage import Seal, SealError, opened, transaction
 
 log = structlog.get_logger(__name__)
 

@@ -1,4 +1,5 @@
-"""Requests, responses and routes of the SAE APIs, for any HTTP server: a KME and a node have their own."""
+"""The SAE APIs apart from any HTTP server, because a KME and a node each have their own: requests, responses,
+routes, and the mapping from a supply's errors to responses."""
 
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -6,8 +7,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
+import structlog
 
-from qkms_qkd.serving.supply import Caller, Supply, UnavailableError
+from qkms_qkd.serving.supply import Caller, RefusedError, StrangerError, Supply, UnavailableError
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, repr=False)
@@ -56,3 +60,33 @@ def unavailable(status: int, error: UnavailableError) -> Response:
     """The error form with the stable code in details, and Retry-After (whole seconds) when a time is known."""
     wait = {} if error.retry_after_s is None else {"Retry-After": str(max(1, math.ceil(error.retry_after_s)))}
     return Response(status, refusal(status, str(error), details=[{"code": error.code}]).body, error.code, wait)
+
+
+@dataclass(frozen=True)
+class Api:
+    """`name` begins its log events. `not_named`: the response to a caller that a key does not name.
+    `unavailable`: the status when the supply has no key."""
+
+    name: str
+    routes: tuple[Route, ...]
+    not_named: Response
+    unavailable: int
+
+    def refuse_stranger(self, principal: str | None, path: str) -> Response:
+        """The response to a caller that is no SAE of the supply."""
+        log.warning(f"{self.name}.stranger", caller=principal, path=path)
+        return Response(401, code=StrangerError.code)
+
+    async def answer(self, route: Route, supply: Supply, caller: Caller, request: Request) -> Response:
+        """The response to an SAE, with its code for each error."""
+        try:
+            return await route.answer(supply, caller, request)
+        except RefusedError as error:
+            log.info(f"{self.name}.refused", caller=caller.sae, path=request.path, reason=str(error))
+            return refusal(400, str(error), error.code)
+        except StrangerError:
+            log.warning(f"{self.name}.not_named", caller=caller.sae, path=request.path)
+            return self.not_named
+        except UnavailableError as error:
+            log.warning(f"{self.name}.unavailable", caller=caller.sae, path=request.path, reason=str(error))
+            return unavailable(self.unavailable, error)

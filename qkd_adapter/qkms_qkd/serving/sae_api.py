@@ -21,10 +21,8 @@ from qkms_qkd.etsi014.messages import (
     KeyRequest,
     Status,
 )
-from qkms_qkd.serving.api import Api
-from qkms_qkd.serving.bodies import BodyUnreadable, decoded
-from qkms_qkd.serving.messages import Request, Response, Route, encoded
-from qkms_qkd.serving.queries import integer, read_query
+from qkms_qkd.serving.messages import Api, Request, Response, Route, encoded
+from qkms_qkd.serving.parsing import BodyUnreadable, decoded, integer, read_query
 from qkms_qkd.serving.supply import Caller, Delivered, Demand, RefusedError, StrangerError, Supplied, Supply, Terms
 
 log = structlog.get_logger(__name__)

@@ -23,9 +23,8 @@ import structlog
 
 from qkms_qkd.etsi014.messages import KEYS_NOT_FOUND
 from qkms_qkd.link import QkdKey
-from qkms_qkd.serving.api import Api
-from qkms_qkd.serving.messages import Request, Response, Route, encoded, refusal
-from qkms_qkd.serving.queries import integer, read_query
+from qkms_qkd.serving.messages import Api, Request, Response, Route, encoded, refusal
+from qkms_qkd.serving.parsing import integer, read_query
 from qkms_qkd.serving.supply import Caller, Demand, RefusedError, StrangerError, Supply
 from qkms_qkd.skip.messages import DEFAULT_BITS, Capabilities, Entropy, Key
 

@@ -18,8 +18,7 @@ from aiohttp import web
 
 from qkms_qkd.http.identity import PeerCertificate, principal
 from qkms_qkd.serving import messages
-from qkms_qkd.serving.api import Api
-from qkms_qkd.serving.messages import Request, Response, Route
+from qkms_qkd.serving.messages import Api, Request, Response, Route
 from qkms_qkd.serving.supply import Caller, Supply
 
 log = structlog.get_logger(__name__)

@@ -10,7 +10,7 @@ from qkms_chaos.checking import audit, history
 from qkms_chaos.faults import random_faults, schedule
 from qkms_chaos.scenarios import saved
 from qkms_dev.cluster import layout
-from qkms_qkd import key_wrap
+from qkms_qkd import storage
 from qkms_qkd.bb84.distillation.errors import BlockDiscarded
 from qkms_qkd.bb84.distillation.messages import Parities
 from qkms_qkd.bb84.distillation.messages import decode as bb84_decode
@@ -23,15 +23,15 @@ from qkms_qkd.etsi014.messages import KeyIds, KeyRequest
 from qkms_qkd.http import identity
 from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.keyfiles import reading as key_files
-from qkms_qkd.kme.channel_messages import Assign, AssignAnswer, Discard, Hello, HelloAnswer, LinkReport, Offer
+from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.kme.faults import Faults, KmeFaults
+from qkms_qkd.kme.messages.link import Assign, AssignAnswer, Discard, Hello, HelloAnswer, LinkReport, Offer
+from qkms_qkd.kme.messages.relay import Carry, CarryAnswer, Claim, Probe, Reach
 from qkms_qkd.kme.network.file import parse_network
-from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Claim, Probe, Reach
 from qkms_qkd.kme.settings import parse_settings
-from qkms_qkd.kme.toml_files import SettingsError
 from qkms_qkd.plan.file import parse_plan
 from qkms_qkd.plan.report import result_of
-from qkms_qkd.serving.bodies import BodyUnreadable, decoded
+from qkms_qkd.serving.parsing import BodyUnreadable, decoded
 from qkms_qkd.skip import reading as skip_reading
 from sample_files import KME_TOML, NETWORK_TOML
 
@@ -102,7 +102,7 @@ def _answer(raw: bytes) -> HttpAnswer:
 def _body(form: type[msgspec.Struct], sample: dict[str, object]) -> Decoder:
     return Decoder(
         f"body {form.__name__}",
-        ("qkms_qkd.serving.bodies",),
+        ("qkms_qkd.serving.parsing",),
         lambda raw: decoded(raw, form),
         json.dumps(sample).encode(),
         (BodyUnreadable,),
@@ -207,7 +207,7 @@ DECODERS = (
     ),
     Decoder(
         "KME configuration",
-        ("qkms_qkd.kme.settings", "qkms_qkd.kme.toml_files"),
+        ("qkms_qkd.kme.settings", "qkms_qkd.kme.config.toml_files"),
         parse_settings,
         KME_TOML.encode(),
         (SettingsError,),
@@ -215,7 +215,7 @@ DECODERS = (
     ),
     Decoder(
         "network of KMEs",
-        ("qkms_qkd.kme.network.file", "qkms_qkd.kme.toml_files"),
+        ("qkms_qkd.kme.network.file", "qkms_qkd.kme.config.toml_files"),
         parse_network,
         NETWORK_TOML.encode(),
         (SettingsError,),
@@ -223,7 +223,7 @@ DECODERS = (
     ),
     Decoder(
         "plan of a network",
-        ("qkms_qkd.plan.file", "qkms_qkd.kme.toml_files"),
+        ("qkms_qkd.plan.file", "qkms_qkd.kme.config.toml_files"),
         lambda raw: result_of(parse_plan(raw)),
         PLAN.read_bytes(),
         (SettingsError,),
@@ -231,17 +231,17 @@ DECODERS = (
     ),
     Decoder(
         "sealed key of a KME",
-        ("qkms_qkd.key_wrap",),
-        lambda raw: key_wrap.Seal(bytes(32)).open(raw, b"context"),
-        key_wrap.Seal(bytes(32)).seal(b"key", b"context"),
-        (key_wrap.SealError,),
+        ("qkms_qkd.storage",),
+        lambda raw: storage.Seal(bytes(32)).open(raw, b"context"),
+        storage.Seal(bytes(32)).seal(b"key", b"context"),
+        (storage.SealError,),
     ),
     Decoder(
         "seal key of a KME",
-        ("qkms_qkd.key_wrap",),
-        file(KEY_FILE, lambda: key_wrap.load_seal(KEY_FILE)),
+        ("qkms_qkd.storage",),
+        file(KEY_FILE, lambda: storage.load_seal(KEY_FILE)),
         bytes(range(32)),
-        (key_wrap.SealError,),
+        (storage.SealError,),
     ),
     Decoder(
         "schedule of faults",

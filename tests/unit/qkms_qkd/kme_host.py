@@ -13,8 +13,8 @@ import sys
 import traceback
 from typing import NoReturn
 
-from qkms_qkd.kme import channel, quantum_link
 from qkms_qkd.kme.__main__ import main
+from qkms_qkd.kme.link import channel, quantum_link
 from qkms_qkd.kme.network import relaying
 
 DEADLINES = ((channel, "_TIMEOUT_S"), (quantum_link, "_SILENCE_S"), (relaying, "_SITE_S"))

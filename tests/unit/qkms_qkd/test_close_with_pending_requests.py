@@ -11,9 +11,9 @@ from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.link import Link
-from qkms_qkd.links.draw_policy import NoOversight
 from qkms_qkd.links.factory import LinkOpener, LinkSource
 
+from .allow_all import AllowAll
 from .certificates import TestAuthority
 from .scripted_kme import scripted_kme
 
@@ -43,7 +43,7 @@ async def hanging(authority: TestAuthority, asked: asyncio.Event) -> AsyncIterat
 async def test_pending_requests_end_with_the_error_of_a_closed_link(authority: TestAuthority, kmes: int) -> None:
     asked = asyncio.Event()
     async with hanging(authority, asked) as one, hanging(authority, asked) as other:
-        link: Link = LinkOpener([one, other][:kmes], 1.0).open("node-1", "node-2", NoOversight())
+        link: Link = LinkOpener([one, other][:kmes], 1.0).open("node-1", "node-2", AllowAll())
         await link.status()
         drawing = asyncio.create_task(link.draw())
         await asked.wait()

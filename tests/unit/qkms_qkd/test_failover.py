@@ -12,9 +12,9 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_qkd.errors import LinkError
 from qkms_qkd.keyfiles.client import KeyFileLink
 from qkms_qkd.link import LinkStatus
-from qkms_qkd.links.draw_policy import NoOversight
 from qkms_qkd.links.failover import FailoverLink, KmeLink
 
+from .allow_all import AllowAll
 from .certificates import TestAuthority
 from .kme_network import KmeNetwork
 from .scripted_kme import IDS, ScriptedKme, container, link_to, scripted_kme
@@ -25,7 +25,7 @@ RETRY_S = 0.3
 STATUS = {"key_size": 256, "stored_key_count": 9}
 
 
-class Rules(NoOversight):
+class Rules(AllowAll):
     """Refuses the KMEs named in `refused`, and records the last status of each."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Sites:
         # The order of the list does not matter, only the priority.
         master = [KmeLink("b", 20, parts["b", HERE]), KmeLink("a", 10, parts["a", HERE])]
         slave = [KmeLink("a", 20, parts["a", THERE]), KmeLink("b", 10, parts["b", THERE])]
-        return FailoverLink(master, self.rules, RETRY_S), FailoverLink(slave, NoOversight(), RETRY_S)
+        return FailoverLink(master, self.rules, RETRY_S), FailoverLink(slave, AllowAll(), RETRY_S)
 
 
 @pytest.fixture(scope="module")
@@ -199,7 +199,7 @@ async def test_an_unreachable_kme_outweighs_refusals_in_the_joint_error(
         KmeLink("refuses", 2, kme.link),
         KmeLink("away", 3, link_to(authority, port)),
     ]
-    link = FailoverLink(parts, NoOversight(), RETRY_S)
+    link = FailoverLink(parts, AllowAll(), RETRY_S)
     with pytest.raises(LinkError, match=r"files.*refuses.*away.*no such SAE") as caught:
         await link.collect([IDS[0]])
     assert caught.value.code == "KME_UNREACHABLE", "a retry may find the key"

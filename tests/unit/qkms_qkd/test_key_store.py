@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from qkms_qkd.key_wrap import SealError, load_seal
-from qkms_qkd.kme.channel_messages import Assign, OfferedKey, Parts
-from qkms_qkd.kme.database import Database
+from qkms_qkd.kme.delivery.uncollected_keys import NotNamedError, UncollectedKeys
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.link_store import LinkStore
+from qkms_qkd.kme.messages.link import Assign, OfferedKey, Parts
 from qkms_qkd.kme.network.pads import PadStore
 from qkms_qkd.kme.network.shares import ShareStore
-from qkms_qkd.kme.pool import KeyNotFoundError, Pool, TooFewKeysError
-from qkms_qkd.kme.uncollected_keys import NotNamedError, UncollectedKeys
+from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool, TooFewKeysError
 from qkms_qkd.link import QkdKey
+from qkms_qkd.storage import SealError, load_seal
 
 DEMAND = Assign("node-1", "node-2", 256, [])
 NOW = 1_000_000.0

@@ -7,10 +7,9 @@ import httpx
 import pytest
 from msgspec.structs import replace
 
-from qkms_qkd.kme.database import DATABASE_NAME
+from qkms_qkd.kme.config.resolution import resolve_settings
 from qkms_qkd.kme.network.file import parse_network
-from qkms_qkd.kme.paths import resolve_settings
-from qkms_qkd.kme.settings import TlsSection
+from qkms_qkd.kme.settings import DATABASE_NAME, TlsSection
 from qkms_qkd.kme.trust_domain import resolve_trust_domain
 from sample_files import NETWORK_TOML
 

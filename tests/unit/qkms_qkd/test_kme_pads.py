@@ -8,7 +8,7 @@ import pytest
 
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
-from qkms_qkd.kme import channel
+from qkms_qkd.kme.link import channel
 from qkms_qkd.kme.network import relaying
 from qkms_qkd.kme.process import serve
 from qkms_qkd.kme.settings import read_settings
@@ -77,7 +77,7 @@ async def chain(tmp_path, monkeypatch):
 
     monkeypatch.setattr(channel.Channel, "_ask", observe)
     monkeypatch.setattr(relaying, "_AVOID_S", 0.0)
-    monkeypatch.setattr("qkms_qkd.kme.quantum_link._IDLE_S", 0.1)
+    monkeypatch.setattr("qkms_qkd.kme.link.quantum_link._IDLE_S", 0.1)
     for name in chain.names:
         chain.launch(name)
     yield chain

@@ -9,7 +9,7 @@ import pytest
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.client import Etsi014Link
-from qkms_qkd.kme.sharing import ASKS_S
+from qkms_qkd.kme.store.sharing import ASKS_S
 from qkms_qkd.link import QkdKey
 
 from .kme_network import KmeNetwork

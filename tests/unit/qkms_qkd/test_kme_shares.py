@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from qkms_qkd.key_wrap import load_seal
-from qkms_qkd.kme.channel_messages import Assign, OfferedKey
-from qkms_qkd.kme.database import Database
+from qkms_qkd.kme.delivery.uncollected_keys import NotNamedError, UncollectedKeys
 from qkms_qkd.kme.link_store import LinkStore
-from qkms_qkd.kme.network.messages import Carry, Part
+from qkms_qkd.kme.messages.link import Assign, OfferedKey
+from qkms_qkd.kme.messages.relay import Carry, Part
 from qkms_qkd.kme.network.pads import PadStore, xor
 from qkms_qkd.kme.network.shares import ShareStore
-from qkms_qkd.kme.pool import KeyNotFoundError, Pool
-from qkms_qkd.kme.uncollected_keys import NotNamedError, UncollectedKeys
+from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool
+from qkms_qkd.storage import load_seal
 
 NOW = 1_000_000.0
 PADS = {f"pad-{i}": os.urandom(32) for i in range(6)}

@@ -8,17 +8,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qkms_qkd.key_wrap import load_seal
-from qkms_qkd.kme.channel import ChannelError
-from qkms_qkd.kme.channel_messages import Assign, AssignAnswer, OfferedKey
-from qkms_qkd.kme.database import Database
-from qkms_qkd.kme.direct_keys import DirectKeys
+from qkms_qkd.kme.config.network_sections import QuotaSection
+from qkms_qkd.kme.delivery.direct_keys import DirectKeys
+from qkms_qkd.kme.link.channel import ChannelError
 from qkms_qkd.kme.link_store import LinkStore
-from qkms_qkd.kme.pool import Pool
-from qkms_qkd.kme.quotas import QuotaSection
-from qkms_qkd.kme.sharing import ASKS_S, WINDOW_S, OverShareError, Sharing
-from qkms_qkd.kme.worker import Worker
+from qkms_qkd.kme.messages.link import Assign, AssignAnswer, OfferedKey
+from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.pool import Pool
+from qkms_qkd.kme.store.sharing import ASKS_S, WINDOW_S, OverShareError, Sharing
+from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.supply import UnavailableError
+from qkms_qkd.storage import load_seal
 
 from .kme_network import KmeNetwork
 

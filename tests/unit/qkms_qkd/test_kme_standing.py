@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from qkms_qkd.kme.network.messages import Reach
+from qkms_qkd.kme.config.network_sections import NetworkSection
+from qkms_qkd.kme.messages.relay import Reach
 from qkms_qkd.kme.network.relaying import NoRouteError, Relaying
-from qkms_qkd.kme.network.section import NetworkSection
 
 STORED = {"kme-2": 30, "kme-4": 20}
 

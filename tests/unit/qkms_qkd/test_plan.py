@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from qkms_qkd.kme.config.network_loader import read_network
+from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.kme.faults import Faults
-from qkms_qkd.kme.network.reading import read_network
-from qkms_qkd.kme.production import GivenProduction
-from qkms_qkd.kme.toml_files import SettingsError
+from qkms_qkd.kme.link.production import GivenProduction
 from qkms_qkd.plan.file import parse_plan
 
 from .command_line import run_command

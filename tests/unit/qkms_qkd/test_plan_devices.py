@@ -6,8 +6,7 @@ import random
 import pytest
 
 from qkms_qkd.bb84.decoy import GYS, figures
-from qkms_qkd.plan.channel import Beam, repeaterless_bound
-from qkms_qkd.plan.devices import Bb84, Mdi, Repeater, TwinField
+from qkms_qkd.plan.devices import Bb84, Beam, Mdi, Repeater, TwinField, repeaterless_bound
 
 
 def rate(device, km, repeaters=0):

@@ -17,11 +17,11 @@ import pytest
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus, QkdKey
-from qkms_qkd.links.draw_policy import NoOversight
 from qkms_qkd.prefetch.link import PAUSE_S, Marks, PrefetchLink
 from qkms_qkd.prefetch.rows import Place
 from qkms_qkd.prefetch.store import DATABASE_NAME, PrefetchError, PrefetchStore
 
+from .allow_all import AllowAll
 from .kme_network import KmeNetwork
 from .prefetch_taker import KEY, PLACE
 from .test_kme_secrecy import forms
@@ -52,7 +52,7 @@ def pair(network: KmeNetwork) -> KmeNetwork:
     return network
 
 
-class Rules(NoOversight):
+class Rules(AllowAll):
     """Refuses while `refusing`, and for the last `reserve` keys. Counts refusals and keys drawn ahead."""
 
     def __init__(self) -> None:

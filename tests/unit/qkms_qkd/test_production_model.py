@@ -4,7 +4,7 @@ import pytest
 
 from qkms_qkd.bb84.decoy import figures
 from qkms_qkd.kme.faults import Faults
-from qkms_qkd.kme.production import Production, quality
+from qkms_qkd.kme.link.production import Production, quality
 
 PULSES = 1e8
 RATE_BPS = figures(25).rate_vacuum_weak * PULSES

@@ -11,9 +11,9 @@ import pytest
 
 from bb84_runs import GOOD_LINK
 from qkms_qkd.bb84.physics.pulses import seeded_bits
-from qkms_qkd.kme import pulse_production
 from qkms_qkd.kme.faults import Faults
-from qkms_qkd.kme.pulse_production import PulseProduction
+from qkms_qkd.kme.link import pulse_production
+from qkms_qkd.kme.link.pulse_production import PulseProduction
 
 from .kme_network import KmeNetwork, eventually
 

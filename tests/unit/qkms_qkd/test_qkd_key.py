@@ -7,7 +7,7 @@ import pytest
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.messages import Key
-from qkms_qkd.kme.channel_messages import OfferedKey
+from qkms_qkd.kme.messages.link import OfferedKey
 from qkms_qkd.link import QkdKey
 
 SECRET = b"canary-canary-canary-canary-cana"

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from qkms_qkd.bb84.distillation import cascade
 from qkms_qkd.bb84.distillation.authentication import SLOT_BYTES, AuthenticationKeys
 from qkms_qkd.bb84.distillation.block import Block, Limits, finish, judge_key_basis, judge_test_basis, key_length
-from qkms_qkd.bb84.distillation.block_run import run_block
+from qkms_qkd.bb84.distillation.block_run import open_as_alice, run_block
 from qkms_qkd.bb84.distillation.errors import BlockDiscarded
 from qkms_qkd.bb84.distillation.finite_key import bounds
 from qkms_qkd.bb84.distillation.line import Line, Wire
@@ -28,7 +28,6 @@ from qkms_qkd.bb84.distillation.messages import (
     packed,
     unpacked,
 )
-from qkms_qkd.bb84.distillation.slot_agreement import open_as_alice
 from qkms_qkd.bb84.distillation.tally import tally
 from qkms_qkd.bb84.distillation.toeplitz import seed_bits
 from qkms_qkd.bb84.distillation.verification import POINT_BYTES, value

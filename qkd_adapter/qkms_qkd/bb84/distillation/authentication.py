@@ -18,7 +18,6 @@ from cryptography.hazmat.primitives.poly1305 import Poly1305
 from qkms_qkd.bb84.distillation.errors import AuthenticationKeyExhausted
 
 KEY_BYTES = 32
-TAG_BYTES = 16
 TAGS = 2
 """Per party and block: one after sifting, one at the end."""
 

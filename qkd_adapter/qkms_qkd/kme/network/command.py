@@ -8,10 +8,10 @@ import msgspec
 from qkms.cli.arguments import describe_input
 from qkms_qkd.bb84.decoy import GYS, figures
 from qkms_qkd.cli import fail, report, verbatim
+from qkms_qkd.kme.config.network_loader import read_network
+from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.kme.network.file import NetworkFile, SpanSection
-from qkms_qkd.kme.network.reading import read_network
 from qkms_qkd.kme.network.route import Route, relays
-from qkms_qkd.kme.toml_files import SettingsError
 
 _DESCRIPTION = """\
 Check a network file (- for stdin). Prints its first error, or else its links with the key rate that their length

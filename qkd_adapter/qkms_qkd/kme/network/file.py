@@ -9,8 +9,8 @@ from collections.abc import Iterator
 import msgspec
 
 from qkms_qkd.http.identity import SaeIdentity
-from qkms_qkd.kme.network.section import NetworkSection
-from qkms_qkd.kme.quotas import QuotaSection
+from qkms_qkd.kme.config.network_sections import NetworkSection, QuotaSection
+from qkms_qkd.kme.config.toml_files import SettingsError, decoded_toml
 from qkms_qkd.kme.settings import (
     KeysSection,
     KmeSection,
@@ -22,7 +22,6 @@ from qkms_qkd.kme.settings import (
     TlsSection,
     check_settings,
 )
-from qkms_qkd.kme.toml_files import SettingsError, decoded_toml
 
 
 class SiteSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -9,10 +9,10 @@ import sqlite3
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from qkms_qkd.kme.channel_messages import Assign, AssignAnswer, Parts
-from qkms_qkd.kme.database import Database
-from qkms_qkd.kme.network.messages import Part
-from qkms_qkd.kme.pool import NO_MASTER, KeyNotFoundError, Pool
+from qkms_qkd.kme.messages.link import Assign, AssignAnswer, Parts
+from qkms_qkd.kme.messages.relay import Part
+from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.pool import NO_MASTER, KeyNotFoundError, Pool
 
 
 @dataclass(frozen=True, slots=True, repr=False)

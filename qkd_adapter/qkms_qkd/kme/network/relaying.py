@@ -16,17 +16,16 @@ from functools import reduce
 
 import structlog
 
-from qkms_qkd.kme.network.carrier import HOP_S, Carrier
-from qkms_qkd.kme.network.messages import Carry, Failure, Part, Reach
+from qkms_qkd.kme.config.network_sections import NetworkSection
+from qkms_qkd.kme.messages.relay import Carry, Failure, Part, Reach
+from qkms_qkd.kme.network.forwarder import HOP_S, Carrier
 from qkms_qkd.kme.network.pads import xor
 from qkms_qkd.kme.network.route import Edge, Route, relays
-from qkms_qkd.kme.network.section import NetworkSection
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.network.topology import Topology
-from qkms_qkd.kme.pool import stored_keys
-from qkms_qkd.kme.provenance import relayed
 from qkms_qkd.kme.settings import Settings
-from qkms_qkd.kme.worker import Worker
+from qkms_qkd.kme.store.pool import relayed, stored_keys
+from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.supply import Delivered, Demand, UnavailableError
 
 log = structlog.get_logger(__name__)

@@ -13,17 +13,17 @@ from collections.abc import Collection, Mapping, Sequence
 import structlog
 from msgspec.structs import replace
 
-from qkms_qkd.kme.channel import ChannelError, UnsupportedError
-from qkms_qkd.kme.channel_messages import AssignAnswer, Parts
-from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Claim, Failure, FailureCode, Part, Probe, Reach
+from qkms_qkd.kme.config.network_sections import Pair
+from qkms_qkd.kme.link.channel import ChannelError, UnsupportedError
+from qkms_qkd.kme.link.quantum_link import QuantumLink
+from qkms_qkd.kme.messages.link import AssignAnswer, Parts
+from qkms_qkd.kme.messages.relay import Carry, CarryAnswer, Claim, Failure, FailureCode, Part, Probe, Reach
 from qkms_qkd.kme.network.pads import PadStore, xor
 from qkms_qkd.kme.network.shares import ShareStore
-from qkms_qkd.kme.pool import KeyNotFoundError, Pool, TooFewKeysError, stored_keys
-from qkms_qkd.kme.quantum_link import QuantumLink
-from qkms_qkd.kme.quotas import Pair
 from qkms_qkd.kme.settings import Settings
-from qkms_qkd.kme.sharing import Sharing
-from qkms_qkd.kme.worker import Worker
+from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool, TooFewKeysError, stored_keys
+from qkms_qkd.kme.store.sharing import Sharing
+from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.supply import RefusedError, StrangerError
 
 log = structlog.get_logger(__name__)

@@ -10,7 +10,8 @@ from typing import TypeVar
 import aiohttp
 import msgspec
 
-from qkms_qkd.kme.channel_messages import (
+from qkms_qkd.kme.faults import Faults
+from qkms_qkd.kme.messages.link import (
     Assign,
     AssignAnswer,
     Discard,
@@ -19,9 +20,8 @@ from qkms_qkd.kme.channel_messages import (
     LinkReport,
     Offer,
 )
-from qkms_qkd.kme.faults import Faults
-from qkms_qkd.kme.network.messages import Carry, CarryAnswer, Claim, Probe, Reach
-from qkms_qkd.serving.bodies import BodyUnreadable, decoded
+from qkms_qkd.kme.messages.relay import Carry, CarryAnswer, Claim, Probe, Reach
+from qkms_qkd.serving.parsing import BodyUnreadable, decoded
 
 MAX_MESSAGE_BYTES = 8 << 20
 NOT_GREETED = 409

@@ -15,13 +15,13 @@ from aiohttp import web
 from msgspec.structs import asdict
 
 from qkms_qkd.http.identity import principal
-from qkms_qkd.kme.channel import ChannelError, NotGreetedError
-from qkms_qkd.kme.direct_keys import DirectKeys
+from qkms_qkd.kme.delivery.direct_keys import DirectKeys
 from qkms_qkd.kme.fault_switches import FaultSwitches
 from qkms_qkd.kme.faults import Faults, KmeFaults
-from qkms_qkd.kme.quantum_link import QuantumLink
+from qkms_qkd.kme.link.channel import ChannelError, NotGreetedError
+from qkms_qkd.kme.link.quantum_link import QuantumLink
 from qkms_qkd.kme.settings import Settings
-from qkms_qkd.serving.bodies import BodyUnreadable, decoded
+from qkms_qkd.serving.parsing import BodyUnreadable, decoded
 from qkms_qkd.serving.web import Handler, bounded_body, json_answer, peer_certificate, refusal
 
 log = structlog.get_logger(__name__)

@@ -38,7 +38,7 @@ from qkms_qkd.bb84.physics.records import (
 )
 from qkms_qkd.bb84.physics.setup import Setup
 from qkms_qkd.kme.faults import Faults
-from qkms_qkd.kme.production import LinkQuality
+from qkms_qkd.kme.link.production import LinkQuality
 
 MAX_CLICKS = 2e6
 PRESHARED_BLOCKS = 1024

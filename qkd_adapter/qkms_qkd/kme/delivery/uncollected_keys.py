@@ -5,9 +5,9 @@ Each method is one transaction over both stores (`pool`, `network.shares`).
 
 from collections.abc import Sequence
 
-from qkms_qkd.kme.database import Database
 from qkms_qkd.kme.network.shares import ShareStore
-from qkms_qkd.kme.pool import KeyNotFoundError, Pool
+from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool
 from qkms_qkd.serving.supply import Supplied
 
 

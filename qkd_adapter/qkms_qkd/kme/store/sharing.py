@@ -12,8 +12,8 @@ from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from qkms_qkd.kme.pool import TooFewKeysError
-from qkms_qkd.kme.quotas import Pair, QuotaSection
+from qkms_qkd.kme.config.network_sections import Pair, QuotaSection
+from qkms_qkd.kme.store.pool import TooFewKeysError
 
 WINDOW_S = 60.0
 ASKS_S = 5.0

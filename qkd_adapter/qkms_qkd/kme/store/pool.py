@@ -7,11 +7,10 @@ than a stored key joins several keys (its parts); a smaller one cuts a key. `dir
 
 import sqlite3
 import uuid
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
-from qkms_qkd.kme.channel_messages import Assign, AssignAnswer, Parts
-from qkms_qkd.kme.database import Database
-from qkms_qkd.kme.provenance import described
+from qkms_qkd.kme.messages.link import Assign, AssignAnswer, Parts
+from qkms_qkd.kme.store.database import Database
 from qkms_qkd.link import QkdKey
 from qkms_qkd.serving.supply import Supplied
 
@@ -171,3 +170,20 @@ def _assignable(row: sqlite3.Row, demand: Assign, delivery: Parts, yields: bool)
         and (row["delivery_id"], row["master"], row["slave"])
         == (delivery.delivery_id, demand.master, demand.slave)
     )
+
+
+def described(key: QkdKey, disjoint_routes: int = 1) -> Supplied:
+    """The key with its `key_extension`: `age_s`, and the relays of a relayed key.
+
+    `relays` are all sites that handled the key or a share of it. As many of them as `disjoint_routes` must
+    conspire to learn the key.
+    """
+    extension: dict[str, object] = {"age_s": round(key.age_s or 0.0, 3)}
+    if key.relays:
+        extension |= {"relays": list(key.relays), "disjoint_routes": disjoint_routes}
+    return Supplied(key, extension)
+
+
+def relayed(key_id: str, key: bytes, age_s: float, relays: Iterable[str], disjoint_routes: int) -> Supplied:
+    """A key that passed these relays."""
+    return described(QkdKey(key_id, key, max(0.0, age_s), tuple(sorted(set(relays)))), disjoint_routes)

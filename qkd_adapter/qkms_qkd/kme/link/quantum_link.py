@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from qkms_qkd.kme.channel import Channel, ChannelError, NotGreetedError
-from qkms_qkd.kme.channel_messages import Hello, HelloAnswer, LinkReport, Offer
 from qkms_qkd.kme.faults import Faults
+from qkms_qkd.kme.link.channel import Channel, ChannelError, NotGreetedError
+from qkms_qkd.kme.link.production import GivenProduction, Production
 from qkms_qkd.kme.link_store import LinkStore
-from qkms_qkd.kme.production import GivenProduction, Production
+from qkms_qkd.kme.messages.link import Hello, HelloAnswer, LinkReport, Offer
 from qkms_qkd.kme.settings import KeysSection, LinkSection
-from qkms_qkd.kme.worker import Worker
+from qkms_qkd.kme.store.worker import Worker
 
 if TYPE_CHECKING:
-    from qkms_qkd.kme.pulse_production import PulseProduction
+    from qkms_qkd.kme.link.pulse_production import PulseProduction
 
 log = structlog.get_logger(__name__)
 
@@ -214,7 +214,7 @@ def _production(link: LinkSection, keys: KeysSection) -> "Production | PulseProd
             qber=link.qber,
         )
     # Imports numpy, which no other part of a KME needs.
-    from qkms_qkd.kme.pulse_production import PulseProduction
+    from qkms_qkd.kme.link.pulse_production import PulseProduction
 
     return PulseProduction(link.length_km, link.pulse_rate_hz, keys.max_qber, time.monotonic(), link.block_s)
 

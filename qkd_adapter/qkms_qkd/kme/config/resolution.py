@@ -10,9 +10,8 @@ from pathlib import Path
 from msgspec.structs import asdict, replace
 
 from qkms.fs.paths import configured_path
-from qkms_qkd.kme.database import DATABASE_NAME
-from qkms_qkd.kme.settings import Settings, TlsSection
-from qkms_qkd.kme.toml_files import SettingsError
+from qkms_qkd.kme.config.toml_files import SettingsError
+from qkms_qkd.kme.settings import DATABASE_NAME, Settings, TlsSection
 
 Warn = Callable[[str], object]
 

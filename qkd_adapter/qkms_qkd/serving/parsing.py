@@ -1,11 +1,31 @@
-"""Query parameters of the SAE APIs. Functions raise RefusedError for invalid ones."""
+"""Parses the JSON bodies and query parameters of HTTP messages, to a KME and between KMEs. Pure."""
 
 from collections.abc import Mapping
+from typing import TypeVar
+
+import msgspec
 
 from qkms_qkd.serving.messages import Request
 from qkms_qkd.serving.supply import RefusedError
 
 _MAX_QUOTED_CHARACTERS = 64
+_Form = TypeVar("_Form", bound=msgspec.Struct)
+
+
+class BodyUnreadable(Exception):
+    """The body does not have the expected format. The message continues a sentence that begins "the request"."""
+
+    code = "BODY_UNREADABLE"
+
+
+def decoded(body: bytes, form: type[_Form]) -> _Form:
+    """Decodes a JSON body. Raises BodyUnreadable."""
+    try:
+        return msgspec.json.decode(body, type=form)
+    except msgspec.ValidationError as error:
+        raise BodyUnreadable(f"does not fit the data format: {error}") from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        raise BodyUnreadable("body is not JSON") from None
 
 
 def read_query(request: Request, *names: str, hint: str = "") -> dict[str, str]:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
-from qkms_qkd.kme.database import Database
+from qkms_qkd.kme.store.database import Database
 
 _Arguments = ParamSpec("_Arguments")
 _Result = TypeVar("_Result")

@@ -12,16 +12,16 @@ import structlog
 from aiohttp import web
 
 from qkms_qkd.http.identity import alternative_name
-from qkms_qkd.kme.channel import NOT_GREETED, ChannelError, NotGreetedError, Nothing
-from qkms_qkd.kme.channel_messages import Assign, Discard, Hello, Offer
-from qkms_qkd.kme.delivery import Delivery
-from qkms_qkd.kme.direct_keys import DirectKeys
+from qkms_qkd.kme.delivery.direct_keys import DirectKeys
+from qkms_qkd.kme.delivery.supply import Delivery
 from qkms_qkd.kme.faults import Faults
-from qkms_qkd.kme.network.carrier import Carrier
-from qkms_qkd.kme.network.messages import Carry, Claim, Probe
-from qkms_qkd.kme.quantum_link import QuantumLink
+from qkms_qkd.kme.link.channel import NOT_GREETED, ChannelError, NotGreetedError, Nothing
+from qkms_qkd.kme.link.quantum_link import QuantumLink
+from qkms_qkd.kme.messages.link import Assign, Discard, Hello, Offer
+from qkms_qkd.kme.messages.relay import Carry, Claim, Probe
+from qkms_qkd.kme.network.forwarder import Carrier
 from qkms_qkd.kme.settings import Settings
-from qkms_qkd.serving.bodies import BodyUnreadable, decoded
+from qkms_qkd.serving.parsing import BodyUnreadable, decoded
 from qkms_qkd.serving.supply import RefusedError, StrangerError
 from qkms_qkd.serving.web import bounded_body, json_answer, no_body, peer_certificate, refusal
 

@@ -1,10 +1,17 @@
-"""Seals stored keys under a key file: AES-256-GCM with a random 96-bit nonce in front.
+"""Keys at rest, for the simulated KME and a node's prefetch store: key wrapping, and SQLite set up for secrets.
 
-The key file has mode 0600 and is created if missing. This protects a database or backup that is copied without the
-key file. It does not protect against somebody who can read both.
+Keys are wrapped with AES-256-GCM, with a random 96-bit nonce in front. A key file has mode 0600 and is created if
+missing. This protects a database or backup that is copied without the key file, not against reading both.
+
+Written rows are durable and deleted rows are gone: the write-ahead log is synced with each transaction, deleted
+content is overwritten, and nothing goes to temporary files. The owner of a database wraps its rows and decides
+when to empty the log.
 """
 
 import os
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from cryptography.exceptions import InvalidTag
@@ -67,3 +74,32 @@ def _read(path: Path) -> bytes:
     if len(set(key)) == 1:
         raise SealError(f"{path}: all bytes are identical, so it is not a random key; restore the right file")
     return key
+
+
+def opened(path: Path) -> sqlite3.Connection:
+    """Opens or creates a database (mode 0600) for one thread at a time. Raises sqlite3.Error, OSError."""
+    path.touch(mode=0o600, exist_ok=True)
+    connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+    connection.row_factory = sqlite3.Row
+    try:
+        connection.execute("PRAGMA journal_mode=WAL")
+        # A key that was handed out must not reappear after a power failure.
+        connection.execute("PRAGMA synchronous=FULL")
+        connection.execute("PRAGMA secure_delete=ON")
+        connection.execute("PRAGMA temp_store=MEMORY")
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+@contextmanager
+def transaction(connection: sqlite3.Connection) -> Iterator[None]:
+    """Applies all statements within the block or none; they are durable on return."""
+    connection.execute("BEGIN IMMEDIATE")
+    try:
+        yield
+    except BaseException:
+        connection.execute("ROLLBACK")
+        raise
+    connection.execute("COMMIT")

@@ -10,14 +10,13 @@ import time
 import structlog
 from msgspec.structs import replace
 
-from qkms_qkd.kme.channel import ChannelError, NotGreetedError
-from qkms_qkd.kme.channel_messages import Assign, AssignAnswer, Parts
-from qkms_qkd.kme.pool import KeyNotFoundError, Pool, TooFewKeysError, stored_keys
-from qkms_qkd.kme.provenance import described
-from qkms_qkd.kme.quantum_link import QuantumLink
-from qkms_qkd.kme.quotas import Pair
-from qkms_qkd.kme.sharing import OverShareError, Sharing
-from qkms_qkd.kme.worker import Worker
+from qkms_qkd.kme.config.network_sections import Pair
+from qkms_qkd.kme.link.channel import ChannelError, NotGreetedError
+from qkms_qkd.kme.link.quantum_link import QuantumLink
+from qkms_qkd.kme.messages.link import Assign, AssignAnswer, Parts
+from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool, TooFewKeysError, described, stored_keys
+from qkms_qkd.kme.store.sharing import OverShareError, Sharing
+from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.supply import Delivered, UnavailableError
 
 log = structlog.get_logger(__name__)

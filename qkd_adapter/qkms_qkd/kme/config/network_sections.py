@@ -1,12 +1,15 @@
-"""[network]: the sites around a KME, and the rules for relaying keys. Pure."""
+"""The optional sections of a KME's file that govern relaying ([network]) and rate limits ([[quotas]]). Pure."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 
 import msgspec
 
 MAX_ROUTES = 8
 MAX_RELAYS = 16
 MAX_ADDITIONAL = 64
+
+Pair = frozenset[str]
+"""Two SAEs, in either role."""
 
 
 class NetworkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -38,3 +41,26 @@ def network_problems(network: NetworkSection, own_id: str, peers: Collection[str
         value = getattr(network, name)
         if not least <= value <= most:
             yield f"network.{name}", f"must be from {least} to {most}, not {value}"
+
+
+class QuotaSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """[[quotas]]: a rate limit for one pair of SAEs."""
+
+    saes: tuple[str, str]
+    """IDs of the two SAEs, in either role."""
+    keys_per_minute: int
+    """Maximum number of stored keys (`keys.size_bits` each) that the pair gets from any one link per minute."""
+
+
+def quota_problems(quotas: Sequence[QuotaSection]) -> Iterator[tuple[str, str]]:
+    """Yields each problem in the sections: field, description."""
+    seen: set[Pair] = set()
+    for i, quota in enumerate(quotas):
+        pair = frozenset(quota.saes)
+        if len(pair) < 2:
+            yield f"quotas[{i}].saes", f"names {quota.saes[0]!r} twice"
+        if pair in seen:
+            yield f"quotas[{i}].saes", "repeats a pair that already has a quota"
+        seen.add(pair)
+        if quota.keys_per_minute < 0:
+            yield f"quotas[{i}].keys_per_minute", f"must be 0 or more, not {quota.keys_per_minute}"

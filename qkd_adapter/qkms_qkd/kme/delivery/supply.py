@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING
 import structlog
 
 from qkms_qkd.http.identity import PeerCertificate, principal, sae_id
-from qkms_qkd.kme.channel_messages import Assign
-from qkms_qkd.kme.direct_keys import DirectKeys
-from qkms_qkd.kme.pool import KeyNotFoundError
-from qkms_qkd.kme.quantum_link import QuantumLink
+from qkms_qkd.kme.delivery.direct_keys import DirectKeys
+from qkms_qkd.kme.delivery.uncollected_keys import NotNamedError, UncollectedKeys
+from qkms_qkd.kme.link.quantum_link import QuantumLink
+from qkms_qkd.kme.messages.link import Assign
 from qkms_qkd.kme.settings import Settings
-from qkms_qkd.kme.uncollected_keys import NotNamedError, UncollectedKeys
-from qkms_qkd.kme.worker import Worker
+from qkms_qkd.kme.store.pool import KeyNotFoundError
+from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.supply import (
     Caller,
     Delivered,

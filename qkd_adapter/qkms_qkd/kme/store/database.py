@@ -22,10 +22,9 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from qkms_qkd import secret_sqlite
-from qkms_qkd.key_wrap import Seal
-
-DATABASE_NAME = "kme.sqlite"
+from qkms_qkd import storage
+from qkms_qkd.kme.settings import DATABASE_NAME
+from qkms_qkd.storage import Seal
 
 _TABLES = """
 CREATE TABLE IF NOT EXISTS store (store_id TEXT NOT NULL, proof BLOB NOT NULL);
@@ -65,7 +64,7 @@ class Database:
 
     def __init__(self, data_dir: Path, seal: Seal, peers: Collection[str], key_bits: int) -> None:
         path = data_dir / DATABASE_NAME
-        self._connection = secret_sqlite.opened(path)
+        self._connection = storage.opened(path)
         self._seal = seal
         self._dirty = False
         self.key_bits = key_bits
@@ -86,7 +85,7 @@ class Database:
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """Applies all statements within the block, or none."""
-        with secret_sqlite.transaction(self._connection):
+        with storage.transaction(self._connection):
             yield
 
     def create(self, tables: str) -> None:

@@ -1,0 +1,1 @@
+"""The configuration files of a KME and of a network of KMEs."""

@@ -1,0 +1,44 @@
+"""Reads a network file, and the plan that it may name."""
+
+from collections.abc import Collection
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from qkms_qkd.kme.config.resolution import Warn, choose_base, resolve_path
+from qkms_qkd.kme.config.toml_files import read_bytes
+from qkms_qkd.kme.network.file import NetworkFile, SpanSection, checked, parse_network
+
+
+def read_network(path: str | Path, warn: Warn) -> NetworkFile:
+    """Reads a network from a file and checks the settings of every site. Raises SettingsError."""
+    network = parse_network(read_bytes(path))
+    if network.plan is None:
+        return network
+    base = choose_base({"plan": network.plan}, Path(path).parent, warn)
+    planned = _read_planned_links(resolve_path("plan", network.plan, base), network.names(), warn)
+    return checked(replace(network, links=[*network.links, *planned]))
+
+
+def _read_planned_links(path: Path, sites: Collection[str], warn: Warn) -> list[SpanSection]:
+    """Returns the plan's links between these sites that yield keys. Raises SettingsError."""
+    # Imports networkx only here, because that takes as long as all other imports together.
+    from qkms_qkd.plan.capacity import capacities
+    from qkms_qkd.plan.file import read_plan
+    from qkms_qkd.plan.plausibility import find_warnings
+
+    plan = read_plan(path)
+    for warning in find_warnings(plan):
+        warn(f"{path}: {warning}")
+    return [
+        SpanSection(
+            sites=one.link.sites,
+            length_km=one.link.km,
+            pulse_rate_hz=1.0,
+            model="given",
+            secret_bps=one.secret_bps,
+            qber=one.qber or 0.0,
+        )
+        for one in capacities(plan)
+        if one.secret_bps > 0 and set(one.link.sites) <= set(sites)
+    ]

@@ -1,0 +1,1 @@
+"""Key delivery to SAEs, from direct links and over trusted relays."""

@@ -1,0 +1,18 @@
+"""A draw policy for tests of links that need none."""
+
+from qkms_qkd.errors import LinkError
+from qkms_qkd.link import LinkStatus
+
+
+class AllowAll:
+    """Allows drawing from every KME and records nothing; satisfies Oversight."""
+
+    def look(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
+        """Does nothing."""
+
+    def refusal(self, kme_id: str, status: LinkStatus) -> LinkError | None:
+        """Always None."""
+        return None
+
+    def drew(self, kme_id: str, number: int, size_bits: int) -> None:
+        """Does nothing."""
