@@ -1,4 +1,4 @@
-"""Errors of the quantum side: what a link could not do, at which KME, and what to do next.
+"""Errors of the QKD adapter: what a link could not do, at which KME, and what to do next.
 
 Codes are stable: callers branch on `code`, people read the message. Messages never hold key bytes.
 """
@@ -6,10 +6,10 @@ Codes are stable: callers branch on `code`, people read the message. Messages ne
 from typing import Literal, get_args
 
 LinkErrorCode = Literal[
-    "KME_UNREACHABLE",  # no connection, or no answer within the timeout
+    "KME_UNREACHABLE",  # no connection, or no response within the timeout
     "KME_UNAUTHORIZED",  # TLS failed, or the KME does not accept us as a party to the key
     "KME_REFUSED",  # a well-formed refusal of the request itself
-    "KME_BAD_ANSWER",  # an answer outside the protocol: HTML, wrong JSON, 5xx, too long
+    "KME_BAD_ANSWER",  # a response outside the protocol: HTML, wrong JSON, 5xx, too long
     "KEY_WRONG_LENGTH",
     "KEY_NOT_FOUND",
     "KEY_FILE_REFUSED",  # a key file or its folder has wrong permissions, owner or content
@@ -35,8 +35,8 @@ class LinkError(Exception):
         self.message = message
 
 
-class NoAnswerError(LinkError):
-    """A request had no answer in time; the KME may have acted on it."""
+class NoResponseError(LinkError):
+    """A request had no response in time; the KME may have acted on it."""
 
     def __init__(self, kme: str, message: str) -> None:
         super().__init__(kme, "KME_UNREACHABLE", message)

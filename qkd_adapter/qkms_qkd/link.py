@@ -2,7 +2,7 @@
 
 A link connects this node's SAE to one peer SAE. As master it draws keys that its KME then also holds for the peer;
 as slave it collects keys that the peer drew, by key_ID. The protocols are in `etsi014`, `skip` and `keyfiles`, the
-admission rules in `admission`. `failover` makes one link of several KMEs, and `prefetch` draws keys ahead; both
+admission rules in `admission`. `failover` makes one link of several KMEs, and `prefetch` prefetches keys; both
 are links as well.
 """
 
@@ -18,8 +18,8 @@ class QkdKey:
     """One key as a KME delivered it. `age_s`: seconds since it was distilled, if the KME reports them.
 
     `relays`: the nodes between the two ends that have seen the key in clear, as far as the KME reports them.
-    `kme`: the KME that delivered it, if a link has several. `prefetched`: the key was drawn ahead and may be
-    `age_slack_s` older than `age_s`, the time its KME took to answer.
+    `kme`: the KME that delivered it, if a link has several. `prefetched`: the key was prefetched and may be
+    `age_slack_s` older than `age_s`, the time its KME took to respond.
     """
 
     key_id: str
@@ -61,7 +61,7 @@ class LinkStatus:
 
     None means that the KME does not report the value. `skr_bps` is in secret bits per second. `untried`: the store
     is reported as empty but may still deliver a key (see `zero_count`). `prefetched`: the number of keys that were
-    drawn ahead and wait here. `failure`: why the KME gave no status, if such keys exist. `kmes`: the state of each
+    prefetched and wait here. `failure`: why the KME gave no status, if such keys exist. `kmes`: the state of each
     KME, if a link has several; `kme` is then the configured name of the KME that the other fields describe.
     """
 

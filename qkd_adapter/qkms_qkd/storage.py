@@ -23,60 +23,62 @@ KEY_BYTES = 32
 _NONCE_BYTES = 12
 
 
-class SealError(Exception):
-    """The key file is not valid, or a sealed key does not open."""
+class KeyWrapError(Exception):
+    """The key file is not valid, or a wrapped key fails authentication."""
 
     code = "KME_SEAL"
 
 
-class Seal:
-    """Seals and opens data under one 32-byte key."""
+class WrappingKey:
+    """Wraps and unwraps keys under one 32-byte key."""
 
     def __init__(self, key: bytes) -> None:
         self._aead = AESGCM(key)
 
-    def seal(self, plaintext: bytes, context: bytes) -> bytes:
+    def wrap(self, plaintext: bytes, context: bytes) -> bytes:
         """Nonce (12 bytes) || AES-256-GCM with `context` as associated data."""
         nonce = os.urandom(_NONCE_BYTES)
         return nonce + self._aead.encrypt(nonce, plaintext, context)
 
-    def open(self, sealed: bytes, context: bytes) -> bytes:
-        """The plaintext. Raises SealError if it was sealed under another key or context."""
+    def unwrap(self, wrapped: bytes, context: bytes) -> bytes:
+        """The plaintext. Raises KeyWrapError if it was wrapped under another key or context."""
         try:
-            return self._aead.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], context)
+            return self._aead.decrypt(wrapped[:_NONCE_BYTES], wrapped[_NONCE_BYTES:], context)
         except (InvalidTag, ValueError):
-            raise SealError(
-                "a stored key cannot be opened: the key file does not belong to this database, or the database "
+            raise KeyWrapError(
+                "a stored key cannot be unwrapped: the key file does not belong to this database, or the database "
                 "was altered; restore both from the same time or start with an empty data_dir"
             ) from None
 
 
-def load_seal(path: Path) -> Seal:
-    """Reads this key file, or creates it with mode 0600 if it is missing. Raises SealError."""
+def load_wrapping_key(path: Path) -> WrappingKey:
+    """Reads this key file, or creates it with mode 0600 if it is missing. Raises KeyWrapError."""
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except FileExistsError:
-        return Seal(_read(path))
+        return WrappingKey(_read(path))
     key = AESGCM.generate_key(bit_length=KEY_BYTES * 8)
     with os.fdopen(descriptor, "wb") as file:
         file.write(key)
         file.flush()
         os.fsync(file.fileno())
-    return Seal(key)
+    return WrappingKey(key)
 
 
 def _read(path: Path) -> bytes:
     if exposed := exposure(path):
-        raise SealError(f"{path}: {exposed}")
+        raise KeyWrapError(f"{path}: {exposed}")
     key = path.read_bytes()
     if len(key) != KEY_BYTES:
-        raise SealError(f"{path} holds {len(key)} bytes instead of {KEY_BYTES}; restore it or empty the data_dir")
+        raise KeyWrapError(
+            f"{path} holds {len(key)} bytes instead of {KEY_BYTES}; restore it or empty the data_dir"
+        )
     if len(set(key)) == 1:
-        raise SealError(f"{path}: all bytes are identical, so it is not a random key; restore the right file")
+        raise KeyWrapError(f"{path}: all bytes are identical, so it is not a random key; restore the right file")
     return key
 
 
-def opened(path: Path) -> sqlite3.Connection:
+def open_database(path: Path) -> sqlite3.Connection:
     """Opens or creates a database (mode 0600) for one thread at a time. Raises sqlite3.Error, OSError."""
     path.touch(mode=0o600, exist_ok=True)
     connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)

@@ -10,11 +10,11 @@ from qkms_qkd.bb84.distillation.alice import Alice
 from qkms_qkd.bb84.distillation.authentication import AuthenticationKeys
 from qkms_qkd.bb84.distillation.block import Block, Limits
 from qkms_qkd.bb84.distillation.bob import Bob
-from qkms_qkd.bb84.distillation.line import Wire
-from qkms_qkd.bb84.memory_wire import distil, memory_wires
+from qkms_qkd.bb84.distillation.channel import Transport
+from qkms_qkd.bb84.memory_wire import distil, memory_transports
 from qkms_qkd.bb84.physics.attacks import Attack, NoAttack
 from qkms_qkd.bb84.physics.pulses import seeded_bits, transmit
-from qkms_qkd.bb84.physics.records import Detections, Preparations, joined_detections, joined_preparations
+from qkms_qkd.bb84.physics.records import Detections, Preparations, join_detections, join_preparations
 from qkms_qkd.bb84.physics.setup import Setup
 
 GOOD_LINK = Setup(
@@ -29,14 +29,14 @@ GOOD_LINK = Setup(
 GOOD_PULSES = 250_000
 
 Notes = tuple[Preparations, Detections]
-Wires = Callable[[tuple[Wire, Wire]], tuple[Wire, Wire]]
+Wires = Callable[[tuple[Transport, Transport]], tuple[Transport, Transport]]
 
 
 def notes(setup: Setup, pulses: int, attack: Attack | None = None, seed: int = 1) -> Notes:
     """The records of both parties after a transmission."""
     rng = np.random.default_rng(seed)
     parts = list(transmit(setup, attack or NoAttack(), pulses, rng, seeded_bits(rng)))
-    return joined_preparations([part[0] for part in parts]), joined_detections([part[1] for part in parts])
+    return join_preparations([part[0] for part in parts]), join_detections([part[1] for part in parts])
 
 
 def parties(setup: Setup, secret: bytes, seed: int = 2, limits: Limits | None = None) -> tuple[Alice, Bob]:
@@ -52,6 +52,6 @@ def distilled(
     """Both parties' results for a block, over wires that `wires` may have tampered with."""
 
     async def run() -> tuple[Block, Block]:
-        return await distil(*pair, *written, wires(memory_wires()), alarm)
+        return await distil(*pair, *written, wires(memory_transports()), alarm)
 
     return asyncio.run(run())

@@ -1,16 +1,16 @@
-"""In-process wires, and a function that runs both parties over them."""
+"""In-process transports, and a function that runs both parties over them."""
 
 import asyncio
 
 from qkms_qkd.bb84.distillation.alice import Alice
 from qkms_qkd.bb84.distillation.block import Block
 from qkms_qkd.bb84.distillation.bob import Bob
-from qkms_qkd.bb84.distillation.line import Wire
+from qkms_qkd.bb84.distillation.channel import Transport
 from qkms_qkd.bb84.physics.records import Detections, Preparations
 
 
-class MemoryWire:
-    """One end of a wire: it sends into one queue and receives from the other."""
+class MemoryTransport:
+    """One end of a transport: it sends into one queue and receives from the other."""
 
     def __init__(self, outgoing: asyncio.Queue[bytes], incoming: asyncio.Queue[bytes]) -> None:
         self._outgoing = outgoing
@@ -25,11 +25,11 @@ class MemoryWire:
         return await self._incoming.get()
 
 
-def memory_wires() -> tuple[Wire, Wire]:
-    """Returns both ends of a wire."""
+def memory_transports() -> tuple[Transport, Transport]:
+    """Returns both ends of a transport."""
     one: asyncio.Queue[bytes] = asyncio.Queue()
     other: asyncio.Queue[bytes] = asyncio.Queue()
-    return MemoryWire(one, other), MemoryWire(other, one)
+    return MemoryTransport(one, other), MemoryTransport(other, one)
 
 
 async def distil(
@@ -37,11 +37,11 @@ async def distil(
     bob: Bob,
     sent: Preparations,
     found: Detections,
-    wires: tuple[Wire, Wire],
+    transports: tuple[Transport, Transport],
     alarm: str | None = None,
 ) -> tuple[Block, Block]:
     """Returns both parties' records of a block. Raises AuthenticationKeyExhausted."""
-    first, second = wires
+    first, second = transports
     try:
         async with asyncio.TaskGroup() as group:
             hers = group.create_task(alice.distil(sent, first))

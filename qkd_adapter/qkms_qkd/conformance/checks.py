@@ -1,4 +1,4 @@
-"""Checks that the tables of cases make on answers. Each raises DeviationError with the actual result. Pure."""
+"""Checks that the tables of cases make on responses. Each raises DeviationError with the actual result. Pure."""
 
 import base64
 import binascii
@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from qkms_qkd.conformance.runner import DeviationError, UnusualError
+from qkms_qkd.conformance.runner import DeviationError, RecommendationError
 from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.unreadable import UNREADABLE
 
@@ -17,29 +17,29 @@ def expect(holds: bool, otherwise: str) -> None:
         raise DeviationError(otherwise)
 
 
-def status(answer: HttpAnswer, *allowed: int) -> None:
+def status(response: HttpAnswer, *allowed: int) -> None:
     """Checks that the status is one of these."""
     expect(
-        answer.status in allowed,
-        f"answered {answer.status} instead of {' or '.join(str(code) for code in allowed)}",
+        response.status in allowed,
+        f"returned HTTP {response.status} instead of {' or '.join(str(code) for code in allowed)}",
     )
 
 
-def refused(answer: HttpAnswer, *recommended: int) -> None:
-    """Checks that the answer is an error. Raises UnusualError if its status is not one of these."""
+def expect_error(response: HttpAnswer, *recommended: int) -> None:
+    """Checks that the response is an error. Raises RecommendationError if its status is not one of these."""
     codes = " or ".join(str(code) for code in recommended)
-    expect(answer.status >= 400, f"answered {answer.status} instead of {codes}")
-    if answer.status not in recommended:
-        raise UnusualError(f"answered {answer.status} where {codes} is recommended")
+    expect(response.status >= 400, f"returned HTTP {response.status} instead of {codes}")
+    if response.status not in recommended:
+        raise RecommendationError(f"returned HTTP {response.status} where {codes} is recommended")
 
 
-def json_object(answer: HttpAnswer, code: int = 200) -> dict[str, Any]:
-    """The JSON object in an answer with this status and type application/json."""
-    status(answer, code)
-    kind = answer.content_type.partition(";")[0].strip().lower()
-    expect(kind == "application/json", f"answered with type {kind[:40]!r} instead of application/json")
+def json_object(response: HttpAnswer, code: int = 200) -> dict[str, Any]:
+    """The JSON object in a response with this status and type application/json."""
+    status(response, code)
+    kind = response.content_type.partition(";")[0].strip().lower()
+    expect(kind == "application/json", f"responded with type {kind[:40]!r} instead of application/json")
     try:
-        body = msgspec.json.decode(answer.body)
+        body = msgspec.json.decode(response.body)
     except UNREADABLE:
         raise DeviationError("the body is not JSON") from None
     expect(isinstance(body, dict), "the body is not a JSON object")

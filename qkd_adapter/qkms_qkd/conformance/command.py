@@ -13,7 +13,7 @@ from qkms.cli.exits import FAILED
 from qkms.cli.parameters import DiskPath, Duration
 from qkms_qkd.cli import fail
 from qkms_qkd.conformance.etsi014_table import ETSI014_CASES
-from qkms_qkd.conformance.runner import Bench, Case, Outcome, Party, Verdict, run
+from qkms_qkd.conformance.runner import Case, Harness, Outcome, Party, Verdict, run
 from qkms_qkd.conformance.skip_table import SKIP_CASES
 from qkms_qkd.http.identity import normal_identity
 from qkms_qkd.http.tls import TlsFiles, TlsFilesError
@@ -85,7 +85,7 @@ def conformance_command(
             return None
         return Party(sae, peer_url, TlsFiles(ca, chain, key), peer_kme_identity, old_ciphers)
 
-    bench = Bench(
+    harness = Harness(
         Party(local, url, TlsFiles(ca, certificate, private_key), kme_identity, old_ciphers),
         peer,
         remote_party(peer, peer_certificate, peer_private_key),
@@ -93,7 +93,7 @@ def conformance_command(
         timeout,
     )
     try:
-        verdicts = asyncio.run(_run(TABLES[protocol], bench))
+        verdicts = asyncio.run(_run(TABLES[protocol], harness))
     except TlsFilesError as error:
         fail(error)
     counts = Counter(verdict.outcome for verdict in verdicts)
@@ -102,11 +102,11 @@ def conformance_command(
         raise click.exceptions.Exit(FAILED)
 
 
-async def _run(cases: Sequence[Case], bench: Bench) -> list[Verdict]:
+async def _run(cases: Sequence[Case], harness: Harness) -> list[Verdict]:
     try:
-        return await run(cases, bench)
+        return await run(cases, harness)
     finally:
-        await bench.close()
+        await harness.close()
 
 
 def _format_json(url: str, protocol: str, verdicts: list[Verdict], counts: Counter[Outcome]) -> str:

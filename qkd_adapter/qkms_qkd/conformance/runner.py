@@ -3,7 +3,7 @@
 A case sends requests as one or more parties and raises DeviationError at the first violation of its clause. Where
 a standard leaves something open or only recommends it, a KME that does otherwise "differs" and still conforms. A
 case is "not run" if the caller has no certificate for one of its parties, and "unknown" if the KME gives no
-answer; neither counts as conforming. Every case draws its own keys, so cases do not depend on each other.
+response; neither counts as conforming. Every case draws its own keys, so cases do not depend on each other.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -18,14 +18,14 @@ from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.http.tls import TlsFiles
 
 Outcome = Literal["conforms", "deviates", "unknown", "not run", "differs"]
-_NO_ANSWER = frozenset({"KME_UNREACHABLE", "KME_UNAUTHORIZED"})
+_NO_RESPONSE = frozenset({"KME_UNREACHABLE", "KME_UNAUTHORIZED"})
 
 
 class DeviationError(Exception):
     """The KME violates the clause; the message says what it did, without key bytes."""
 
 
-class UnusualError(DeviationError):
+class RecommendationError(DeviationError):
     """The KME does not follow a recommendation of the standard, which is allowed."""
 
 
@@ -37,7 +37,7 @@ class NotRunError(Exception):
 class Party:
     """An SAE, the KME it asks, and its certificate; `id` is its SAE id or SKIP system id.
 
-    `kme_identity`, `old_ciphers`: see `http_client.KmeHttpClient`.
+    `kme_identity`, `old_ciphers`: see `http.client.KmeHttpClient`.
     """
 
     id: str
@@ -53,7 +53,7 @@ class Case:
 
     clause: str
     requirement: str
-    check: Callable[["Bench"], Awaitable[None]]
+    check: Callable[["Harness"], Awaitable[None]]
     advisory: bool = False
 
 
@@ -68,7 +68,7 @@ class Verdict:
 
 
 @dataclass
-class Bench:
+class Harness:
     """The parties of a run: `local` draws, `peer` (at the other KME) collects, `bystander` is an SAE of the peer's
     KME that no draw names. Raises TlsFilesError on a party's first request."""
 
@@ -82,29 +82,31 @@ class Bench:
     async def as_local(
         self, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None
     ) -> HttpAnswer:
-        """The answer to a request of `local`; a body is sent as JSON."""
-        return await self._ask(self.local, method, path, query, body)
+        """The response to a request of `local`; a body is sent as JSON."""
+        return await self._request(self.local, method, path, query, body)
 
     async def as_peer(
         self, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None
     ) -> HttpAnswer:
-        """The answer to a request of `peer`. Raises NotRunError without its certificate."""
-        return await self._ask(
-            _given(self.peer, "--peer-url and the peer's certificate"), method, path, query, body
+        """The response to a request of `peer`. Raises NotRunError without its certificate."""
+        return await self._request(
+            _require(self.peer, "--peer-url and the peer's certificate"), method, path, query, body
         )
 
     async def as_bystander(
         self, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None
     ) -> HttpAnswer:
-        """The answer to a request of `bystander`. Raises NotRunError without its certificate."""
-        return await self._ask(_given(self.bystander, "a bystander's certificate"), method, path, query, body)
+        """The response to a request of `bystander`. Raises NotRunError without its certificate."""
+        return await self._request(
+            _require(self.bystander, "a bystander's certificate"), method, path, query, body
+        )
 
     async def close(self) -> None:
         """Closes every connection."""
         for client in self._clients.values():
             await client.close()
 
-    async def _ask(
+    async def _request(
         self, party: Party, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None
     ) -> HttpAnswer:
         client = self._clients.get(party.id)
@@ -119,30 +121,30 @@ class Bench:
             )
             self._clients[party.id] = client
         content = None if body is None else msgspec.json.encode(body)
-        return await client.ask(method, path, query=query, body=content)
+        return await client.request(method, path, query=query, body=content)
 
 
-def _given(party: Party | None, what: str) -> Party:
+def _require(party: Party | None, what: str) -> Party:
     if party is None:
         raise NotRunError(f"needs {what}")
     return party
 
 
-async def run(cases: Sequence[Case], bench: Bench) -> list[Verdict]:
+async def run(cases: Sequence[Case], harness: Harness) -> list[Verdict]:
     """The verdict of every case, in order. Raises TlsFilesError."""
-    return [await _judged(case, bench) for case in cases]
+    return [await _run_case(case, harness) for case in cases]
 
 
-async def _judged(case: Case, bench: Bench) -> Verdict:
+async def _run_case(case: Case, harness: Harness) -> Verdict:
     outcome: Outcome = "conforms"
     reason = ""
     try:
-        await case.check(bench)
+        await case.check(harness)
     except NotRunError as error:
         outcome, reason = "not run", str(error)
     except DeviationError as error:
-        may = case.advisory or isinstance(error, UnusualError)
+        may = case.advisory or isinstance(error, RecommendationError)
         outcome, reason = "differs" if may else "deviates", str(error)
     except LinkError as error:
-        outcome, reason = "unknown" if error.code in _NO_ANSWER else "deviates", error.message
+        outcome, reason = "unknown" if error.code in _NO_RESPONSE else "deviates", error.message
     return Verdict(case.clause, case.requirement, outcome, reason)

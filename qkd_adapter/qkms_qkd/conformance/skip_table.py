@@ -10,16 +10,16 @@ from collections.abc import Awaitable, Callable
 from fnmatch import fnmatchcase
 from uuid import uuid4
 
-from qkms_qkd.conformance.checks import expect, from_hex, json_object, member, refused
-from qkms_qkd.conformance.runner import Bench, Case, NotRunError
+from qkms_qkd.conformance.checks import expect, expect_error, from_hex, json_object, member
+from qkms_qkd.conformance.runner import Case, Harness, NotRunError
 from qkms_qkd.http.responses import HttpAnswer
 
 _MIN_KEY_ID_BITS = 128
 _LARGE_BITS = 10**8
 
 
-async def _capabilities(bench: Bench) -> None:
-    body = json_object(await bench.as_local("GET", "capabilities"))
+async def _capabilities(harness: Harness) -> None:
+    body = json_object(await harness.as_local("GET", "capabilities"))
     member(body, "entropy", bool)
     member(body, "key", bool)
     expect(bool(member(body, "algorithm", str)), "algorithm is empty")
@@ -28,148 +28,148 @@ async def _capabilities(bench: Bench) -> None:
     expect(all(isinstance(one, str) for one in remote), "remoteSystemID holds values that are not strings")
 
 
-async def _names_the_peer(bench: Bench) -> None:
-    remote = member(json_object(await bench.as_local("GET", "capabilities")), "remoteSystemID", list)
+async def _names_the_peer(harness: Harness) -> None:
+    remote = member(json_object(await harness.as_local("GET", "capabilities")), "remoteSystemID", list)
     expect(
-        any(fnmatchcase(bench.peer_id, str(one)) for one in remote),
-        f"remoteSystemID does not name {bench.peer_id}",
+        any(fnmatchcase(harness.peer_id, str(one)) for one in remote),
+        f"remoteSystemID does not name {harness.peer_id}",
     )
 
 
-def _only_get(method: str, path: str) -> Callable[[Bench], Awaitable[None]]:
-    async def check(bench: Bench) -> None:
-        refused(await bench.as_local(method, path, query={"remoteSystemID": bench.peer_id}), 405)
+def _only_get(method: str, path: str) -> Callable[[Harness], Awaitable[None]]:
+    async def check(harness: Harness) -> None:
+        expect_error(await harness.as_local(method, path, query={"remoteSystemID": harness.peer_id}), 405)
 
     return check
 
 
-async def _unknown_path(bench: Bench) -> None:
-    refused(await bench.as_local("GET", f"nothing-{uuid4().hex}"), 404)
+async def _unknown_path(harness: Harness) -> None:
+    expect_error(await harness.as_local("GET", f"nothing-{uuid4().hex}"), 404)
 
 
-async def _drawn(bench: Bench, **query: str) -> tuple[str, bytes]:
-    return _key(await bench.as_local("GET", "key", query={"remoteSystemID": bench.peer_id, **query}))
+async def _draw(harness: Harness, **query: str) -> tuple[str, bytes]:
+    return _key(await harness.as_local("GET", "key", query={"remoteSystemID": harness.peer_id, **query}))
 
 
-def _key(answer: HttpAnswer) -> tuple[str, bytes]:
-    body = json_object(answer)
+def _key(response: HttpAnswer) -> tuple[str, bytes]:
+    body = json_object(response)
     key_id = member(body, "keyId", str)
     expect(bool(from_hex(key_id, "keyId")), "keyId is empty")
     return key_id, from_hex(member(body, "key", str), "key")
 
 
-async def _long_key_id(bench: Bench) -> None:
-    key_id, _ = await _drawn(bench)
+async def _long_key_id(harness: Harness) -> None:
+    key_id, _ = await _draw(harness)
     expect(len(key_id) * 4 >= _MIN_KEY_ID_BITS, f"keyId has {len(key_id) * 4} bits, under {_MIN_KEY_ID_BITS}")
 
 
-async def _default_size(bench: Bench) -> None:
-    _, key = await _drawn(bench)
+async def _default_size(harness: Harness) -> None:
+    _, key = await _draw(harness)
     expect(len(key) == 32, f"a key without size has {len(key) * 8} bits instead of 256")
 
 
-async def _size(bench: Bench) -> None:
-    answer = await bench.as_local("GET", "key", query={"remoteSystemID": bench.peer_id, "size": "128"})
-    if answer.status == 400:
+async def _size(harness: Harness) -> None:
+    response = await harness.as_local("GET", "key", query={"remoteSystemID": harness.peer_id, "size": "128"})
+    if response.status == 400:
         raise NotRunError("the KME gives no keys of 128 bits")
-    _, key = _key(answer)
+    _, key = _key(response)
     expect(len(key) == 16, f"a key of size 128 has {len(key) * 8} bits")
 
 
-async def _fresh(bench: Bench) -> None:
-    (first_id, first), (second_id, second) = await _drawn(bench), await _drawn(bench)
+async def _fresh(harness: Harness) -> None:
+    (first_id, first), (second_id, second) = await _draw(harness), await _draw(harness)
     expect(first_id.lower() != second_id.lower(), "two requests got the same keyId")
     expect(not hmac.compare_digest(first, second), "two requests got the same key under different ids")
 
 
-def _refused(path: str, **query: str) -> Callable[[Bench], Awaitable[None]]:
+def _refused(path: str, **query: str) -> Callable[[Harness], Awaitable[None]]:
     """Expects 400 for this request; "{peer}" stands for the peer's id, "{unknown}" for an unknown id."""
 
-    async def check(bench: Bench) -> None:
-        names = {"peer": bench.peer_id, "unknown": uuid4().hex}
+    async def check(harness: Harness) -> None:
+        names = {"peer": harness.peer_id, "unknown": uuid4().hex}
         filled = {name: value.format(**names) for name, value in query.items()}
-        refused(await bench.as_local("GET", path.format(**names), query=filled), 400)
+        expect_error(await harness.as_local("GET", path.format(**names), query=filled), 400)
 
     return check
 
 
-async def _collected(bench: Bench, key_id: str) -> HttpAnswer:
-    return await bench.as_peer("GET", f"key/{key_id}", query={"remoteSystemID": bench.local.id})
+async def _collect(harness: Harness, key_id: str) -> HttpAnswer:
+    return await harness.as_peer("GET", f"key/{key_id}", query={"remoteSystemID": harness.local.id})
 
 
-async def _delivered_to(bench: Bench, key_id: str, key: bytes) -> None:
-    found_id, found = _key(await _collected(bench, key_id))
+async def _check_delivery(harness: Harness, key_id: str, key: bytes) -> None:
+    found_id, found = _key(await _collect(harness, key_id))
     expect(found_id.lower() == key_id.lower(), "the peer got a different keyId than it asked for")
     expect(hmac.compare_digest(found, key), "the peer got a different key under this keyId")
 
 
-async def _peer_collects(bench: Bench) -> None:
-    await _delivered_to(bench, *await _drawn(bench))
+async def _peer_collects(harness: Harness) -> None:
+    await _check_delivery(harness, *await _draw(harness))
 
 
-async def _erased_for_the_peer(bench: Bench) -> None:
-    key_id, key = await _drawn(bench)
-    await _delivered_to(bench, key_id, key)
-    refused(await _collected(bench, key_id), 400)
+async def _erased_for_the_peer(harness: Harness) -> None:
+    key_id, key = await _draw(harness)
+    await _check_delivery(harness, key_id, key)
+    expect_error(await _collect(harness, key_id), 400)
 
 
-async def _erased_for_the_drawer(bench: Bench) -> None:
-    key_id, _ = await _drawn(bench)
-    refused(await bench.as_local("GET", f"key/{key_id}", query={"remoteSystemID": bench.peer_id}), 400)
+async def _erased_for_the_drawer(harness: Harness) -> None:
+    key_id, _ = await _draw(harness)
+    expect_error(await harness.as_local("GET", f"key/{key_id}", query={"remoteSystemID": harness.peer_id}), 400)
 
 
-async def _wrong_remote(bench: Bench) -> None:
-    key_id, key = await _drawn(bench)
-    answer = await bench.as_peer("GET", f"key/{key_id}", query={"remoteSystemID": uuid4().hex})
-    await _delivered_to(bench, key_id, key)
-    refused(answer, 400)
+async def _wrong_remote(harness: Harness) -> None:
+    key_id, key = await _draw(harness)
+    response = await harness.as_peer("GET", f"key/{key_id}", query={"remoteSystemID": uuid4().hex})
+    await _check_delivery(harness, key_id, key)
+    expect_error(response, 400)
 
 
-async def _unnamed(bench: Bench) -> None:
-    key_id, key = await _drawn(bench)
-    query = {"remoteSystemID": bench.local.id}
-    answer = await bench.as_bystander("GET", f"key/{key_id}", query=query)
-    await _delivered_to(bench, key_id, key)
-    refused(answer, 400, 401, 403)
+async def _unnamed(harness: Harness) -> None:
+    key_id, key = await _draw(harness)
+    query = {"remoteSystemID": harness.local.id}
+    response = await harness.as_bystander("GET", f"key/{key_id}", query=query)
+    await _check_delivery(harness, key_id, key)
+    expect_error(response, 400, 401, 403)
 
 
-async def _random(bench: Bench, **query: str) -> tuple[bytes, int]:
-    offered = member(json_object(await bench.as_local("GET", "capabilities")), "entropy", bool)
+async def _random(harness: Harness, **query: str) -> tuple[bytes, int]:
+    offered = member(json_object(await harness.as_local("GET", "capabilities")), "entropy", bool)
     if not offered:
         raise NotRunError("capabilities: entropy is false")
-    body = json_object(await bench.as_local("GET", "entropy", query=query))
+    body = json_object(await harness.as_local("GET", "entropy", query=query))
     return from_hex(member(body, "randomStr", str), "randomStr"), member(body, "minentropy", int)
 
 
-def _entropy(least_bits: int, **query: str) -> Callable[[Bench], Awaitable[None]]:
-    async def check(bench: Bench) -> None:
-        found, told = await _random(bench, **query)
-        expect(told >= least_bits, f"minentropy is {told}, under {least_bits}")
-        expect(len(found) * 8 >= least_bits, f"randomStr has {len(found) * 8} bits, under {least_bits}")
+def _entropy(min_bits: int, **query: str) -> Callable[[Harness], Awaitable[None]]:
+    async def check(harness: Harness) -> None:
+        found, reported = await _random(harness, **query)
+        expect(reported >= min_bits, f"minentropy is {reported}, under {min_bits}")
+        expect(len(found) * 8 >= min_bits, f"randomStr has {len(found) * 8} bits, under {min_bits}")
 
     return check
 
 
-async def _fresh_entropy(bench: Bench) -> None:
-    (first, _), (second, _) = await _random(bench), await _random(bench)
+async def _fresh_entropy(harness: Harness) -> None:
+    (first, _), (second, _) = await _random(harness), await _random(harness)
     expect(not hmac.compare_digest(first, second), "two requests got the same random string")
 
 
-async def _too_much_entropy(bench: Bench) -> None:
-    await _random(bench)
-    answer = await bench.as_local("GET", "entropy", query={"minentropy": str(_LARGE_BITS)})
-    refused(answer, 503)
+async def _too_much_entropy(harness: Harness) -> None:
+    await _random(harness)
+    response = await harness.as_local("GET", "entropy", query={"minentropy": str(_LARGE_BITS)})
+    expect_error(response, 503)
 
 
 SKIP_CASES: tuple[Case, ...] = (
     Case("/capabilities", "200 with entropy, key, algorithm, localSystemID, remoteSystemID", _capabilities),
     Case("/capabilities", "remoteSystemID names the peer", _names_the_peer),
     *(
-        Case(f"/{path}", f"{method} is answered 405", _only_get(method, path))
+        Case(f"/{path}", f"{method} gets 405", _only_get(method, path))
         for path in ("capabilities", "key", "entropy")
         for method in ("POST", "PUT", "DELETE")
     ),
-    Case("paths", "any other path is answered 404", _unknown_path),
+    Case("paths", "any other path gets 404", _unknown_path),
     Case("/key", "200 with keyId and key, 256 bits by default, in hexadecimal", _default_size),
     Case("/key", "keyId has 128 bits or more", _long_key_id, advisory=True),
     Case("/key", "size is honoured", _size),

@@ -51,14 +51,14 @@ class Key(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class KeyContainer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Answer of enc_keys and dec_keys (6.3)."""
+    """Response to enc_keys and dec_keys (6.3)."""
 
     keys: list[Key]
     key_container_extension: dict[str, Any] | None = None
 
 
 class Status(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Answer of status (6.1); sizes in bits."""
+    """Response to status (6.1); sizes in bits."""
 
     source_KME_ID: str  # noqa: N815
     target_KME_ID: str  # noqa: N815

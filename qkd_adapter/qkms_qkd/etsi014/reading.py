@@ -1,4 +1,4 @@
-"""Parses a KME's HTTP answer into keys, a status or a LinkError. Pure.
+"""Parses a KME's HTTP response into keys, a status or a LinkError. Pure.
 
 Tolerant in form: extra fields, numbers as strings and the reverse, null for missing values, `detail` for
 `message`, 422, 404 or 500 where the standard says 400, keys in another order. Strict in substance: the exact
@@ -16,7 +16,7 @@ import msgspec
 
 from qkms.printable import is_printable
 from qkms_qkd.errors import LinkError
-from qkms_qkd.http.responses import HttpAnswer, check_key_id, decoded
+from qkms_qkd.http.responses import HttpAnswer, check_key_id, decode_response
 from qkms_qkd.link import LinkStatus, QkdKey
 
 _STANDARD = "ETSI GS QKD 014"
@@ -52,9 +52,9 @@ class _Status(msgspec.Struct, frozen=True):
     status_extension: Any = None
 
 
-def read_keys(kme: str, answer: HttpAnswer, size_bits: int) -> list[QkdKey]:
-    """The keys of an enc_keys or dec_keys answer, each of exactly `size_bits`. Raises LinkError."""
-    container = decoded(kme, answer, _Container, _STANDARD)
+def read_keys(kme: str, response: HttpAnswer, size_bits: int) -> list[QkdKey]:
+    """The keys of an enc_keys or dec_keys response, each of exactly `size_bits`. Raises LinkError."""
+    container = decode_response(kme, response, _Container, _STANDARD)
     keys: list[QkdKey] = []
     for item in container.keys:
         key_id = str(item.key_ID)
@@ -71,14 +71,16 @@ def read_keys(kme: str, answer: HttpAnswer, size_bits: int) -> list[QkdKey]:
             )
         keys.append(QkdKey(key_id, key, _age_s(item.key_extension), _relays(item.key_extension)))
     if len({key.key_id.lower() for key in keys}) != len(keys):
-        raise LinkError(kme, "KEY_REPLAYED", "the answer holds the same key_ID twice; none of its keys were used")
+        raise LinkError(
+            kme, "KEY_REPLAYED", "the response holds the same key_ID twice; none of its keys were used"
+        )
     return keys
 
 
-def read_drawn(kme: str, answer: HttpAnswer, number: int, size_bits: int) -> list[QkdKey]:
-    """The keys of an enc_keys answer, exactly as many as requested. Raises LinkError."""
+def read_drawn(kme: str, response: HttpAnswer, number: int, size_bits: int) -> list[QkdKey]:
+    """The keys of an enc_keys response, exactly as many as requested. Raises LinkError."""
     try:
-        keys = read_keys(kme, answer, size_bits)
+        keys = read_keys(kme, response, size_bits)
     except LinkError as error:
         if error.code != "KEY_NOT_FOUND":
             raise
@@ -86,27 +88,27 @@ def read_drawn(kme: str, answer: HttpAnswer, number: int, size_bits: int) -> lis
         party = "sae" in error.message.lower()
         raise LinkError(kme, "KME_REFUSED" if party else "STORE_EXHAUSTED", error.message) from None
     if not keys:
-        raise LinkError(kme, "STORE_EXHAUSTED", f"answered {answer.status} with no key")
+        raise LinkError(kme, "STORE_EXHAUSTED", f"returned HTTP {response.status} with no key")
     if len(keys) != number:
-        raise LinkError(kme, "KME_BAD_ANSWER", f"answered with {len(keys)} keys instead of {number}")
+        raise LinkError(kme, "KME_BAD_ANSWER", f"responded with {len(keys)} keys instead of {number}")
     return keys
 
 
-def collected(kme: str, keys: list[QkdKey], key_ids: Sequence[str]) -> list[QkdKey]:
-    """The keys of a dec_keys answer in the order of `key_ids`. Raises LinkError."""
+def order_collected(kme: str, keys: list[QkdKey], key_ids: Sequence[str]) -> list[QkdKey]:
+    """The keys of a dec_keys response in the order of `key_ids`. Raises LinkError."""
     found = {key.key_id.lower(): key for key in keys}
     missing = [key_id for key_id in key_ids if key_id.lower() not in found]
     if missing:
-        raise LinkError(kme, "KEY_NOT_FOUND", f"the answer lacks key {', '.join(missing)}")
+        raise LinkError(kme, "KEY_NOT_FOUND", f"the response lacks key {', '.join(missing)}")
     if len(keys) != len(key_ids):
-        raise LinkError(kme, "KME_BAD_ANSWER", f"answered with {len(keys)} keys instead of {len(key_ids)}")
+        raise LinkError(kme, "KME_BAD_ANSWER", f"responded with {len(keys)} keys instead of {len(key_ids)}")
     in_order = [(key_id, found[key_id.lower()]) for key_id in key_ids]
     return [QkdKey(key_id, key.key, key.age_s, key.relays) for key_id, key in in_order]
 
 
-def read_status(kme: str, peer_sae: str, answer: HttpAnswer) -> LinkStatus:
-    """The link of a status answer. Raises LinkError."""
-    status = decoded(kme, answer, _Status, _STANDARD)
+def read_status(kme: str, peer_sae: str, response: HttpAnswer) -> LinkStatus:
+    """The link of a status response. Raises LinkError."""
+    status = decode_response(kme, response, _Status, _STANDARD)
     extension = _extension(status.status_extension)
     state = extension.get("link_state")
     stored, capacity = _count(status.stored_key_count), _count(status.max_key_count)
@@ -131,11 +133,11 @@ def _age_s(key_extension: object) -> float | None:
 
 def _relays(key_extension: object) -> tuple[str, ...]:
     """The relays a key has passed. A report in another form than names may hide a relay, so it counts as one."""
-    told = _extension(key_extension).get("relays")
-    if not told:
+    reported = _extension(key_extension).get("relays")
+    if not reported:
         return ()
-    if isinstance(told, list) and len(told) <= MAX_RELAYS and all(_is_name(relay) for relay in told):
-        return tuple(told)
+    if isinstance(reported, list) and len(reported) <= MAX_RELAYS and all(_is_name(relay) for relay in reported):
+        return tuple(reported)
     return (UNNAMED,)
 
 

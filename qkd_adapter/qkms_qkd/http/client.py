@@ -1,7 +1,7 @@
 """HTTP client for a KME: mutual TLS, bounded time and size, every failure a LinkError.
 
-Requests are not retried here: they consume keys, so the caller decides whether to repeat one after a lost answer.
-`http_answers` interprets the answers.
+Requests are not retried here: they consume keys, so the caller decides whether to retry one after a lost response.
+The module `responses` parses them.
 """
 
 import asyncio
@@ -11,12 +11,12 @@ from urllib.parse import quote, urlencode
 import httpx
 
 from qkms.fs.redaction import redact
-from qkms_qkd.errors import LinkError, NoAnswerError
-from qkms_qkd.http.connection_faults import explained
+from qkms_qkd.errors import LinkError, NoResponseError
+from qkms_qkd.http.connection_faults import diagnose
 from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.http.tls import TlsFiles, client_context
 
-MAX_ANSWER_BYTES = 1 << 20
+MAX_RESPONSE_BYTES = 1 << 20
 
 
 class KmeHttpClient:
@@ -48,11 +48,11 @@ class KmeHttpClient:
             timeout=timeout_s,
             trust_env=False,
             follow_redirects=False,
-            # No compression: a small answer must not unfold into a large one.
+            # No compression: a small response must not unfold into a large one.
             headers={"Accept": "application/json", "Accept-Encoding": "identity"},
         )
 
-    async def ask(
+    async def request(
         self,
         method: str,
         operation: str,
@@ -61,7 +61,7 @@ class KmeHttpClient:
         query: Mapping[str, str] | None = None,
         body: bytes | None = None,
     ) -> HttpAnswer:
-        """Sends one request and returns the answer, whatever its status. `operation` names the request in errors
+        """Sends one request and returns the response, whatever its status. `operation` names the request in errors
         and is the path unless `path` is given. `path` is percent-encoded already, `query` is not. Raises
         LinkError.
         """
@@ -76,11 +76,11 @@ class KmeHttpClient:
                 asyncio.timeout(self._timeout_s),
                 self._http.stream(method, url, content=body, headers=headers) as response,
             ):
-                return await self._bounded(response)
+                return await self._read_bounded(response)
         except (TimeoutError, httpx.TimeoutException):
-            raise NoAnswerError(
+            raise NoResponseError(
                 self.kme_id,
-                f"no answer to {operation} within {self._timeout_s:g} s; check that the KME runs, and its load",
+                f"no response to {operation} within {self._timeout_s:g} s; check that the KME runs, and its load",
             ) from None
         except httpx.InvalidURL as error:
             raise LinkError(
@@ -91,7 +91,7 @@ class KmeHttpClient:
         # An ExceptionGroup is what httpx lets through if the port is over 65535.
         except (httpx.HTTPError, OSError, ExceptionGroup) as error:
             self._require_open(operation)
-            fault = await explained(error, self._base, self._context, self._files)
+            fault = await diagnose(error, self._base, self._context, self._files)
             raise LinkError(self.kme_id, fault.code, f"{operation} failed: {fault.reason}") from error
 
     async def close(self) -> None:
@@ -103,13 +103,17 @@ class KmeHttpClient:
         if self._http.is_closed:
             raise LinkError(self.kme_id, "KME_UNREACHABLE", f"{operation} was cancelled: the link is closed")
 
-    async def _bounded(self, response: httpx.Response) -> HttpAnswer:
+    async def _read_bounded(self, response: httpx.Response) -> HttpAnswer:
         encoding = response.headers.get("Content-Encoding", "identity")
         if encoding != "identity":
-            raise LinkError(self.kme_id, "KME_BAD_ANSWER", "sent a compressed answer, which the request excludes")
+            raise LinkError(
+                self.kme_id, "KME_BAD_ANSWER", "sent a compressed response, which the request excludes"
+            )
         body = bytearray()
         async for chunk in response.aiter_raw():
             body += chunk
-            if len(body) > MAX_ANSWER_BYTES:
-                raise LinkError(self.kme_id, "KME_BAD_ANSWER", f"sent an answer of over {MAX_ANSWER_BYTES} bytes")
+            if len(body) > MAX_RESPONSE_BYTES:
+                raise LinkError(
+                    self.kme_id, "KME_BAD_ANSWER", f"sent a response of over {MAX_RESPONSE_BYTES} bytes"
+                )
         return HttpAnswer(response.status_code, response.headers.get("Content-Type", ""), bytes(body))

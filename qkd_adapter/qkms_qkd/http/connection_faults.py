@@ -1,8 +1,8 @@
-"""Explains why a KME gave no HTTP answer: the error code, and what to do about it.
+"""Explains why a KME gave no HTTP response: the error code, and what to do about it.
 
 In TLS 1.3 a server checks our certificate after our handshake is done. Its refusal may reach us only as a broken
 connection, because we were already writing or because the server closes without an alert (Python's asyncio does).
-`explained` then connects once more and sends nothing: a server that accepts us waits for a request. How long to
+`diagnose` then connects once more and sends nothing: a server that accepts us waits for a request. How long to
 wait for a refusal follows from the duration of the handshake, because a refusal takes as long.
 
 A handshake fails with the same alert for many reasons. It is therefore repeated with every old cipher and version
@@ -39,20 +39,22 @@ class ConnectionFault:
     reason: str
 
 
-async def explained(error: Exception, url: str, context: AdaptedContext, files: TlsFiles) -> ConnectionFault:
+async def diagnose(error: Exception, url: str, context: AdaptedContext, files: TlsFiles) -> ConnectionFault:
     """Explains the failure of a request to `url`, which was made with this context of these files."""
     tls_error = _tls_error(error)
     refusal = "" if tls_error is None else await _tls_refusal(tls_error, url, context, files)
     if tls_error is None and isinstance(error, httpx.ReadError | httpx.WriteError | httpx.RemoteProtocolError):
-        refusal = _of_certificates(await _refused_after_handshake(url, context))
+        refusal = _add_certificate_hint(await _refused_after_handshake(url, context))
     if refusal:
         return ConnectionFault("KME_UNAUTHORIZED", f"TLS: {refusal}")
     if isinstance(error, httpx.RemoteProtocolError | httpx.DecodingError):
-        return ConnectionFault("KME_BAD_ANSWER", f"the answer is incomplete or not HTTP ({_words(error)})")
+        return ConnectionFault(
+            "KME_BAD_ANSWER", f"the response is incomplete or not HTTP ({_first_message(error)})"
+        )
     address = httpx.URL(url)
     return ConnectionFault(
         "KME_UNREACHABLE",
-        f"{_words(error)}; check the address {address.host}:{address.port or 443} and that the KME runs",
+        f"{_first_message(error)}; check the address {address.host}:{address.port or 443} and that the KME runs",
     )
 
 
@@ -67,7 +69,7 @@ async def _tls_refusal(error: ssl.SSLError, url: str, context: AdaptedContext, f
     if re.search("too (weak|small)", reason):
         return f"{reason}; give the KME a key of 2048 bits or more, or set old_ciphers"
     mismatch = "" if verify_code else await _find_mismatch(url, context.get_context(), files)
-    return mismatch or _of_certificates(reason)
+    return mismatch or _add_certificate_hint(reason)
 
 
 async def _other_names(url: str, files: TlsFiles) -> str:
@@ -79,7 +81,7 @@ async def _other_names(url: str, files: TlsFiles) -> str:
     return await _refused_after_handshake(url, context)
 
 
-def _of_certificates(reason: str) -> str:
+def _add_certificate_hint(reason: str) -> str:
     return reason and f"{reason}; check the CA and certificates of both ends and their validity"
 
 
@@ -143,7 +145,7 @@ def _tls_error(error: Exception) -> ssl.SSLError | None:
     return next((cause for cause in _causes(error) if isinstance(cause, ssl.SSLError)), None)
 
 
-def _words(error: Exception) -> str:
+def _first_message(error: Exception) -> str:
     """The first message in the chain of causes; some layers raise without one."""
     return next((text for cause in _causes(error) if (text := str(cause))), type(error).__name__)
 

@@ -1,4 +1,4 @@
-"""Parses the HTTP answers of KMEs, whatever the protocol: JSON bodies, refusals, key ids. Pure.
+"""Parses the HTTP responses of KMEs, whatever the protocol: JSON bodies, refusals, key ids. Pure.
 
 A refusal becomes a LinkError. Its code comes from our own stable code in the body, else from the message text,
 else from the HTTP status. The standards define neither a status nor a message for an empty key store, so every KME
@@ -30,7 +30,7 @@ _NONE: Mapping[int, LinkErrorCode] = MappingProxyType({})
 
 @dataclass(frozen=True, slots=True)
 class HttpAnswer:
-    """Status code, Content-Type and body of an answer. The body may hold keys, so repr leaves it out."""
+    """Status code, Content-Type and body of a response. The body may hold keys, so repr leaves it out."""
 
     status: int
     content_type: str
@@ -40,69 +40,72 @@ class HttpAnswer:
         return f"HttpAnswer(status={self.status}, body=<{len(self.body)} bytes redacted>)"
 
 
-_Form = TypeVar("_Form", bound=msgspec.Struct)
+_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
 
-def decoded(
-    kme: str, answer: HttpAnswer, form: type[_Form], standard: str, bare: Mapping[int, LinkErrorCode] = _NONE
-) -> _Form:
-    """Decodes a 200 answer; `standard` names its format in errors. `bare`: see `refusal`. Raises LinkError."""
-    if answer.status != 200:
-        raise refusal(kme, answer, bare)
+def decode_response(
+    kme: str, response: HttpAnswer, struct: type[_Struct], standard: str, bare: Mapping[int, LinkErrorCode] = _NONE
+) -> _Struct:
+    """Decodes a 200 response; `standard` names its format in errors. `bare`: see `refusal`. Raises LinkError."""
+    if response.status != 200:
+        raise refusal(kme, response, bare)
     try:
-        return msgspec.json.decode(answer.body, type=form, strict=False)
+        return msgspec.json.decode(response.body, type=struct, strict=False)
     except UNREADABLE as error:
         raise LinkError(
             kme,
             "KME_BAD_ANSWER",
-            f"answered 200 with {_form(answer)}, which is not the format of {standard} ({error})",
+            f"returned HTTP 200 with {_describe_body(response)}, which is not the format of {standard} ({error})",
         ) from None
 
 
-def refusal(kme: str, answer: HttpAnswer, bare: Mapping[int, LinkErrorCode] = _NONE) -> LinkError:
-    """The LinkError for an answer other than 200. `bare` maps a status without a reason to its error code."""
-    body = _refusal_fields(answer)
-    if answer.status in (401, 403) and (body is None or not _EXHAUSTED.search(_plain(body[0]))):
+def refusal(kme: str, response: HttpAnswer, bare: Mapping[int, LinkErrorCode] = _NONE) -> LinkError:
+    """The LinkError for a response other than 200. `bare` maps a status without a reason to its error code."""
+    body = _refusal_fields(response)
+    if response.status in (401, 403) and (body is None or not _EXHAUSTED.search(_normalize(body[0]))):
         return LinkError(
             kme,
             "KME_UNAUTHORIZED",
-            f"answered {answer.status}: it does not accept us as a party to this request; check which SAE it "
-            "maps our certificate to, and that the key was drawn for that SAE",
+            f"returned HTTP {response.status}: it does not accept us as a party to this request; check which "
+            "SAE it maps our certificate to, and that the key was drawn for that SAE",
         )
-    if body is None and b"certificate" in answer.body:
+    if body is None and b"certificate" in response.body:
         return LinkError(
             kme,
             "KME_UNAUTHORIZED",
-            f"answered {answer.status}: the web server in front of it rejects our certificate; check CA and dates",
+            f"returned HTTP {response.status}: the web server in front of it rejects our certificate; "
+            "check CA and dates",
         )
-    if body is None and answer.status in bare:
+    if body is None and response.status in bare:
         return LinkError(
-            kme, bare[answer.status], f"answered {answer.status} without a reason; check the KME's log"
+            kme, bare[response.status], f"returned HTTP {response.status} without a reason; check the KME's log"
         )
     if body is None:
         return LinkError(
-            kme, "KME_BAD_ANSWER", f"answered {answer.status} with {_form(answer)}; check the KME's log"
+            kme,
+            "KME_BAD_ANSWER",
+            f"returned HTTP {response.status} with {_describe_body(response)}; check the KME's log",
         )
     message, code = body
-    words = _plain(message)
+    words = _normalize(message)
     if code is not None:
         return LinkError(kme, code, message)
     if _NOT_FOUND.search(words):
-        return LinkError(kme, "KEY_NOT_FOUND", f"answered {answer.status}: {message}")
+        return LinkError(kme, "KEY_NOT_FOUND", f"returned HTTP {response.status}: {message}")
     if _EXHAUSTED.search(words):
-        return LinkError(kme, "STORE_EXHAUSTED", f"answered {answer.status}: {message}")
-    if answer.status in (400, 422):
-        return LinkError(kme, "KME_REFUSED", f"answered {answer.status}: {message}")
-    return LinkError(kme, "KME_BAD_ANSWER", f"answered {answer.status}: {message}")
+        return LinkError(kme, "STORE_EXHAUSTED", f"returned HTTP {response.status}: {message}")
+    if response.status in (400, 422):
+        return LinkError(kme, "KME_REFUSED", f"returned HTTP {response.status}: {message}")
+    return LinkError(kme, "KME_BAD_ANSWER", f"returned HTTP {response.status}: {message}")
 
 
-def _refusal_fields(answer: HttpAnswer) -> tuple[str, LinkErrorCode | None] | None:
+def _refusal_fields(response: HttpAnswer) -> tuple[str, LinkErrorCode | None] | None:
     """The message and our own stable code of a refusal; None when the body has no message."""
     try:
-        body: Any = msgspec.json.decode(answer.body)
+        body: Any = msgspec.json.decode(response.body)
     except UNREADABLE:
-        is_text = answer.content_type.startswith("text/plain")
-        body = answer.body[: 4 * _MAX_QUOTED_CHARACTERS].decode(errors="replace") if is_text else None
+        is_text = response.content_type.startswith("text/plain")
+        body = response.body[: 4 * _MAX_QUOTED_CHARACTERS].decode(errors="replace") if is_text else None
     if isinstance(body, str) and body:
         body = {"message": body}
     if not isinstance(body, dict):
@@ -120,15 +123,15 @@ def _refusal_fields(answer: HttpAnswer) -> tuple[str, LinkErrorCode | None] | No
     return text, None
 
 
-def _plain(message: str) -> str:
+def _normalize(message: str) -> str:
     return message.lower().replace("_", " ")
 
 
-def _form(answer: HttpAnswer) -> str:
-    if not answer.body:
+def _describe_body(response: HttpAnswer) -> str:
+    if not response.body:
         return "an empty body"
-    kind = answer.content_type.partition(";")[0].strip()[:40]
-    return f"{len(answer.body)} bytes of {kind if kind.isprintable() and kind else 'no stated type'}"
+    kind = response.content_type.partition(";")[0].strip()[:40]
+    return f"{len(response.body)} bytes of {kind if kind.isprintable() and kind else 'no stated type'}"
 
 
 def check_key_id(kme: str, key_id: str) -> None:
@@ -137,5 +140,5 @@ def check_key_id(kme: str, key_id: str) -> None:
         raise LinkError(
             kme,
             "KME_BAD_ANSWER",
-            f"a key_ID is not 1 to {MAX_KEY_ID_CHARACTERS} printable ASCII characters; the answer was discarded",
+            f"a key_ID is not 1 to {MAX_KEY_ID_CHARACTERS} printable ASCII characters; the response was discarded",
         )

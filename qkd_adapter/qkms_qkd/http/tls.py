@@ -1,4 +1,4 @@
-"""TLS contexts of the quantum side: mutual, TLS 1.2 or later, optionally pinned to one peer identity.
+"""TLS contexts of the QKD adapter: mutual, TLS 1.2 or later, optionally pinned to one peer identity.
 
 A client's CA file may hold the peer's own certificate instead. Then only that certificate is trusted.
 """
@@ -57,7 +57,7 @@ def require_identity(identity: str, session: tls.Session) -> None:
     """Raises TlsError unless the peer's certificate has this identity.
 
     Every member of a deployment has a certificate of the same CA for the same host names. Without the pin, any of
-    them could answer in place of the peer.
+    them could respond in place of the peer.
     """
     assert session.peer is not None
     der, expected = session.peer.certificates[0], normal_identity(identity)

@@ -26,10 +26,10 @@ class KeyFileLink:
         self.local_sae = local_sae
         self.peer_sae = peer_sae
         # "." and ".." cannot name a folder of their own.
-        place = (
+        subfolder = (
             quote(peer_sae, safe="").replace(".", "%2E") if not peer_sae.strip(".") else quote(peer_sae, safe="")
         )
-        self._folder = KeyFolder(source, folder / place)
+        self._folder = KeyFolder(source, folder / subfolder)
 
     async def status(self) -> LinkStatus:
         """Reports how many keys wait to be drawn here. Raises LinkError."""

@@ -39,14 +39,14 @@ class KeyFolder:
 
     def count(self, wanted: Callable[[str], bool]) -> int:
         """Counts the unspent keys with a `wanted` id and a file of the right owner and mode. Reads no contents."""
-        with self._opened() as folder:
-            return sum(self._is_fit(folder, key_id) for key_id in folder.waiting() if wanted(key_id))
+        with self._lock() as folder:
+            return sum(self._is_usable(folder, key_id) for key_id in folder.waiting() if wanted(key_id))
 
     def take_any(self, number: int, size_bits: int, wanted: Callable[[str], bool]) -> list[tuple[str, bytes]]:
         """Consumes `number` keys of `size_bits` whose id is `wanted`; all or none."""
-        with self._opened() as folder:
-            found: list[_Found] = []
-            trouble = ""
+        with self._lock() as folder:
+            found: list[_KeyFile] = []
+            problem = ""
             for key_id in folder.waiting():
                 if len(found) == number:
                     break
@@ -55,46 +55,46 @@ class KeyFolder:
                 try:
                     found.append(self._read(folder, key_id, size_bits))
                 except LinkError as error:
-                    trouble = trouble or f"; {error.message}"
+                    problem = problem or f"; {error.message}"
             if len(found) < number:
                 raise self._error(
                     "STORE_EXHAUSTED",
-                    f"{self._path} has {len(found)} usable key files, but {number} are needed{trouble}",
+                    f"{self._path} has {len(found)} usable key files, but {number} are needed{problem}",
                 )
             return [(one.key_id, folder.consume(one)) for one in found]
 
     def take(self, key_ids: Sequence[str], size_bits: int) -> list[tuple[str, bytes]]:
         """Consumes the keys of these ids; all or none."""
-        with self._opened() as folder:
+        with self._lock() as folder:
             found = [self._read(folder, key_id, size_bits) for key_id in key_ids]
             if len({one.key_id.lower() for one in found}) != len(found):
                 raise self._error("KEY_REPLAYED", "the request names a key twice; a key is used only once")
             return [(one.key_id, folder.consume(one)) for one in found]
 
     @contextmanager
-    def _opened(self) -> Iterator["_Folder"]:
+    def _lock(self) -> Iterator["_Folder"]:
         flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW
         try:
-            place = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+            folder_fd = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
             try:
-                self._check(os.fstat(place), str(self._path), "0700")
-                spent = os.open(SPENT, flags, 0o600, dir_fd=place)
+                self._check(os.fstat(folder_fd), str(self._path), "0700")
+                spent = os.open(SPENT, flags, 0o600, dir_fd=folder_fd)
                 try:
                     self._check(os.fstat(spent), f"{self._path / SPENT}", "0600")
                     fcntl.flock(spent, fcntl.LOCK_EX)
-                    folder = _Folder(place, spent)
+                    folder = _Folder(folder_fd, spent)
                     folder.clear_leftovers()
                     yield folder
                 finally:
                     os.close(spent)
             finally:
-                os.close(place)
+                os.close(folder_fd)
         except OSError as error:
             raise self._error(
                 "KEY_FILE_REFUSED", f"{self._path}: {error.strerror}; check the folder, its disk and its owner"
             ) from error
 
-    def _read(self, folder: "_Folder", key_id: str, size_bits: int) -> "_Found":
+    def _read(self, folder: "_Folder", key_id: str, size_bits: int) -> "_KeyFile":
         """Reads and checks the key without consuming it."""
         if not is_key_id(key_id):
             raise self._error("KEY_NOT_FOUND", "a key_ID is not valid for a key file")
@@ -107,7 +107,7 @@ class KeyFolder:
             raise self._error("KEY_REPLAYED", f"key {key_id} has {len(names)} files; keep one")
         name = names[0]
         try:
-            file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder.place)
+            file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder.folder_fd)
         except OSError as error:
             raise self._error("KEY_FILE_REFUSED", f"{self._path / name}: {error.strerror}") from None
         try:
@@ -117,13 +117,13 @@ class KeyFolder:
         finally:
             os.close(file)
         found_id = name.removesuffix(SUFFIX)
-        return _Found(found_id, seen.st_ino, read_key(self._source, found_id, content, size_bits))
+        return _KeyFile(found_id, seen.st_ino, read_key(self._source, found_id, content, size_bits))
 
-    def _is_fit(self, folder: "_Folder", key_id: str) -> bool:
+    def _is_usable(self, folder: "_Folder", key_id: str) -> bool:
         names = folder.names_of(key_id)
         try:
             for name in names:
-                self._check(os.stat(name, dir_fd=folder.place, follow_symlinks=False), name, "0600")
+                self._check(os.stat(name, dir_fd=folder.folder_fd, follow_symlinks=False), name, "0600")
         except (LinkError, OSError):
             return False
         return len(names) == 1
@@ -148,24 +148,24 @@ class KeyFolder:
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class _Found:
+class _KeyFile:
     key_id: str
     inode: int
     key: bytes
 
 
 class _Folder:
-    """The folder under its lock; `place` and `spent_file` are open descriptors."""
+    """The folder under its lock; `folder_fd` and `spent_file` are open descriptors."""
 
-    def __init__(self, place: int, spent_file: int) -> None:
-        self.place = place
+    def __init__(self, folder_fd: int, spent_file: int) -> None:
+        self.folder_fd = folder_fd
         self._spent_file = spent_file
-        lines = _whole(spent_file)
+        lines = _read_all(spent_file)
         if lines and not lines.endswith(b"\n"):
             # A crash cut the last line short: its key had not left yet.
             os.write(spent_file, b"\n")
         self.spent = set(lines.decode("ascii", "replace").split())
-        self._names = sorted(os.listdir(place))
+        self._names = sorted(os.listdir(folder_fd))
         self._count = Counter(name.lower() for name in self._names)
 
     def waiting(self) -> list[str]:
@@ -184,13 +184,13 @@ class _Folder:
         wanted = f"{key_id}{SUFFIX}".lower()
         return [name for name in self._names if name.lower() == wanted] if self._count[wanted] else []
 
-    def consume(self, found: _Found) -> bytes:
+    def consume(self, found: _KeyFile) -> bytes:
         """Removes the key's file, records its id as spent, and returns the key."""
         taken = found.key_id + TAKEN
-        os.rename(found.key_id + SUFFIX, taken, src_dir_fd=self.place, dst_dir_fd=self.place)
-        os.fsync(self.place)
+        os.rename(found.key_id + SUFFIX, taken, src_dir_fd=self.folder_fd, dst_dir_fd=self.folder_fd)
+        os.fsync(self.folder_fd)
         self._spend(found.key_id)
-        replaced = os.stat(taken, dir_fd=self.place, follow_symlinks=False).st_ino != found.inode
+        replaced = os.stat(taken, dir_fd=self.folder_fd, follow_symlinks=False).st_ino != found.inode
         self._erase(taken)
         if replaced:
             raise OSError(0, f"the file of key {found.key_id} was replaced while it was read")
@@ -213,21 +213,21 @@ class _Folder:
 
     def _erase(self, name: str) -> None:
         try:
-            file = os.open(name, os.O_WRONLY | os.O_NOFOLLOW, dir_fd=self.place)
+            file = os.open(name, os.O_WRONLY | os.O_NOFOLLOW, dir_fd=self.folder_fd)
         except OSError:
             # A symbolic link, or a file that we may not write: only the name can be removed.
-            os.unlink(name, dir_fd=self.place)
+            os.unlink(name, dir_fd=self.folder_fd)
         else:
             try:
                 os.write(file, bytes(min(os.fstat(file).st_size, MAX_FILE_BYTES)))
                 os.fsync(file)
             finally:
                 os.close(file)
-            os.unlink(name, dir_fd=self.place)
-        os.fsync(self.place)
+            os.unlink(name, dir_fd=self.folder_fd)
+        os.fsync(self.folder_fd)
 
 
-def _whole(file: int) -> bytes:
+def _read_all(file: int) -> bytes:
     with os.fdopen(os.dup(file), "rb") as reader:
         reader.seek(0)
         return reader.read()

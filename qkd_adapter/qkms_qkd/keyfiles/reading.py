@@ -4,7 +4,7 @@ Each file holds one key and is named `<key_ID>.json`. Its content is the key obj
 
     {"key_ID": "bc490419-7d60-487f-adc1-4ddcc177c139", "key": "<base64>"}
 
-A whole answer of a KME (clause 6.3) is read too if it has a single key. The base64 may be wrapped or unpadded.
+A whole response of a KME (clause 6.3) is read too if it has a single key. The base64 may be wrapped or unpadded.
 
 A key_ID is 1 to 128 letters, digits and ._- with a letter or digit first; ids that differ only in case are the
 same id. Both ends get the same files. So that they never draw the same key, one end draws each key and the other
@@ -41,8 +41,8 @@ def is_drawn_by(local: str, peer: str, key_id: str) -> bool:
 def read_key(source: str, key_id: str, content: bytes, size_bits: int) -> bytes:
     """The key in the file of `key_id`, of exactly `size_bits`. Raises LinkError."""
     try:
-        told = _told(plain(content))
-        text = "".join(told.key.split())
+        parsed = _parse(plain(content))
+        text = "".join(parsed.key.split())
         key = base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
     except (*UNREADABLE, ValueError):
         raise LinkError(
@@ -51,7 +51,7 @@ def read_key(source: str, key_id: str, content: bytes, size_bits: int) -> bytes:
             f"the file of key {key_id} holds no complete object of one key; write it under another name, then "
             "rename it",
         ) from None
-    if told.key_ID != key_id:
+    if parsed.key_ID != key_id:
         raise LinkError(
             source, "KEY_FILE_REFUSED", f"the file of key {key_id} holds another key_ID; name it after its key"
         )
@@ -68,9 +68,9 @@ def read_key(source: str, key_id: str, content: bytes, size_bits: int) -> bytes:
     return key
 
 
-def _told(content: bytes) -> Key:
+def _parse(content: bytes) -> Key:
     try:
         return msgspec.json.decode(content, type=Key)
     except msgspec.ValidationError:
-        [told] = msgspec.json.decode(content, type=KeyContainer).keys
-        return told
+        [parsed] = msgspec.json.decode(content, type=KeyContainer).keys
+        return parsed

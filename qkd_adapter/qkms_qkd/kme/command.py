@@ -90,7 +90,7 @@ To inject faults, use an administrator's certificate (omitted fields are off):
 
   curl --cacert ca.pem --cert admin.pem --key admin.key -X PUT \\
     -d '{"slow_s": 5}' https://127.0.0.1:9301/admin/v1/faults
-  fields, for the whole KME: slow_s (0 to 60, seconds of delay for each answer to SAEs), wrong_key
+  fields, for the whole KME: slow_s (0 to 60, seconds of delay for each response to SAEs), wrong_key
     (true/false: slaves collect other keys than the masters drew), redeliver (true/false: old keys
     are delivered again as new ones), exhausted (true/false: nothing can be drawn), clock_s (seconds
     by which its clock is wrong)

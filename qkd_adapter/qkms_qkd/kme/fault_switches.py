@@ -1,7 +1,7 @@
 """Faults of a KME as a whole: which ones are active, also after a restart.
 
-Ordering: faults are written to the database before they take effect. `faulty_supply` applies them to answers. The
-faults of links belong to `quantum_link`.
+Ordering: faults are written to the database before they take effect. `faulty_supply` applies them to responses.
+The faults of links belong to `quantum_link`.
 """
 
 import msgspec
@@ -17,19 +17,19 @@ class FaultSwitches:
     def __init__(self, database: Database, worker: Worker) -> None:
         self._database = database
         self._worker = worker
-        kept = database.execute("SELECT faults FROM kme_faults")
-        self._take_effect(msgspec.json.decode(kept[0]["faults"], type=KmeFaults) if kept else KmeFaults())
+        rows = database.execute("SELECT faults FROM kme_faults")
+        self._apply(msgspec.json.decode(rows[0]["faults"], type=KmeFaults) if rows else KmeFaults())
 
     async def set(self, faults: KmeFaults) -> None:
         """Activates exactly these faults."""
-        await self._worker.run(self._keep, faults)
-        self._take_effect(faults)
+        await self._worker.run(self._save, faults)
+        self._apply(faults)
 
-    def _take_effect(self, faults: KmeFaults) -> None:
+    def _apply(self, faults: KmeFaults) -> None:
         self.faults = faults
         self._worker.clock_off_s = faults.clock_s
 
-    def _keep(self, faults: KmeFaults) -> None:
+    def _save(self, faults: KmeFaults) -> None:
         with self._database.transaction():
             self._database.execute("DELETE FROM kme_faults")
             self._database.execute("INSERT INTO kme_faults VALUES (?)", (msgspec.json.encode(faults).decode(),))

@@ -44,7 +44,9 @@ class LinkStore:
             "SELECT * FROM keys WHERE peer=? AND state='offered' ORDER BY seq LIMIT ?", (self._peer, limit)
         )
         return [
-            OfferedKey(row["key_id"], row["seq"], self._database.open(row), max(0.0, now_s - row["distilled_s"]))
+            OfferedKey(
+                row["key_id"], row["seq"], self._database.read_key(row), max(0.0, now_s - row["distilled_s"])
+            )
             for row in rows
         ]
 
@@ -84,7 +86,7 @@ class LinkStore:
         return len(gone)
 
     def discarding(self) -> list[str]:
-        """Ids of keys that the peer must still be told to forget."""
+        """Ids of discarded keys whose deletion the peer has not confirmed."""
         rows = self._database.execute(
             "SELECT key_id FROM keys WHERE peer=? AND state='discarding' LIMIT 1000", (self._peer,)
         )
@@ -112,5 +114,5 @@ class LinkStore:
     def _insert(self, key_id: str, seq: int, state: str, key: bytes, distilled_s: float) -> None:
         self._database.execute(
             "INSERT INTO keys (key_id, peer, seq, state, bits, sealed, distilled_s) VALUES (?, ?, ?, ?, ?, ?, ?)",
-            (key_id, self._peer, seq, state, len(key) * 8, self._database.seal(key_id, key), distilled_s),
+            (key_id, self._peer, seq, state, len(key) * 8, self._database.wrap(key_id, key), distilled_s),
         )

@@ -1,4 +1,4 @@
-"""Assembles a KME from its settings, runs it until told to stop, and shuts it down in order.
+"""Assembles a KME from its settings, runs it until it is stopped, and shuts it down in order.
 
 Shutdown closes the listeners first, so that no new request comes in, then the links, then the database.
 """
@@ -22,14 +22,14 @@ from qkms_qkd.http.tls import build_client_context, require_identity
 from qkms_qkd.kme.api.admin import AdminApi
 from qkms_qkd.kme.api.peer import LinkApi
 from qkms_qkd.kme.delivery.direct_keys import DirectKeys
-from qkms_qkd.kme.delivery.faulty_supply import FaultySupply, slow_answers
+from qkms_qkd.kme.delivery.faulty_supply import FaultySupply, delay_responses
 from qkms_qkd.kme.delivery.supply import Delivery
 from qkms_qkd.kme.delivery.uncollected_keys import UncollectedKeys
 from qkms_qkd.kme.fault_switches import FaultSwitches
 from qkms_qkd.kme.link.channel import MAX_MESSAGE_BYTES, Channel
 from qkms_qkd.kme.link.quantum_link import QuantumLink
 from qkms_qkd.kme.link_store import LinkStore
-from qkms_qkd.kme.network.forwarder import Carrier
+from qkms_qkd.kme.network.forwarder import Forwarder
 from qkms_qkd.kme.network.pads import PadStore
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.settings import Settings
@@ -40,7 +40,7 @@ from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.sae_api import ETSI014
 from qkms_qkd.serving.skip_api import SKIP
 from qkms_qkd.serving.web import add_routes, listen, plain_errors
-from qkms_qkd.storage import load_seal
+from qkms_qkd.storage import load_wrapping_key
 
 if TYPE_CHECKING:
     from qkms_qkd.kme.network.relaying import Relaying
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 MAX_REQUEST_BYTES = 64 << 10
-_HOUSEKEEPING_S = 1.0
+_MAINTENANCE_S = 1.0
 
 
 class ListenError(Exception):
@@ -60,7 +60,7 @@ class ListenError(Exception):
 async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) -> None:
     """Runs the KME until `stop` is set, and reloads its certificates whenever `reload` is.
 
-    Raises TlsFilesError, SealError, ListenError, OSError.
+    Raises TlsFilesError, KeyWrapError, ListenError, OSError.
     """
     files = settings.tls.files()
     contexts = Reloader(
@@ -76,36 +76,38 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
         for link in settings.links
     }
     async with AsyncExitStack() as stack:
-        database = _database(settings)
+        database = _open_database(settings)
         worker = Worker(database)
         stack.push_async_callback(worker.close)
 
         switches = FaultSwitches(database, worker)
-        links = {peer: await _link(settings, peer, tls, database, worker, stack) for peer, tls in outgoing.items()}
+        links = {
+            peer: await _build_link(settings, peer, tls, database, worker, stack) for peer, tls in outgoing.items()
+        }
         pool = Pool(database)
         sharing = Sharing(settings.quotas)
         pads = PadStore(database, pool)
         shares = ShareStore(database, pads)
-        carrier = Carrier(settings, pool, pads, shares, worker, links, sharing)
-        relaying = _relaying(settings, carrier, shares, worker)
+        forwarder = Forwarder(settings, pool, pads, shares, worker, links, sharing)
+        relaying = _build_relaying(settings, forwarder, shares, worker)
         direct = DirectKeys(pool, worker, sharing, settings.keys.size_bits)
         delivery = Delivery(settings, worker, links, direct, relaying, UncollectedKeys(database, pool, shares))
-        supply, slow = FaultySupply(delivery, switches), slow_answers(switches)
-        sae_app = _application(MAX_REQUEST_BYTES, slow)
+        supply, slow = FaultySupply(delivery, switches), delay_responses(switches)
+        sae_app = _build_application(MAX_REQUEST_BYTES, slow)
         add_routes(sae_app.router, ETSI014, supply, delivery.caller)
         AdminApi(settings, direct, links, switches).add_routes(sae_app.router)
-        link_app = _application(MAX_MESSAGE_BYTES)
-        LinkApi(settings, delivery, direct, carrier, links).add_routes(link_app.router)
+        link_app = _build_application(MAX_MESSAGE_BYTES)
+        LinkApi(settings, delivery, direct, forwarder, links).add_routes(link_app.router)
 
         for link in links.values():
             await stack.enter_async_context(_background(link.run(), f"link to {link.peer}", stop))
-        await stack.enter_async_context(_background(_keep_house(delivery, worker), "housekeeping", stop))
+        await stack.enter_async_context(_background(_run_maintenance(delivery, worker), "maintenance", stop))
         reloading = _reload_certificates(contexts.reload, reload)
         await stack.enter_async_context(_background(reloading, "certificates", stop))
         await _listen(incoming, "kme.link_listen", settings.kme.link_listen, link_app, stack)
         await _listen(incoming, "kme.listen", settings.kme.listen, sae_app, stack)
         if settings.skip is not None:
-            skip_app = _application(MAX_REQUEST_BYTES, slow)
+            skip_app = _build_application(MAX_REQUEST_BYTES, slow)
             add_routes(skip_app.router, SKIP, supply, delivery.caller)
             await _listen(incoming, "skip.listen", settings.skip.listen, skip_app, stack)
         log.info(
@@ -122,23 +124,25 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
     log.info("kme.stopped", kme=settings.kme.id)
 
 
-def _relaying(settings: Settings, carrier: Carrier, shares: ShareStore, worker: Worker) -> "Relaying | None":
+def _build_relaying(
+    settings: Settings, forwarder: Forwarder, shares: ShareStore, worker: Worker
+) -> "Relaying | None":
     if settings.network is None:
         return None
     # Imports networkx, which takes as long as all other imports together.
     from qkms_qkd.kme.network.relaying import Relaying
 
-    return Relaying(settings, settings.network, carrier, shares, worker)
+    return Relaying(settings, settings.network, forwarder, shares, worker)
 
 
-def _database(settings: Settings) -> Database:
+def _open_database(settings: Settings) -> Database:
     data_dir = settings.kme.folder()
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    seal = load_seal(data_dir / "store.key")
-    return Database(data_dir, seal, [link.peer for link in settings.links], settings.keys.size_bits)
+    wrapping_key = load_wrapping_key(data_dir / "store.key")
+    return Database(data_dir, wrapping_key, [link.peer for link in settings.links], settings.keys.size_bits)
 
 
-async def _link(
+async def _build_link(
     settings: Settings,
     peer: str,
     context: ssl.SSLContext,
@@ -152,8 +156,8 @@ async def _link(
     return QuantumLink(settings.kme.id, section, settings.keys, LinkStore(database, peer), worker, channel)
 
 
-def _application(max_bytes: int, *around: Middleware) -> web.Application:
-    return web.Application(middlewares=[*around, plain_errors], client_max_size=max_bytes)
+def _build_application(max_bytes: int, *middlewares: Middleware) -> web.Application:
+    return web.Application(middlewares=[*middlewares, plain_errors], client_max_size=max_bytes)
 
 
 async def _listen(
@@ -190,8 +194,8 @@ async def _reload_certificates(read_files: Callable[[], bool], reload: asyncio.E
             log.info("kme.certificates_reloaded")
 
 
-async def _keep_house(delivery: Delivery, worker: Worker) -> None:
+async def _run_maintenance(delivery: Delivery, worker: Worker) -> None:
     while True:
         await delivery.expire()
         await worker.scrub()
-        await asyncio.sleep(_HOUSEKEEPING_S)
+        await asyncio.sleep(_MAINTENANCE_S)

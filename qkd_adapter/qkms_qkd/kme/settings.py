@@ -18,7 +18,7 @@ from qkms_qkd.admission import MAX_QBER
 from qkms_qkd.http.identity import SaeIdentity
 from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.kme.config.network_sections import NetworkSection, QuotaSection, network_problems, quota_problems
-from qkms_qkd.kme.config.toml_files import SettingsError, decoded_toml, read_bytes
+from qkms_qkd.kme.config.toml_files import SettingsError, decode_toml, read_bytes
 
 DEFAULT_TRUST_DOMAIN = "qkms.dev"
 DATABASE_NAME = "kme.sqlite"
@@ -163,7 +163,7 @@ def read_settings(path: str | Path) -> Settings:
 
 def parse_settings(text: bytes) -> Settings:
     """The settings in this TOML text (UTF-8). Raises SettingsError."""
-    settings = decoded_toml(text, Settings)
+    settings = decode_toml(text, Settings)
     check_settings(settings)
     return settings
 

@@ -1,6 +1,6 @@
 """Permission to draw from a KME, for links that choose the KME or the moment of a draw themselves.
 
-A link through several KMEs (`failover`) and one that draws ahead (`prefetch`) request keys from KMEs whose status
+A link through several KMEs (`failover`) and one that prefetches (`prefetch`) request keys from KMEs whose status
 their user has not seen. They ask the user's `Oversight` first and report what they see. The rules themselves
 belong to the node.
 """
@@ -15,7 +15,7 @@ class Oversight(Protocol):
     """Rules and samples of the link to one peer; `kme_id` is the configured name of the KME."""
 
     def look(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
-        """Records a KME's answer to a status request, or why there was none."""
+        """Records a KME's response to a status request, or why there was none."""
         ...
 
     def refusal(self, kme_id: str, status: LinkStatus) -> LinkError | None:
@@ -23,5 +23,5 @@ class Oversight(Protocol):
         ...
 
     def drew(self, kme_id: str, number: int, size_bits: int) -> None:
-        """Reports that this many keys were drawn ahead."""
+        """Reports that this many keys were prefetched."""
         ...

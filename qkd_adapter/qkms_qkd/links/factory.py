@@ -26,7 +26,7 @@ LinkProtocol = Literal["etsi014", "skip", "files"]
 class LinkSource:
     """A source of keys; `place` is the KME's URL (etsi014, skip) or the folder of key files (files).
 
-    `kme_identity`, `old_ciphers`, `require_hybrid`: see `http_client.KmeHttpClient`. `take_turns`: see
+    `kme_identity`, `old_ciphers`, `require_hybrid`: see `http.client.KmeHttpClient`. `take_turns`: see
     `turn_taking`. The source with the lowest `priority` is preferred. `peer_ids`: SAE ids of peers that have
     another id at this KME.
     """
@@ -46,7 +46,7 @@ class LinkSource:
 
 @dataclass(frozen=True, slots=True)
 class Prefetching:
-    """Settings for drawing ahead: where the keys are stored, and how many."""
+    """Settings for prefetching: where the keys are stored, and how many."""
 
     store: PrefetchStore
     marks: Marks
@@ -67,7 +67,7 @@ class LinkOpener:
         for source in self.sources:
             link: Link
             try:
-                link = self._through(source, local_sae, peer_sae, oversight)
+                link = self._open_source(source, local_sae, peer_sae, oversight)
             except TlsFilesError as error:
                 problems.append(error)
                 link = UnopenedLink(source.kme_id, peer_sae, str(error))
@@ -76,7 +76,7 @@ class LinkOpener:
             raise problems[0]
         return parts[0].link if len(parts) == 1 else FailoverLink(parts, oversight, self.retry_s)
 
-    def _through(self, source: LinkSource, local_sae: str, peer_sae: str, oversight: Oversight) -> Link:
+    def _open_source(self, source: LinkSource, local_sae: str, peer_sae: str, oversight: Oversight) -> Link:
         link = open_link(source, local_sae, peer_sae)
         # Key files are local already.
         if self.prefetching is None or source.protocol == "files":
@@ -116,8 +116,8 @@ def open_link(source: LinkSource, local_sae: str, peer_sae: str) -> Link:
     """Opens the link from `local_sae` to `peer_sae` through one KME. Raises TlsFilesError."""
     if source.protocol == "files":
         return KeyFileLink(source=source.kme_id, folder=Path(source.place), local_sae=local_sae, peer_sae=peer_sae)
-    opened = SkipLink if source.protocol == "skip" else Etsi014Link
-    link = opened(
+    link_class = SkipLink if source.protocol == "skip" else Etsi014Link
+    link = link_class(
         kme_id=source.kme_id,
         url=source.place,
         local_sae=local_sae,

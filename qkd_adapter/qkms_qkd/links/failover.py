@@ -1,7 +1,7 @@
 """Link through several KMEs of a site: the preferred KME serves, and the next one while it cannot. Satisfies Link.
 
-Draw: the keys come from the first KME by priority that answers, is allowed by the oversight and delivers. After
-any failure another KME delivers other keys. The keys of a lost answer are lost and never count as delivered.
+Draw: the keys come from the first KME by priority that responds, is allowed by the draw policy and delivers. After
+any failure another KME delivers other keys. The keys of a lost response are lost and never count as delivered.
 
 Collect: the master drew from a KME that is connected to one of ours, and the slave cannot know to which. Each KME
 is therefore asked for the key until one has it, one id at a time. Asking the wrong KME consumes nothing: it has no
@@ -42,18 +42,18 @@ class KmeLink:
     link: Link
 
 
-class _Route:
-    """One KME and its last known state. `failure`: why it was given up, until its status is good again."""
+class _Kme:
+    """One KME and its last known state. `failure`: why it was marked as failed, until its status is good again."""
 
     def __init__(self, part: KmeLink) -> None:
         self.kme_id = part.kme_id
         self.priority = part.priority
         self.link = part.link
-        self.seen: LinkStatus | None = None
+        self.last_status: LinkStatus | None = None
         self.failure: LinkError | None = None
         self.retry_at_s = 0.0
 
-    def rests(self, now_s: float) -> bool:
+    def in_backoff(self, now_s: float) -> bool:
         return self.failure is not None and now_s < self.retry_at_s
 
 
@@ -67,7 +67,7 @@ class FailoverLink:
         retry_s: float,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._routes = [_Route(part) for part in sorted(parts, key=lambda part: part.priority)]
+        self._routes = [_Kme(part) for part in sorted(parts, key=lambda part: part.priority)]
         self.peer_sae = self._routes[0].link.peer_sae
         self._oversight = oversight
         self._retry_s = retry_s
@@ -75,30 +75,34 @@ class FailoverLink:
         self._served = ""
 
     async def status(self) -> LinkStatus:
-        """The status of the KME that serves, else of the most preferred one that answers; `kmes` has all of them.
+        """The status of the serving KME, else of the most preferred one that responds; `kmes` has all of them.
 
-        Asks all KMEs at once, except those that are skipped after a failure. Raises LinkError when none answers.
+        Asks all KMEs at once, except those that are skipped after a failure. Raises LinkError when none responds.
         """
         now_s = self._monotonic_s()
-        await asyncio.gather(*(self._ask(route) for route in self._routes if not route.rests(now_s)))
+        await asyncio.gather(
+            *(self._refresh_status(route) for route in self._routes if not route.in_backoff(now_s))
+        )
         problems = [self._problem(route) for route in self._routes]
-        serving = next((r for r, why in zip(self._routes, problems, strict=True) if why is None), None)
+        serving = next((r for r, reason in zip(self._routes, problems, strict=True) if reason is None), None)
         serving = serving or next(iter(self._reserves()), None)
         if serving is not None:
-            self._note(serving)
+            self._set_serving(serving)
         shown = serving or next((route for route in self._routes if route.failure is None), None)
-        if shown is None or shown.seen is None:
-            raise self._joined("answers", [why for why in problems if why is not None])
+        if shown is None or shown.last_status is None:
+            raise self._combine_errors("responds", [reason for reason in problems if reason is not None])
         conditions = [
-            KmeCondition(r.kme_id, r.priority, r.seen, str(why) if why is not None else "", r is serving)
-            for r, why in zip(self._routes, problems, strict=True)
+            KmeCondition(
+                r.kme_id, r.priority, r.last_status, str(reason) if reason is not None else "", r is serving
+            )
+            for r, reason in zip(self._routes, problems, strict=True)
         ]
-        return replace(shown.seen, kme=shown.kme_id, kmes=tuple(conditions))
+        return replace(shown.last_status, kme=shown.kme_id, kmes=tuple(conditions))
 
     async def draw(self, number: int = 1, size_bits: int = 256) -> list[QkdKey]:
         """Exactly `number` fresh keys of one KME, as master. Raises LinkError when no KME delivers them."""
         problems: list[LinkError] = []
-        async for route in self._in_turn(problems):
+        async for route in self._candidates(problems):
             try:
                 keys = await route.link.draw(number, size_bits)
             except LinkError as error:
@@ -106,9 +110,9 @@ class FailoverLink:
                 if error.code != "STORE_EXHAUSTED":
                     self._fail(route, error)
                 continue
-            self._note(route)
+            self._set_serving(route)
             return [replace(key, kme=route.kme_id) for key in keys]
-        raise self._joined("gives a key", problems)
+        raise self._combine_errors("delivers a key", problems)
 
     async def collect(self, key_ids: Sequence[str], size_bits: int = 256) -> list[QkdKey]:
         """The keys of these ids, in this order, as slave, each from the KME that has it. Raises LinkError."""
@@ -121,7 +125,7 @@ class FailoverLink:
     async def _find(self, key_id: str, size_bits: int) -> QkdKey:
         now_s = self._monotonic_s()
         problems: list[LinkError] = []
-        for route in sorted(self._routes, key=lambda route: route.rests(now_s)):
+        for route in sorted(self._routes, key=lambda route: route.in_backoff(now_s)):
             try:
                 [key] = await route.link.collect([key_id], size_bits)
             except LinkError as error:
@@ -130,30 +134,32 @@ class FailoverLink:
                     self._fail(route, error)
                 continue
             return replace(key, kme=route.kme_id)
-        raise self._joined(f"gives key {key_id}", problems)
+        raise self._combine_errors(f"delivers key {key_id}", problems)
 
-    async def _in_turn(self, problems: list[LinkError]) -> AsyncIterator[_Route]:
+    async def _candidates(self, problems: list[LinkError]) -> AsyncIterator[_Kme]:
         """Yields the KMEs to draw from, in order. The reasons for skipping the others go to `problems`."""
         for route in self._routes:
-            if not route.rests(self._monotonic_s()) and (route.seen is None or route.failure is not None):
-                await self._ask(route)
-            why = self._problem(route)
-            if why is None:
+            if not route.in_backoff(self._monotonic_s()) and (
+                route.last_status is None or route.failure is not None
+            ):
+                await self._refresh_status(route)
+            reason = self._problem(route)
+            if reason is None:
                 yield route
             else:
-                problems.append(why)
+                problems.append(reason)
         for route in self._reserves():
             yield route
 
-    async def _ask(self, route: _Route) -> None:
+    async def _refresh_status(self, route: _Kme) -> None:
         try:
             status = await route.link.status()
         except LinkError as error:
             self._fail(route, error)
-            route.seen = None
+            route.last_status = None
             self._oversight.look(route.kme_id, error)
             return
-        route.seen = status
+        route.last_status = status
         if status.failure is not None:
             self._fail(route, status.failure)
         elif route.failure is not None:
@@ -161,35 +167,35 @@ class FailoverLink:
             route.failure = None
         self._oversight.look(route.kme_id, status)
 
-    def _fail(self, route: _Route, error: LinkError) -> None:
+    def _fail(self, route: _Kme, error: LinkError) -> None:
         if route.failure is None or route.failure.code != error.code:
             log.warning("kme.failed", kme=route.kme_id, peer=self.peer_sae, code=error.code, error=str(error))
         route.failure = error
         route.retry_at_s = self._monotonic_s() + self._retry_s
 
-    def _problem(self, route: _Route) -> LinkError | None:
+    def _problem(self, route: _Kme) -> LinkError | None:
         """The reason not to draw from this KME now, or None."""
-        if route.failure is not None or route.seen is None:
+        if route.failure is not None or route.last_status is None:
             return route.failure
-        return self._oversight.refusal(route.kme_id, route.seen)
+        return self._oversight.refusal(route.kme_id, route.last_status)
 
-    def _reserves(self) -> list[_Route]:
-        """KMEs that do not answer but have prefetched keys here, used when no other KME can serve."""
+    def _reserves(self) -> list[_Kme]:
+        """KMEs that do not respond but have prefetched keys here, used when no other KME can serve."""
         return [
             route
             for route in self._routes
             if route.failure is not None
-            and route.seen is not None
-            and route.seen.prefetched
-            and self._oversight.refusal(route.kme_id, route.seen) is None
+            and route.last_status is not None
+            and route.last_status.prefetched
+            and self._oversight.refusal(route.kme_id, route.last_status) is None
         ]
 
-    def _note(self, route: _Route) -> None:
+    def _set_serving(self, route: _Kme) -> None:
         if self._served and self._served != route.kme_id:
             log.warning("kme.serves_instead", kme=route.kme_id, instead_of=self._served, peer=self.peer_sae)
         self._served = route.kme_id
 
-    def _joined(self, what: str, problems: Sequence[LinkError]) -> LinkError:
+    def _combine_errors(self, what: str, problems: Sequence[LinkError]) -> LinkError:
         """One error for all. Its code is one that a retry may resolve, if there is any."""
         undecided = next((error for error in problems if error.code in _UNDECIDED), None)
         first = undecided or next((e for e in problems if e.code != "KEY_NOT_FOUND"), problems[0])

@@ -1,4 +1,4 @@
-"""Link whose two ends take turns in requesting keys, always or once a request got no answer. Satisfies Link.
+"""Link whose two ends take turns in requesting keys, always or once a request got no response. Satisfies Link.
 
 Some KMEs lock their store, then tell the KME at the other end what was drawn or collected. If both ends do so at
 once, each waits for the other, sometimes forever. The two nodes cannot agree on an order, so the clock decides:
@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 
 import structlog
 
-from qkms_qkd.errors import NoAnswerError
+from qkms_qkd.errors import NoResponseError
 from qkms_qkd.link import Link, LinkStatus, QkdKey
 
 log = structlog.get_logger(__name__)
@@ -65,12 +65,12 @@ class TurnTakingLink:
 
     @asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:
-        """Waits for this end's turn if the ends take turns, which they do once a request got no answer."""
+        """Waits for this end's turn if the ends take turns, which they do once a request got no response."""
         if self._in_turns:
             await self._sleep(until_turn_s(self._clock_s(), first=self._first))
         try:
             yield
-        except NoAnswerError as error:
+        except NoResponseError as error:
             if not self._in_turns:
                 log.warning("kme.asked_in_turns", kme=error.kme, peer=self.peer_sae)
             self._in_turns = True

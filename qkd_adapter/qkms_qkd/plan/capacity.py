@@ -11,7 +11,7 @@ from itertools import combinations, pairwise
 import networkx as nx
 
 from qkms_qkd.kme.network.route import Route
-from qkms_qkd.plan.file import LinkSection, Plan
+from qkms_qkd.plan.file import LinkSection, NetworkPlan
 
 DAY_S = 86_400.0
 Pair = tuple[str, str]
@@ -68,7 +68,7 @@ class Cut:
     stores_last_s: float | None
 
 
-def capacities(plan: Plan) -> list[Capacity]:
+def capacities(plan: NetworkPlan) -> list[Capacity]:
     """Every link with its key rate."""
     found = []
     for link in plan.links:
@@ -79,7 +79,7 @@ def capacities(plan: Plan) -> list[Capacity]:
     return found
 
 
-def demands(plan: Plan) -> list[Demand]:
+def demands(plan: NetworkPlan) -> list[Demand]:
     """What the cluster and the consumers need."""
     found = []
     if plan.cluster is not None:

@@ -52,7 +52,7 @@ def plan_command(file: str, json_output: bool, plot: str | None) -> None:
     from qkms_qkd.plan.drawing import draw
     from qkms_qkd.plan.file import read_plan
     from qkms_qkd.plan.plausibility import find_warnings
-    from qkms_qkd.plan.report import as_json, as_text, result_of
+    from qkms_qkd.plan.report import as_json, as_text, evaluate_plan
 
     try:
         if plot is not None:
@@ -64,7 +64,7 @@ def plan_command(file: str, json_output: bool, plot: str | None) -> None:
         fail(f"{describe_input(file)}: {error}")
     for warning in find_warnings(plan):
         report(f"{describe_input(file)}: warning: {warning}")
-    result = result_of(plan)
+    result = evaluate_plan(plan)
     print(as_json(result) if json_output else as_text(result), file=sys.stderr if plot == STREAM else None)
     if plot is not None:
         try:

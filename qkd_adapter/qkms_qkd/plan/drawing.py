@@ -28,21 +28,21 @@ def draw(result: Result, path: str) -> None:
 
 
 def _draw_map(axes: "Axes", result: Result) -> None:
-    places = _places(result)
+    positions = _positions(result)
     widest = max((one.secret_bps for one in result.links), default=0.0) or 1.0
     for one in result.links:
-        (x, y), (u, v) = (places[name] for name in one.link.sites)
+        (x, y), (u, v) = (positions[name] for name in one.link.sites)
         used = result.distribution.spent.get(one.sites, 0.0) / one.secret_bps if one.secret_bps else math.inf
         colour = _RED if used > 1 else "#c77d0a" if used > 0.5 else _BLUE
         width = 1.0 + 5.0 * max(0.0, 1 + math.log10(max(one.secret_bps / widest, 1e-6)) / 6)
         axes.plot([x, u], [y, v], color=colour, lw=width, ls="-" if one.secret_bps else ":", zorder=1)
-        told = (
+        caption = (
             f"{one.link.km:g} km\n{one.secret_bps:,.0f} bit/s" if one.secret_bps else f"{one.link.km:g} km\nno key"
         )
-        axes.annotate(told, ((x + u) / 2, (y + v) / 2), fontsize=8, ha="center", va="center", color="#333333",
+        axes.annotate(caption, ((x + u) / 2, (y + v) / 2), fontsize=8, ha="center", va="center", color="#333333",
                       bbox={"boxstyle": "round,pad=0.2", "fc": "white", "ec": "none", "alpha": 0.8})  # fmt: skip
     nodes = set(result.plan.cluster.sites) if result.plan.cluster is not None else set()
-    for name, (x, y) in places.items():
+    for name, (x, y) in positions.items():
         axes.plot(x, y, "o", ms=15, color=_BLUE if name in nodes else _GREY, zorder=2)
         axes.annotate(name, (x, y), xytext=(0, 13), textcoords="offset points", ha="center", fontweight="bold")
     axes.set_title("links (width: key rate; red: too little; blue sites: nodes of the cluster)", fontsize=10)
@@ -51,7 +51,7 @@ def _draw_map(axes: "Axes", result: Result) -> None:
     axes.axis("off")
 
 
-def _places(result: Result) -> dict[str, tuple[float, float]]:
+def _positions(result: Result) -> dict[str, tuple[float, float]]:
     given = {site.id: site.at for site in result.plan.sites if site.at is not None}
     if len(given) == len(result.plan.sites):
         return given

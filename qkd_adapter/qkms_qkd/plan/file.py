@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from qkms_qkd.kme.config.toml_files import SettingsError, decoded_toml, read_bytes
+from qkms_qkd.kme.config.toml_files import SettingsError, decode_toml, read_bytes
 from qkms_qkd.plan.devices import Bb84, Device, Mdi, Repeater, TwinField
 
 BUILT_IN: dict[str, Device] = {
@@ -78,7 +78,7 @@ class ConsumerSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     """Number of such consumers."""
 
 
-class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class NetworkPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The input file of `qkms-kme plan`."""
 
     sites: list[SiteSection]
@@ -99,20 +99,20 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
         return self.devices[name] if name in self.devices else BUILT_IN[name]
 
 
-def read_plan(path: str | Path) -> Plan:
+def read_plan(path: str | Path) -> NetworkPlan:
     """Reads a plan from a file. Raises SettingsError."""
     return parse_plan(read_bytes(path))
 
 
-def parse_plan(text: bytes) -> Plan:
+def parse_plan(text: bytes) -> NetworkPlan:
     """Parses a plan from TOML text (UTF-8). Raises SettingsError."""
-    plan = decoded_toml(text, Plan)
+    plan = decode_toml(text, NetworkPlan)
     for field, problem in _problems(plan):
         raise SettingsError(field, problem)
     return plan
 
 
-def _problems(plan: Plan) -> Iterator[tuple[str, str]]:
+def _problems(plan: NetworkPlan) -> Iterator[tuple[str, str]]:
     names = [site.id for site in plan.sites]
     for i, name in enumerate(names):
         if not _NAME.match(name):
@@ -163,7 +163,7 @@ def _pair_problems(field: str, pair: tuple[str, str], names: list[str]) -> Itera
         yield field, f"joins {pair[0]!r} to itself"
 
 
-def _repeater_problems(field: str, link: LinkSection, plan: Plan) -> Iterator[tuple[str, str]]:
+def _repeater_problems(field: str, link: LinkSection, plan: NetworkPlan) -> Iterator[tuple[str, str]]:
     device = {**BUILT_IN, **plan.devices}.get(link.device)
     if isinstance(device, Repeater):
         if not 1 <= link.repeaters <= MAX_REPEATERS or (link.repeaters + 1).bit_count() != 1:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import msgspec
 
 from qkms_qkd.plan.devices import Bb84, Device
-from qkms_qkd.plan.file import LinkSection, Plan
+from qkms_qkd.plan.file import LinkSection, NetworkPlan
 
 _MIN_DB_PER_KM = 0.1
 _MAX_SPAN_KM = 1_500
@@ -22,7 +22,7 @@ _PLAUSIBLE = {
 """Minimum, maximum and meaning of the fields of devices."""
 
 
-def find_warnings(plan: Plan) -> Iterator[str]:
+def find_warnings(plan: NetworkPlan) -> Iterator[str]:
     """Yields one line for each implausible value, which starts with its field."""
     for name, device in plan.devices.items():
         yield from _check_fields(f"devices.{name}", device)

@@ -6,7 +6,7 @@ import msgspec
 
 from qkms_qkd.kme.network.route import relays
 from qkms_qkd.plan.capacity import Capacity, Cut, Distribution, Supply, capacities, cuts, demands, distribute
-from qkms_qkd.plan.file import Plan
+from qkms_qkd.plan.file import NetworkPlan
 
 HOUR_S, DAY_S = 3600.0, 86_400.0
 
@@ -14,7 +14,7 @@ HOUR_S, DAY_S = 3600.0, 86_400.0
 class Result(msgspec.Struct, frozen=True):
     """Everything that a plan shows."""
 
-    plan: Plan
+    plan: NetworkPlan
     links: list[Capacity]
     distribution: Distribution
     cuts: list[Cut]
@@ -25,8 +25,8 @@ class Result(msgspec.Struct, frozen=True):
         return all(supply.enough for supply in self.distribution.supplies)
 
 
-def result_of(plan: Plan) -> Result:
-    """Works out a plan."""
+def evaluate_plan(plan: NetworkPlan) -> Result:
+    """Computes the key rates, routes and failure effects of a plan."""
     links, wanted = capacities(plan), demands(plan)
     whole = distribute(links, wanted)
     return Result(plan, links, whole, cuts(links, wanted, whole, plan.key_bits))
@@ -64,7 +64,7 @@ def as_json(result: Result) -> str:
 
 
 def as_text(result: Result) -> str:
-    """Tables for people."""
+    """Formats the result as text tables."""
     spent = result.distribution.spent
     rows = [("link", "device", "km", "loss", "QBER", "secret", "needed", "used")]
     for one in result.links:
@@ -83,7 +83,7 @@ def as_text(result: Result) -> str:
         )
     needs = [("who needs keys", "between", "needs", "gets them")]
     needs += [
-        (one.demand.purpose, " - ".join(one.demand.sites), _rate(one.demand.bps), _way(one))
+        (one.demand.purpose, " - ".join(one.demand.sites), _rate(one.demand.bps), _describe_route(one))
         for one in result.distribution.supplies
     ]
     failures = [("if this link fails", "its stored keys last", "then")]
@@ -103,7 +103,7 @@ def _supply(one: Supply) -> dict[str, object]:
     }
 
 
-def _way(one: Supply) -> str:
+def _describe_route(one: Supply) -> str:
     if not one.route:
         return "NO ROUTE"
     through = f"through {', '.join(relays(one.route))}" if relays(one.route) else "directly"
@@ -111,10 +111,11 @@ def _way(one: Supply) -> str:
 
 
 def _consequence(cut: Cut) -> str:
-    told = [
-        f"{one.demand.purpose} {' - '.join(one.demand.sites)}: {_way(one)}" for one in (*cut.lost, *cut.rerouted)
+    effects = [
+        f"{one.demand.purpose} {' - '.join(one.demand.sites)}: {_describe_route(one)}"
+        for one in (*cut.lost, *cut.rerouted)
     ]
-    return "; ".join(told) or "nothing changes"
+    return "; ".join(effects) or "nothing changes"
 
 
 def _verdict(result: Result) -> str:

@@ -1,1 +1,1 @@
-"""Keys drawn ahead of demand: a sealed store on disk, and the link that serves from it."""
+"""Prefetched keys: an encrypted store on disk, and the link that serves from it."""

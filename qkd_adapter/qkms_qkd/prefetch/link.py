@@ -1,13 +1,13 @@
-"""Link through one KME that draws keys ahead of demand and serves from its stock. Satisfies Link.
+"""Link through one KME that prefetches keys and serves from its stock. Satisfies Link.
 
 Only keys of one size are stocked. Below the low water mark the link draws in the background until it holds the
 high mark; it checks at every `status` and after every draw. A draw that the stock cannot serve, a larger one or
-one of another size, goes to the KME. Every draw needs the oversight's approval of a status just received, and
-drawing ahead leaves `reserve` keys in the KME's store. If the KME gives no status while keys are in stock, the
+one of another size, goes to the KME. Every draw needs the draw policy's approval of a status just received, and
+prefetching leaves `reserve` keys in the KME's store. If the KME gives no status while keys are in stock, the
 status describes the stock and has the `failure`.
 
 The peer's KME holds the other half of a key from when it was drawn, and only for as long as it is configured to.
-`max_age_s` must be shorter, or the peer finds no key. Keys for the slave cannot be drawn ahead, because only the
+`max_age_s` must be shorter, or the peer finds no key. Keys for the slave cannot be prefetched, because only the
 master can name them.
 """
 
@@ -27,7 +27,7 @@ from qkms_qkd.prefetch.store import PrefetchError, PrefetchStore
 log = structlog.get_logger(__name__)
 
 BATCH = 32
-# Drawing ahead pauses for this long after a failure: on a full disk each attempt loses keys.
+# Prefetching pauses for this long after a failure: on a full disk each attempt loses keys.
 PAUSE_S = 5.0
 
 
@@ -62,12 +62,12 @@ class PrefetchLink:
         self._oversight = oversight
         self._monotonic_s = monotonic_s
         self._paused_until_s = 0.0
-        self._trouble = ""
+        self._last_error_code = ""
         self._filling: asyncio.Task[None] | None = None
 
     async def status(self) -> LinkStatus:
         """The KME's status and the number of keys in stock. Raises LinkError if there is neither."""
-        held = await self._held()
+        held = await self._count()
         try:
             status = await self._link.status()
         except LinkError as error:
@@ -81,8 +81,8 @@ class PrefetchLink:
         """Exactly `number` keys of `size_bits`, all from the stock or all from the KME. Raises LinkError."""
         if size_bits != self._marks.size_bits:
             return await self._draw(number, size_bits)
-        keys = await self._taken(number)
-        self._fill_soon(await self._held())
+        keys = await self._take(number)
+        self._fill_soon(await self._count())
         return keys or await self._draw(number, size_bits)
 
     async def collect(self, key_ids: Sequence[str], size_bits: int = 256) -> list[QkdKey]:
@@ -90,30 +90,30 @@ class PrefetchLink:
         return await self._link.collect(key_ids, size_bits)
 
     async def close(self) -> None:
-        """Stops drawing ahead and closes the link; the stock stays."""
+        """Stops prefetching and closes the link; the stock stays."""
         if self._filling is not None:
             self._filling.cancel()
             await asyncio.gather(self._filling, return_exceptions=True)
         await self._link.close()
 
     async def _draw(self, number: int, size_bits: int) -> list[QkdKey]:
-        self._judged(await self._link.status())
+        self._check(await self._link.status())
         return await self._link.draw(number, size_bits)
 
-    def _judged(self, status: LinkStatus) -> LinkStatus:
-        why = self._oversight.refusal(self._place.kme, status)
-        if why is not None:
-            raise why
+    def _check(self, status: LinkStatus) -> LinkStatus:
+        reason = self._oversight.refusal(self._place.kme, status)
+        if reason is not None:
+            raise reason
         return status
 
-    async def _taken(self, number: int) -> list[QkdKey]:
+    async def _take(self, number: int) -> list[QkdKey]:
         try:
             return await self._store.take(self._place, number, self._marks.size_bits, self._marks.max_age_s)
         except PrefetchError as error:
             self._pause(error.code, str(error))
             return []
 
-    async def _held(self) -> int:
+    async def _count(self) -> int:
         try:
             return await self._store.count(self._place, self._marks.size_bits, self._marks.max_age_s)
         except PrefetchError as error:
@@ -141,20 +141,20 @@ class PrefetchLink:
 
     async def _fill(self) -> None:
         # Counted again: another filling may have ended since.
-        held = await self._held()
+        held = await self._count()
         try:
             while held < self._marks.high and not self._store.locked:
-                number = self._affordable(self._judged(await self._link.status()), held)
-                asked_s = self._store.clock_s()
+                number = self._batch_size(self._check(await self._link.status()), held)
+                requested_s = self._store.clock_s()
                 keys = await self._link.draw(number, self._marks.size_bits)
                 self._oversight.drew(self._place.kme, number, self._marks.size_bits)
-                await self._store.put(self._place, keys, asked_s)
+                await self._store.put(self._place, keys, requested_s)
                 held += number
-            self._trouble = ""
+            self._last_error_code = ""
         except (LinkError, PrefetchError) as error:
             self._pause(error.code, str(error))
 
-    def _affordable(self, status: LinkStatus, held: int) -> int:
+    def _batch_size(self, status: LinkStatus, held: int) -> int:
         """The number of keys in the next request."""
         wanted = min(self._marks.high - held, BATCH, status.max_key_per_request)
         stored = status.stored_key_count
@@ -162,7 +162,7 @@ class PrefetchLink:
         return max(1, min(wanted, spare))
 
     def _pause(self, code: str, reason: str) -> None:
-        if code != self._trouble:
+        if code != self._last_error_code:
             log.warning("prefetch.paused", kme=self._place.kme, peer=self.peer_sae, code=code, reason=reason)
-        self._trouble = code
+        self._last_error_code = code
         self._paused_until_s = self._monotonic_s() + PAUSE_S

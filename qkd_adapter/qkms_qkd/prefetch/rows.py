@@ -1,10 +1,10 @@
-"""Rows of keys drawn ahead: one SQLite database in WAL mode, one thread at a time.
+"""Rows of prefetched keys: one SQLite database in WAL mode, one thread at a time.
 
 Taking a key deletes its row, and the deletion is durable before the key is returned. A crash in between loses the
 key; no key is handed out twice. Keys older than the caller's limit are deleted unused, and so are keys with a date
 in the future, left by a clock that was set back.
 
-Each row is sealed (AES-256-GCM) with its identifying fields as associated data. Write access to the file is
+Each row is wrapped (AES-256-GCM) with its identifying fields as associated data. Write access to the file is
 therefore not enough to swap rows or to make a key younger. Methods raise sqlite3.Error and OSError.
 """
 
@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from qkms_qkd.link import QkdKey
-from qkms_qkd.storage import Seal, SealError, opened, transaction
+from qkms_qkd.storage import KeyWrapError, WrappingKey, open_database, transaction
 
 log = structlog.get_logger(__name__)
 
@@ -53,7 +53,7 @@ class Place(NamedTuple):
 
 
 class _Content(msgspec.Struct, frozen=True):
-    """The sealed part of a row. `age_s`: the key's age when it was drawn, if the KME reported it. `slack_s`: the
+    """The wrapped part of a row. `age_s`: the key's age when it was drawn, if the KME reported it. `slack_s`: the
     duration of that draw."""
 
     key: bytes
@@ -72,18 +72,18 @@ class KeyRows:
         self._path = path
         self._clock_s = clock_s
         try:
-            self._database = _opened(path)
+            self._database = _open_table(path)
         except sqlite3.DatabaseError as error:
             if isinstance(error, sqlite3.OperationalError):  # a problem of the disk, not of the content
                 raise
             log.warning("prefetch.begun_anew", file=str(path), reason=str(error))
             for file in path.parent.glob(f"{path.name}*"):
                 file.unlink()
-            self._database = _opened(path)
+            self._database = _open_table(path)
 
-    def discard_unreadable(self, seal: Seal) -> None:
-        """Deletes the rows that do not open under the seal."""
-        lost = [row for row in self._execute(_ALL) if self._key(row, seal) is None]
+    def discard_unreadable(self, wrapping_key: WrappingKey) -> None:
+        """Deletes the rows that cannot be unwrapped."""
+        lost = [row for row in self._execute(_ALL) if self._key(row, wrapping_key) is None]
         if lost:
             log.warning("prefetch.unreadable", count=len(lost), file=str(self._path))
             self._delete(lost)
@@ -94,31 +94,33 @@ class KeyRows:
         [row] = self._execute(_COUNT, (*place, bits))
         return int(row["held"])
 
-    def put(self, place: Place, keys: Sequence[QkdKey], asked_s: float, seal: Seal) -> None:
-        """Stores keys, requested at `asked_s`, durably. Of two keys with the same id the first one stays."""
+    def put(self, place: Place, keys: Sequence[QkdKey], requested_s: float, wrapping_key: WrappingKey) -> None:
+        """Stores keys, requested at `requested_s`, durably. Of two keys with the same id the first one stays."""
         now_s = self._clock_s()
-        slack_s = max(0.0, now_s - asked_s)
+        slack_s = max(0.0, now_s - requested_s)
         rows = []
         for key in keys:
             bits = len(key.key) * 8
             content = msgspec.msgpack.encode(_Content(key.key, key.age_s, slack_s, key.relays))
-            sealed = seal.seal(content, _context(place, key.key_id, bits, now_s))
-            rows.append((*place, key.key_id, bits, now_s, sealed))
+            wrapped = wrapping_key.wrap(content, _context(place, key.key_id, bits, now_s))
+            rows.append((*place, key.key_id, bits, now_s, wrapped))
         with transaction(self._database):
             kept = self._database.executemany(_INSERT, rows).rowcount
         if kept != len(rows):
             log.warning("prefetch.key_came_twice", kme=place.kme, peer=place.peer_sae, count=len(rows) - kept)
 
-    def take(self, place: Place, number: int, bits: int, max_age_s: float, seal: Seal) -> list[QkdKey]:
+    def take(
+        self, place: Place, number: int, bits: int, max_age_s: float, wrapping_key: WrappingKey
+    ) -> list[QkdKey]:
         """Durably deletes the `number` oldest keys and returns them; none if there are fewer."""
         self._expire(place, max_age_s)
         rows = self._execute(_OLDEST, (*place, bits, number))
         if len(rows) < number:
             return []
-        keys = [self._key(row, seal) for row in rows]
+        keys = [self._key(row, wrapping_key) for row in rows]
         if any(key is None for key in keys):
-            self.discard_unreadable(seal)
-            return self.take(place, number, bits, max_age_s, seal)
+            self.discard_unreadable(wrapping_key)
+            return self.take(place, number, bits, max_age_s, wrapping_key)
         self._delete(rows)
         return [key for key in keys if key is not None]
 
@@ -132,14 +134,16 @@ class KeyRows:
         self.scrub()
         self._database.close()
 
-    def _key(self, row: sqlite3.Row, seal: Seal) -> QkdKey | None:
-        """The key of a row; None if it does not open."""
+    def _key(self, row: sqlite3.Row, wrapping_key: WrappingKey) -> QkdKey | None:
+        """The key of a row; None if it cannot be unwrapped."""
         place = Place(row["kme"], row["local_sae"], row["peer_sae"])
         try:
-            opened = seal.open(row["sealed"], _context(place, row["key_id"], row["bits"], row["drawn_s"]))
-        except SealError:
+            plaintext = wrapping_key.unwrap(
+                row["sealed"], _context(place, row["key_id"], row["bits"], row["drawn_s"])
+            )
+        except KeyWrapError:
             return None
-        content = msgspec.msgpack.decode(opened, type=_Content)
+        content = msgspec.msgpack.decode(plaintext, type=_Content)
         age_s = max(0.0, self._clock_s() - row["drawn_s"]) + (content.age_s or 0.0)
         return QkdKey(
             row["key_id"], content.key, age_s, content.relays, prefetched=True, age_slack_s=content.slack_s
@@ -160,9 +164,9 @@ class KeyRows:
         return self._database.execute(statement, values).fetchall()
 
 
-def _opened(path: Path) -> sqlite3.Connection:
+def _open_table(path: Path) -> sqlite3.Connection:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    connection = opened(path)
+    connection = open_database(path)
     try:
         connection.execute(_TABLE)
     except BaseException:

@@ -1,9 +1,9 @@
-"""Store of the keys that a node has drawn ahead, for all its links, on its own thread (see `rows`).
+"""Store of the keys that a node has prefetched, for all its links, on its own thread (see `rows`).
 
-The store is locked until it gets its key, and again when it is told to forget it. While locked it returns and
-accepts nothing. It is a cache: rows that do not open under the key are deleted. There is no defence against an
-older copy of the whole file. Its keys would be handed out again, but the peer's KME has already handed out their
-other half, so nobody shares them.
+The store is locked until it gets its key, and again after `lock`. While locked it returns and
+accepts nothing. It is a cache: rows that cannot be unwrapped with the key are deleted. There is no defence against
+an older copy of the whole file. Its keys would be handed out again, but the peer's KME has already handed out
+their other half, so nobody shares them.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from typing import ParamSpec, TypeVar
 
 from qkms_qkd.link import QkdKey
 from qkms_qkd.prefetch.rows import KeyRows, Place
-from qkms_qkd.storage import Seal
+from qkms_qkd.storage import WrappingKey
 
 DATABASE_NAME = "prefetch.sqlite"
 
@@ -38,29 +38,29 @@ class PrefetchStore:
         self.clock_s = clock_s
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="prefetch")
         self._rows: KeyRows | None = None
-        self._seal: Seal | None = None
+        self._wrapping_key: WrappingKey | None = None
         self._closed = False
 
     @property
     def locked(self) -> bool:
         """Whether the store is without its key."""
-        return self._seal is None
+        return self._wrapping_key is None
 
     async def unlock(self, key: bytes) -> None:
-        """Opens the store under this key (32 bytes) and deletes rows that do not open under it."""
-        await self._run(self._unlock, Seal(key))
+        """Opens the store under this key (32 bytes) and deletes rows that cannot be unwrapped with it."""
+        await self._run(self._unlock, WrappingKey(key))
 
     def lock(self) -> None:
         """Forgets the key at once."""
-        self._seal = None
+        self._wrapping_key = None
 
     async def count(self, place: Place, bits: int, max_age_s: float) -> int:
         """The number of keys of `bits` that can be taken. Deletes those that are too old."""
         return await self._run(self._count, place, bits, max_age_s)
 
-    async def put(self, place: Place, keys: Sequence[QkdKey], asked_s: float) -> None:
-        """Stores keys that were requested at `asked_s` (Unix seconds). On return they survive a crash."""
-        await self._run(self._put, place, keys, asked_s)
+    async def put(self, place: Place, keys: Sequence[QkdKey], requested_s: float) -> None:
+        """Stores keys that were requested at `requested_s` (Unix seconds). On return they survive a crash."""
+        await self._run(self._put, place, keys, requested_s)
 
     async def take(self, place: Place, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
         """Deletes the `number` oldest keys that are not too old and returns them; none if there are fewer.
@@ -69,7 +69,7 @@ class PrefetchStore:
         """
         taken = await self._run(self._take, place, number, bits, max_age_s)
         if not self._closed:
-            # The deletion is durable already; the caller need not wait until no file holds the sealed row.
+            # The deletion is durable already; the caller need not wait until no file holds the wrapped row.
             self._thread.submit(self._scrub)
         return taken
 
@@ -91,30 +91,30 @@ class PrefetchStore:
         try:
             return await loop.run_in_executor(self._thread, lambda: method(*arguments, **named))
         except (sqlite3.Error, OSError) as error:
-            reason = f"{self._path}: {error}; check the disk, or remove the file: it only holds keys drawn ahead"
+            reason = f"{self._path}: {error}; check the disk, or remove the file: it only holds prefetched keys"
             raise PrefetchError(reason) from error
 
-    def _unlock(self, seal: Seal) -> None:
+    def _unlock(self, wrapping_key: WrappingKey) -> None:
         if self._rows is None:
             self._rows = KeyRows(self._path, self.clock_s)
-        self._rows.discard_unreadable(seal)
-        self._seal = seal
+        self._rows.discard_unreadable(wrapping_key)
+        self._wrapping_key = wrapping_key
 
     def _count(self, place: Place, bits: int, max_age_s: float) -> int:
-        if self._rows is None or self._seal is None:
+        if self._rows is None or self._wrapping_key is None:
             return 0
         return self._rows.count(place, bits, max_age_s)
 
-    def _put(self, place: Place, keys: Sequence[QkdKey], asked_s: float) -> None:
-        seal = self._seal
-        if self._rows is not None and seal is not None:
-            self._rows.put(place, keys, asked_s, seal)
+    def _put(self, place: Place, keys: Sequence[QkdKey], requested_s: float) -> None:
+        wrapping_key = self._wrapping_key
+        if self._rows is not None and wrapping_key is not None:
+            self._rows.put(place, keys, requested_s, wrapping_key)
 
     def _take(self, place: Place, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
-        seal = self._seal
-        if self._rows is None or seal is None:
+        wrapping_key = self._wrapping_key
+        if self._rows is None or wrapping_key is None:
             return []
-        return self._rows.take(place, number, bits, max_age_s, seal)
+        return self._rows.take(place, number, bits, max_age_s, wrapping_key)
 
     def _scrub(self) -> None:
         if self._rows is not None:

@@ -45,13 +45,13 @@ class Route:
     answer: Callable[[Supply, Caller, Request], Awaitable[Response]]
 
 
-def encoded(value: object) -> Response:
+def encode_response(value: object) -> Response:
     """A successful response."""
     return Response(200, msgspec.json.encode(value))
 
 
 def refusal(status: int, message: str, code: str = "", details: Sequence[Mapping[str, Any]] = ()) -> Response:
-    """The error form of ETSI GS QKD 014 clause 6.5."""
+    """The error format of ETSI GS QKD 014 clause 6.5."""
     body = msgspec.json.encode({"message": message, "details": details})
     return Response(status, body, code or f"HTTP_{status}")
 

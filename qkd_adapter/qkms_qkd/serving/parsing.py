@@ -9,23 +9,23 @@ from qkms_qkd.serving.messages import Request
 from qkms_qkd.serving.supply import RefusedError
 
 _MAX_QUOTED_CHARACTERS = 64
-_Form = TypeVar("_Form", bound=msgspec.Struct)
+_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
 
-class BodyUnreadable(Exception):
+class MalformedBody(Exception):
     """The body does not have the expected format. The message continues a sentence that begins "the request"."""
 
     code = "BODY_UNREADABLE"
 
 
-def decoded(body: bytes, form: type[_Form]) -> _Form:
-    """Decodes a JSON body. Raises BodyUnreadable."""
+def decode_body(body: bytes, struct: type[_Struct]) -> _Struct:
+    """Decodes a JSON body. Raises MalformedBody."""
     try:
-        return msgspec.json.decode(body, type=form)
+        return msgspec.json.decode(body, type=struct)
     except msgspec.ValidationError as error:
-        raise BodyUnreadable(f"does not fit the data format: {error}") from None
+        raise MalformedBody(f"does not fit the data format: {error}") from None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        raise BodyUnreadable("body is not JSON") from None
+        raise MalformedBody("body is not JSON") from None
 
 
 def read_query(request: Request, *names: str, hint: str = "") -> dict[str, str]:
@@ -40,7 +40,7 @@ def read_query(request: Request, *names: str, hint: str = "") -> dict[str, str]:
     return query
 
 
-def integer(query: Mapping[str, str], name: str) -> int | None:
+def read_integer(query: Mapping[str, str], name: str) -> int | None:
     """A parameter of up to 9 decimal digits; None when absent. Raises RefusedError."""
     text = query.get(name)
     if text is None:

@@ -1,6 +1,6 @@
 """ETSI GS QKD 014 v1.1.1 as a server: methods, parameters, messages and statuses of the standard.
 
-The keys come from a `Supply`. Answers with 400 and 503 have message and details (503 also our stable code in
+The keys come from a `Supply`. Responses with 400 and 503 have message and details (503 also our stable code in
 details); 401 has no body. The supply decides on vendor extensions, which readers may ignore, on mandatory
 extensions, and on the number of additional slave SAEs.
 """
@@ -21,61 +21,61 @@ from qkms_qkd.etsi014.messages import (
     KeyRequest,
     Status,
 )
-from qkms_qkd.serving.messages import Api, Request, Response, Route, encoded
-from qkms_qkd.serving.parsing import BodyUnreadable, decoded, integer, read_query
+from qkms_qkd.serving.messages import Api, Request, Response, Route, encode_response
+from qkms_qkd.serving.parsing import MalformedBody, decode_body, read_integer, read_query
 from qkms_qkd.serving.supply import Caller, Delivered, Demand, RefusedError, StrangerError, Supplied, Supply, Terms
 
 log = structlog.get_logger(__name__)
 
-_Form = TypeVar("_Form", bound=msgspec.Struct)
+_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 _USE_POST = "; use POST"
 
 
 async def _status(supply: Supply, caller: Caller, request: Request) -> Response:
     read_query(request, hint=_USE_POST)
-    standing, terms = await supply.standing(caller, request.name), supply.terms
-    return encoded(
+    status, terms = await supply.standing(caller, request.name), supply.terms
+    return encode_response(
         Status(
-            source_KME_ID=standing.source_kme,
-            target_KME_ID=standing.target_kme,
+            source_KME_ID=status.source_kme,
+            target_KME_ID=status.target_kme,
             master_SAE_ID=caller.sae,
             slave_SAE_ID=request.name,
             key_size=terms.size_bits,
-            stored_key_count=standing.stored,
+            stored_key_count=status.stored,
             max_key_count=terms.max_stored,
             max_key_per_request=terms.max_per_request,
             max_key_size=terms.max_size_bits,
             min_key_size=terms.min_size_bits,
             max_SAE_ID_count=terms.additional,
-            status_extension=standing.extension,
+            status_extension=status.extension,
         )
     )
 
 
 async def _enc_keys(supply: Supply, caller: Caller, request: Request) -> Response:
-    asked = _demand_from_query(request) if request.method == "GET" else _from_body(request, KeyRequest, b"{}")
-    delivered = await supply.draw(caller, _demand(supply.terms, asked, request.name))
+    requested = _demand_from_query(request) if request.method == "GET" else _from_body(request, KeyRequest, b"{}")
+    delivered = await supply.draw(caller, _demand(supply.terms, requested, request.name))
     return _container("keys.drawn", delivered, caller.sae, request.name)
 
 
-def _demand(terms: Terms, asked: KeyRequest, slave: str) -> Demand:
-    mandatory = [parameter for part in asked.extension_mandatory or () for parameter in part.items()]
+def _demand(terms: Terms, requested: KeyRequest, slave: str) -> Demand:
+    mandatory = [parameter for part in requested.extension_mandatory or () for parameter in part.items()]
     if {name for name, _ in mandatory} - terms.extensions:
         raise RefusedError(EXTENSION_NOT_SUPPORTED)
-    additional = asked.additional_slave_SAE_IDs or ()
+    additional = requested.additional_slave_SAE_IDs or ()
     if len(additional) > terms.additional:
         raise RefusedError(
             f"additional_slave_SAE_IDs shall name at most {terms.additional} SAEs (max_SAE_ID_count)"
         )
-    size_bits = terms.size_bits if asked.size is None else asked.size
-    number = 1 if asked.number is None else asked.number
+    size_bits = terms.size_bits if requested.size is None else requested.size
+    number = 1 if requested.number is None else requested.number
     terms.check(number, size_bits)
     return Demand((slave, *additional), number, size_bits, dict(mandatory))
 
 
 async def _dec_keys(supply: Supply, caller: Caller, request: Request) -> Response:
-    asked = _key_ids_from_query(request) if request.method == "GET" else _from_body(request, KeyIds)
-    key_ids = [_uuid(key.key_ID) for key in asked.key_IDs]
+    requested = _key_ids_from_query(request) if request.method == "GET" else _from_body(request, KeyIds)
+    key_ids = [_uuid(key.key_ID) for key in requested.key_IDs]
     supply.terms.check_ids(key_ids)
     delivered = await supply.collect(caller, request.name, key_ids)
     return _container("keys.collected", delivered, request.name, caller.sae)
@@ -96,7 +96,7 @@ ETSI014 = Api(
 
 def _container(event: str, delivered: Delivered, master: str, slave: str) -> Response:
     log.info(event, master=master, slave=slave, key_ids=[supplied.key.key_id for supplied in delivered.keys])
-    return encoded(KeyContainer([_key(supplied) for supplied in delivered.keys], delivered.extension))
+    return encode_response(KeyContainer([_key(supplied) for supplied in delivered.keys], delivered.extension))
 
 
 def _key(supplied: Supplied) -> Key:
@@ -105,7 +105,7 @@ def _key(supplied: Supplied) -> Key:
 
 def _demand_from_query(request: Request) -> KeyRequest:
     query = read_query(request, "number", "size", hint=_USE_POST)
-    return KeyRequest(number=integer(query, "number"), size=integer(query, "size"))
+    return KeyRequest(number=read_integer(query, "number"), size=read_integer(query, "size"))
 
 
 def _key_ids_from_query(request: Request) -> KeyIds:
@@ -115,11 +115,11 @@ def _key_ids_from_query(request: Request) -> KeyIds:
     return KeyIds([KeyId(key_id)])
 
 
-def _from_body(request: Request, form: type[_Form], if_empty: bytes = b"") -> _Form:
+def _from_body(request: Request, struct: type[_Struct], if_empty: bytes = b"") -> _Struct:
     read_query(request, hint=_USE_POST)
     try:
-        return decoded(request.body or if_empty, form)
-    except BodyUnreadable as error:
+        return decode_body(request.body or if_empty, struct)
+    except MalformedBody as error:
         raise RefusedError(f"the request {error}") from None
 
 

@@ -9,7 +9,7 @@ A system id is an SAE id: the caller's certificate names the local system, as in
 from the same `Supply`, so each party gets a key only once, by either protocol. A keyId is the key's UUID as 32
 hexadecimal digits.
 
-A key for somebody else gets the same answer as a key that does not exist: the draft has 400 for both. The status
+A key for somebody else gets the same response as a key that does not exist: the draft has 400 for both. The status
 is 500 when no key is available, 503 for too much entropy, and 401 without a body for callers that are no SAE of
 the supply (the draft leaves that to TLS). Errors have the body of ETSI GS QKD 014, because the draft defines none.
 Not supported: TLS-PSK, and patterns in remoteSystemID.
@@ -23,8 +23,8 @@ import structlog
 
 from qkms_qkd.etsi014.messages import KEYS_NOT_FOUND
 from qkms_qkd.link import QkdKey
-from qkms_qkd.serving.messages import Api, Request, Response, Route, encoded, refusal
-from qkms_qkd.serving.parsing import integer, read_query
+from qkms_qkd.serving.messages import Api, Request, Response, Route, encode_response, refusal
+from qkms_qkd.serving.parsing import read_integer, read_query
 from qkms_qkd.serving.supply import Caller, Demand, RefusedError, StrangerError, Supply
 from qkms_qkd.skip.messages import DEFAULT_BITS, Capabilities, Entropy, Key
 
@@ -35,13 +35,15 @@ _KEY_ID = re.compile(r"[0-9a-fA-F]{32}\Z")
 
 
 async def _capabilities(supply: Supply, caller: Caller, _: Request) -> Response:
-    return encoded(Capabilities(True, True, supply.terms.algorithm, caller.sae, await supply.remotes(caller)))
+    return encode_response(
+        Capabilities(True, True, supply.terms.algorithm, caller.sae, await supply.remotes(caller))
+    )
 
 
 async def _new_key(supply: Supply, caller: Caller, request: Request) -> Response:
     query = read_query(request, "remoteSystemID", "size")
-    remote, asked = _remote(query), integer(query, "size")
-    size_bits = DEFAULT_BITS if asked is None else asked
+    remote, requested = _remote(query), read_integer(query, "size")
+    size_bits = DEFAULT_BITS if requested is None else requested
     supply.terms.check(1, size_bits)
     [supplied] = (await supply.draw(caller, Demand((remote,), 1, size_bits, names_relays=False))).keys
     return _delivered("keys.drawn", supplied.key, caller.sae, remote)
@@ -56,13 +58,13 @@ async def _key(supply: Supply, caller: Caller, request: Request) -> Response:
 
 
 async def _entropy(supply: Supply, caller: Caller, request: Request) -> Response:
-    asked = integer(read_query(request, "minentropy"), "minentropy")
-    bits = DEFAULT_BITS if asked is None else asked
+    requested = read_integer(read_query(request, "minentropy"), "minentropy")
+    bits = DEFAULT_BITS if requested is None else requested
     if bits < 1:
         raise RefusedError("minentropy shall be a positive number of bits")
     if bits > MAX_ENTROPY_BITS:
         return refusal(503, f"at most {MAX_ENTROPY_BITS} bits of entropy per request", "ENTROPY_TOO_LARGE")
-    return encoded(Entropy((await supply.entropy(caller, -(-bits // 8))).hex(), bits))
+    return encode_response(Entropy((await supply.entropy(caller, -(-bits // 8))).hex(), bits))
 
 
 SKIP = Api(
@@ -88,4 +90,4 @@ def _remote(query: Mapping[str, str]) -> str:
 
 def _delivered(event: str, key: QkdKey, master: str, slave: str) -> Response:
     log.info(event, protocol="skip", master=master, slave=slave, key_ids=[key.key_id])
-    return encoded(Key(uuid.UUID(key.key_id).hex, key.key.hex()))
+    return encode_response(Key(uuid.UUID(key.key_id).hex, key.key.hex()))

@@ -1,4 +1,4 @@
-"""Interface between the SAE APIs and their source of keys, and the errors that the APIs turn into answers.
+"""Interface between the SAE APIs and their source of keys, and the errors that the APIs turn into responses.
 
 A KME and a node of the cluster each have their own `Supply`. The APIs handle HTTP and the two protocols; a supply
 handles neither. Every method may raise RefusedError, StrangerError and UnavailableError, and nothing else.
@@ -107,7 +107,7 @@ class Standing:
 class Demand:
     """A master's request for keys. `slaves`: the one in the path comes first. `mandatory`: extensions by name.
 
-    `names_relays`: whether the answer can name the relays of a key. If it cannot, relayed keys are not allowed.
+    `names_relays`: whether the response can name the relays of a key. If it cannot, relayed keys are not allowed.
     """
 
     slaves: tuple[str, ...]

@@ -1,6 +1,7 @@
-"""The simulated KME's HTTP server, on aiohttp: JSON answers, bounded bodies, the caller's certificate, listeners.
+"""The simulated KME's HTTP server, on aiohttp: JSON responses, bounded bodies, the caller's certificate,
+listeners.
 
-Nothing here makes decisions, and no answer holds a stack trace.
+Nothing here makes decisions, and no response holds a stack trace.
 """
 
 import asyncio
@@ -29,18 +30,18 @@ _SHUTDOWN_S = 1.0
 _Respond = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def json_answer(value: object, status: int = 200) -> web.Response:
-    """A JSON answer."""
+def json_response(value: object, status: int = 200) -> web.Response:
+    """A JSON response."""
     return _as_aiohttp(Response(status, msgspec.json.encode(value)))
 
 
 def refusal(status: int, message: str, details: list[dict[str, Any]] | None = None) -> web.Response:
-    """The error form of ETSI GS QKD 014 clause 6.5."""
+    """The error format of ETSI GS QKD 014 clause 6.5."""
     return _as_aiohttp(messages.refusal(status, message, details=details or ()))
 
 
 def no_body(status: int) -> web.Response:
-    """An answer without a body."""
+    """A response without a body."""
     return web.Response(status=status)
 
 
@@ -55,8 +56,8 @@ def add_routes(
         if caller is None:
             return _as_aiohttp(api.refuse_stranger(principal(certificate), request.path))
         name, query = request.match_info.get("name", ""), list(request.query.items())
-        asked = Request(request.method, request.path, name, query, await bounded_body(request))
-        return _as_aiohttp(await api.answer(route, supply, caller, asked))
+        parsed = Request(request.method, request.path, name, query, await read_body(request))
+        return _as_aiohttp(await api.answer(route, supply, caller, parsed))
 
     for route in api.routes:
         for method in route.methods:
@@ -79,7 +80,7 @@ def peer_certificate(request: web.Request) -> PeerCertificate:
     return certificate or {}
 
 
-async def bounded_body(request: web.Request) -> bytes:
+async def read_body(request: web.Request) -> bytes:
     """The body, within the size limit of the application and the time limit here."""
     async with asyncio.timeout(BODY_TIMEOUT_S):
         return await request.read()
@@ -87,7 +88,7 @@ async def bounded_body(request: web.Request) -> bytes:
 
 @web.middleware
 async def plain_errors(request: web.Request, handler: _Respond) -> web.StreamResponse:
-    """Turns unexpected errors into answers of the same form, and logs them."""
+    """Turns unexpected errors into responses of the same form, and logs them."""
     try:
         return await handler(request)
     except web.HTTPRequestEntityTooLarge:

@@ -1,1 +1,1 @@
-"""SKIP (draft-cisco-skip-02): message formats, client, parser of answers."""
+"""SKIP (draft-cisco-skip-02): message formats, client, parser of responses."""

@@ -1,10 +1,10 @@
-"""Link to a KME over SKIP (draft-cisco-skip-02): GET over `http_client`, one key per request.
+"""Link to a KME over SKIP (draft-cisco-skip-02): GET over `http.client`, one key per request.
 
 In SKIP a system is a key provider. `peer_name` is the system id of the peer's key provider, by default the peer's
 SAE id, because some KMEs name encryptors instead. SKIP cannot request several keys at once, so `draw` and
-`collect` send one request after another. If one fails, the keys before it are lost, as after any lost answer. Not
-supported: TLS-PSK, which Python's ssl offers only from 3.13 on (certificates serve instead), and /entropy, which
-the node does not need.
+`collect` send one request after another. If one fails, the keys before it are lost, as after any lost response.
+Not supported: TLS-PSK, which Python's ssl offers only from 3.13 on (certificates serve instead), and /entropy,
+which the node does not need.
 """
 
 from collections.abc import Sequence
@@ -53,15 +53,15 @@ class SkipLink:
 
     async def status(self) -> LinkStatus:
         """The KME's status, from its capabilities. Raises LinkError."""
-        answer = await self._kme.ask("GET", "capabilities")
-        return replace(read_status(self.kme_id, self._peer_name, DEFAULT_BITS, answer), peer_sae=self.peer_sae)
+        response = await self._kme.request("GET", "capabilities")
+        return replace(read_status(self.kme_id, self._peer_name, DEFAULT_BITS, response), peer_sae=self.peer_sae)
 
     async def draw(self, number: int = 1, size_bits: int = DEFAULT_BITS) -> list[QkdKey]:
         """Exactly `number` fresh keys of `size_bits`, as master. Raises LinkError."""
         query = {"remoteSystemID": self._peer_name, "size": str(size_bits)}
         keys: list[QkdKey] = []
         for _ in range(number):
-            key = read_new_key(self.kme_id, await self._kme.ask("GET", "key", query=query), size_bits)
+            key = read_new_key(self.kme_id, await self._kme.request("GET", "key", query=query), size_bits)
             if key.key_id.lower() in {known.key_id.lower() for known in keys}:
                 raise LinkError(
                     self.kme_id, "KEY_REPLAYED", f"key {key.key_id} was delivered twice; it was not used"
@@ -75,8 +75,8 @@ class SkipLink:
         keys: list[QkdKey] = []
         for key_id in key_ids:
             path = f"key/{quote(key_id, safe='')}"
-            answer = await self._kme.ask("GET", "key", path=path, query=query)
-            keys.append(read_key(self.kme_id, answer, key_id, size_bits))
+            response = await self._kme.request("GET", "key", path=path, query=query)
+            keys.append(read_key(self.kme_id, response, key_id, size_bits))
         return keys
 
     async def close(self) -> None:

@@ -11,7 +11,7 @@ DEFAULT_BITS = 256
 
 
 class Capabilities(msgspec.Struct, frozen=True):
-    """Answer of /capabilities: what the KME offers, its id, and the systems it shares keys with."""
+    """Response to /capabilities: what the KME offers, its id, and the systems it shares keys with."""
 
     entropy: bool
     key: bool
@@ -21,7 +21,7 @@ class Capabilities(msgspec.Struct, frozen=True):
 
 
 class Key(msgspec.Struct, frozen=True):
-    """Answer of /key and /key/{keyId}."""
+    """Response to /key and /key/{keyId}."""
 
     keyId: str  # noqa: N815
     key: str
@@ -31,7 +31,7 @@ class Key(msgspec.Struct, frozen=True):
 
 
 class Entropy(msgspec.Struct, frozen=True):
-    """Answer of /entropy: random bytes with at least `minentropy` bits."""
+    """Response to /entropy: random bytes with at least `minentropy` bits."""
 
     randomStr: str  # noqa: N815
     minentropy: int

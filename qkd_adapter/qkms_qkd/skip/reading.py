@@ -1,4 +1,4 @@
-"""Parses a SKIP answer into a key, a link's status or a LinkError. Pure.
+"""Parses a SKIP response into a key, a link's status or a LinkError. Pure.
 
 Tolerant in form: extra fields, missing capabilities except `key`, digits of either case, errors with or without a
 body (the draft defines none). Strict in substance: the exact length, exactly the requested key, a remote system
@@ -10,7 +10,7 @@ from fnmatch import fnmatchcase
 import msgspec
 
 from qkms_qkd.errors import LinkError, LinkErrorCode
-from qkms_qkd.http.responses import HttpAnswer, check_key_id, decoded
+from qkms_qkd.http.responses import HttpAnswer, check_key_id, decode_response
 from qkms_qkd.link import LinkStatus, QkdKey
 
 _STANDARD = "SKIP (draft-cisco-skip-02)"
@@ -33,21 +33,21 @@ class _Key(msgspec.Struct, frozen=True):
         return f"_Key(keyId={self.keyId!r}, key=<redacted>)"
 
 
-def read_status(kme: str, peer: str, size_bits: int, answer: HttpAnswer) -> LinkStatus:
-    """The link to system `peer`, from a /capabilities answer. SKIP reports neither stock nor QBER.
+def read_status(kme: str, peer: str, size_bits: int, response: HttpAnswer) -> LinkStatus:
+    """The link to system `peer`, from a /capabilities response. SKIP reports neither stock nor QBER.
 
     Raises LinkError, also when the KME delivers no keys or does not name this remote system.
     """
-    told = decoded(kme, answer, _Capabilities, _STANDARD)
-    if not told.key:
+    reported = decode_response(kme, response, _Capabilities, _STANDARD)
+    if not reported.key:
         raise LinkError(kme, "KME_REFUSED", "reports that it delivers no keys (capabilities: key is false)")
     # Entries of remoteSystemID may be shell-style patterns.
-    if not any(fnmatchcase(peer, pattern) for pattern in told.remoteSystemID or ()):
+    if not any(fnmatchcase(peer, pattern) for pattern in reported.remoteSystemID or ()):
         raise LinkError(
             kme,
             "KME_REFUSED",
-            f"does not name {peer} among its remote systems ({_listed(told.remoteSystemID)}); set peer_ids to "
-            "the id of the peer's KME, or check the settings of this KME",
+            f"does not name {peer} among its remote systems ({_format_systems(reported.remoteSystemID)}); "
+            "set peer_ids to the id of the peer's KME, or check the settings of this KME",
         )
     return LinkStatus(
         peer_sae=peer,
@@ -60,33 +60,34 @@ def read_status(kme: str, peer: str, size_bits: int, answer: HttpAnswer) -> Link
     )
 
 
-def _listed(systems: list[str] | None) -> str:
+def _format_systems(systems: list[str] | None) -> str:
     return ", ".join(system[:_QUOTED_CHARACTERS] for system in (systems or ())[:_QUOTED_SYSTEMS]) or "none"
 
 
-def read_new_key(kme: str, answer: HttpAnswer, size_bits: int) -> QkdKey:
-    """The key of a /key answer, of exactly `size_bits`. Raises LinkError."""
-    return _key(kme, decoded(kme, answer, _Key, _STANDARD, _NEW), size_bits)
+def read_new_key(kme: str, response: HttpAnswer, size_bits: int) -> QkdKey:
+    """The key of a /key response, of exactly `size_bits`. Raises LinkError."""
+    return _key(kme, decode_response(kme, response, _Key, _STANDARD, _NEW), size_bits)
 
 
-def read_key(kme: str, answer: HttpAnswer, key_id: str, size_bits: int) -> QkdKey:
-    """The key of a /key/{keyId} answer, which must be that key and have exactly `size_bits`. Raises LinkError."""
-    key = _key(kme, decoded(kme, answer, _Key, _STANDARD, _BY_ID), size_bits)
+def read_key(kme: str, response: HttpAnswer, key_id: str, size_bits: int) -> QkdKey:
+    """The key of a /key/{keyId} response, which must be that key and have exactly `size_bits`. Raises
+    LinkError."""
+    key = _key(kme, decode_response(kme, response, _Key, _STANDARD, _BY_ID), size_bits)
     if key.key_id.lower() != key_id.lower():
-        raise LinkError(kme, "KME_BAD_ANSWER", f"answered with key {key.key_id} instead of {key_id}")
+        raise LinkError(kme, "KME_BAD_ANSWER", f"responded with key {key.key_id} instead of {key_id}")
     return QkdKey(key_id, key.key)
 
 
-def _key(kme: str, told: _Key, size_bits: int) -> QkdKey:
-    check_key_id(kme, told.keyId)
-    if not _HEX.issuperset(told.keyId):
+def _key(kme: str, reported: _Key, size_bits: int) -> QkdKey:
+    check_key_id(kme, reported.keyId)
+    if not _HEX.issuperset(reported.keyId):
         raise LinkError(kme, "KME_BAD_ANSWER", "a keyId is not hexadecimal; its key was not used")
-    if not _HEX.issuperset(told.key) or len(told.key) % 2:
-        raise LinkError(kme, "KME_BAD_ANSWER", f"key {told.keyId} is not whole bytes in hexadecimal")
-    if len(told.key) * 4 != size_bits:
+    if not _HEX.issuperset(reported.key) or len(reported.key) % 2:
+        raise LinkError(kme, "KME_BAD_ANSWER", f"key {reported.keyId} is not whole bytes in hexadecimal")
+    if len(reported.key) * 4 != size_bits:
         raise LinkError(
             kme,
             "KEY_WRONG_LENGTH",
-            f"key {told.keyId} has {len(told.key) * 4} bits instead of {size_bits}; it was not used",
+            f"key {reported.keyId} has {len(reported.key) * 4} bits instead of {size_bits}; it was not used",
         )
-    return QkdKey(told.keyId, bytes.fromhex(told.key))
+    return QkdKey(reported.keyId, bytes.fromhex(reported.key))

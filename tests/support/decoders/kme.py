@@ -25,13 +25,13 @@ from qkms_qkd.http.responses import HttpAnswer
 from qkms_qkd.keyfiles import reading as key_files
 from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.kme.faults import Faults, KmeFaults
-from qkms_qkd.kme.messages.link import Assign, AssignAnswer, Discard, Hello, HelloAnswer, LinkReport, Offer
-from qkms_qkd.kme.messages.relay import Carry, CarryAnswer, Claim, Probe, Reach
+from qkms_qkd.kme.messages.link import Assign, AssignResponse, Discard, Hello, HelloResponse, LinkReport, Offer
+from qkms_qkd.kme.messages.relay import Claim, Probe, RouteState, Transfer, TransferResponse
 from qkms_qkd.kme.network.file import parse_network
 from qkms_qkd.kme.settings import parse_settings
 from qkms_qkd.plan.file import parse_plan
-from qkms_qkd.plan.report import result_of
-from qkms_qkd.serving.parsing import BodyUnreadable, decoded
+from qkms_qkd.plan.report import evaluate_plan
+from qkms_qkd.serving.parsing import MalformedBody, decode_body
 from qkms_qkd.skip import reading as skip_reading
 from sample_files import KME_TOML, NETWORK_TOML
 
@@ -61,7 +61,7 @@ BODIES: dict[type[msgspec.Struct], dict[str, object]] = {
     Faults: {},
     KmeFaults: {"slow_s": 0.5, "wrong_key": True, "redeliver": True, "exhausted": False, "clock_s": -2.0},
     Hello: {"incarnation": "i", "store_id": "s", "key_bits": 256, "known": [KEY_ID]},
-    HelloAnswer: {"known": [KEY_ID]},
+    HelloResponse: {"known": [KEY_ID]},
     Offer: {
         "incarnation": "i",
         "report": REPORT,
@@ -73,11 +73,11 @@ BODIES: dict[type[msgspec.Struct], dict[str, object]] = {
         "size_bits": 256,
         "deliveries": [{"delivery_id": "d", "key_ids": ["k"]}],
     },
-    AssignAnswer: {"unknown": [], "busy": []},
+    AssignResponse: {"unknown": [], "busy": []},
     Discard: {"key_ids": ["k"]},
     LinkReport: REPORT,
     Claim: {"key_ids": ["k"]},
-    Carry: {
+    Transfer: {
         "route": ["a", "b"],
         "master": "m",
         "slave": "s",
@@ -88,9 +88,9 @@ BODIES: dict[type[msgspec.Struct], dict[str, object]] = {
         "within_s": 1.5,
         "parts": [{"delivery_id": "d", "pads": ["k"], "sealed": "AAAA"}],
     },
-    CarryAnswer: {"age_s": 0.5, "failure": {"code": "LINK_DOWN", "link": ["a", "b"], "reason": "r"}},
+    TransferResponse: {"age_s": 0.5, "failure": {"code": "LINK_DOWN", "link": ["a", "b"], "reason": "r"}},
     Probe: {"route": ["a", "b"], "within_s": 1.5},
-    Reach: {"stored": 1, "up": True, "qber": 0.5, "skr_bps": 1.5, "weakest": ["a", "b"]},
+    RouteState: {"stored": 1, "up": True, "qber": 0.5, "skr_bps": 1.5, "weakest": ["a", "b"]},
 }
 DEEP = b'{"a":' * 100_000
 
@@ -103,9 +103,9 @@ def _body(form: type[msgspec.Struct], sample: dict[str, object]) -> Decoder:
     return Decoder(
         f"body {form.__name__}",
         ("qkms_qkd.serving.parsing",),
-        lambda raw: decoded(raw, form),
+        lambda raw: decode_body(raw, form),
         json.dumps(sample).encode(),
-        (BodyUnreadable,),
+        (MalformedBody,),
         regressions=(DEEP, b'{"\xff":1}', b'{"size":' + b"9" * 5_000 + b"}"),
     )
 
@@ -224,7 +224,7 @@ DECODERS = (
     Decoder(
         "plan of a network",
         ("qkms_qkd.plan.file", "qkms_qkd.kme.config.toml_files"),
-        lambda raw: result_of(parse_plan(raw)),
+        lambda raw: evaluate_plan(parse_plan(raw)),
         PLAN.read_bytes(),
         (SettingsError,),
         regressions=NO_TOML,
@@ -232,16 +232,16 @@ DECODERS = (
     Decoder(
         "sealed key of a KME",
         ("qkms_qkd.storage",),
-        lambda raw: storage.Seal(bytes(32)).open(raw, b"context"),
-        storage.Seal(bytes(32)).seal(b"key", b"context"),
-        (storage.SealError,),
+        lambda raw: storage.WrappingKey(bytes(32)).unwrap(raw, b"context"),
+        storage.WrappingKey(bytes(32)).wrap(b"key", b"context"),
+        (storage.KeyWrapError,),
     ),
     Decoder(
         "seal key of a KME",
         ("qkms_qkd.storage",),
-        file(KEY_FILE, lambda: storage.load_seal(KEY_FILE)),
+        file(KEY_FILE, lambda: storage.load_wrapping_key(KEY_FILE)),
         bytes(range(32)),
-        (storage.SealError,),
+        (storage.KeyWrapError,),
     ),
     Decoder(
         "schedule of faults",

@@ -1,1 +1,1 @@
-"""Classical post-processing of a link: from detector clicks to a secret key, over an authenticated line."""
+"""Classical post-processing of a link: from detector clicks to a secret key, over an authenticated channel."""

@@ -7,7 +7,7 @@ computes, a tag for other messages of L bytes is accepted with probability at mo
 The store holds slots. A slot has the keys of one block, under a number that is never reused. A block spends its
 slot whatever its outcome. The last message of a block may be lost, so one party may keep the block's key and add
 slots from it while the other does not. Each block therefore begins with both parties listing their slots (see
-`slot_agreement`), and slots that only one party has are dropped.
+`block_run`), and slots that only one party has are dropped.
 """
 
 from collections.abc import Iterable

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from qkms_qkd.bb84.distillation.authentication import SLOT_BYTES, AuthenticationKeys
 from qkms_qkd.bb84.distillation.errors import BlockDiscarded
 from qkms_qkd.bb84.distillation.finite_key import EPS_SECRET, Bounds, overhead_bits, secret_key_bits
-from qkms_qkd.bb84.distillation.messages import Amplify, packed
+from qkms_qkd.bb84.distillation.messages import Amplify, pack_bits
 from qkms_qkd.bb84.distillation.tally import Tally
 from qkms_qkd.bb84.distillation.toeplitz import amplify
 from qkms_qkd.bb84.distillation.verification import VALUE_BITS
@@ -54,7 +54,7 @@ class Block:
         return self.parity_bits + VALUE_BITS + 1
 
 
-def judge_test_basis(block: Block, limits: Limits) -> float:
+def check_test_basis(block: Block, limits: Limits) -> float:
     """Returns the QBER of the test basis if the block may continue. Raises BlockDiscarded."""
     qber = block.tally.qber
     if qber is None or not block.sifted_bits:
@@ -66,7 +66,7 @@ def judge_test_basis(block: Block, limits: Limits) -> float:
     return qber
 
 
-def judge_key_basis(block: Block, limits: Limits) -> None:
+def check_key_basis(block: Block, limits: Limits) -> None:
     """Checks the error rate that error correction found in the key basis. Raises BlockDiscarded."""
     qber = block.flipped_bits / block.sifted_bits
     if qber > limits.max_qber:
@@ -81,11 +81,11 @@ def key_length(block: Block, limits: Limits) -> int:
         raise ValueError("a block needs bounds first")
     length = secret_key_bits(block.bounds, block.leaked_bits, limits.eps_secret) // 8 * 8
     if length == 0:
-        raise BlockDiscarded("NO_SECRET_BITS", why_no_key(block.bounds, block, limits))
+        raise BlockDiscarded("NO_SECRET_BITS", explain_no_key(block.bounds, block, limits))
     return length
 
 
-def why_no_key(found: Bounds, block: Block, limits: Limits) -> str:
+def explain_no_key(found: Bounds, block: Block, limits: Limits) -> str:
     """Explains from the finite-size bounds why a block has no key."""
     if found.key_single <= 0 or found.test_single <= 0:
         basis = "key" if found.key_single <= 0 else "test"
@@ -101,7 +101,7 @@ def why_no_key(found: Bounds, block: Block, limits: Limits) -> str:
 
 def finish(block: Block, corrected: Bits, final: Amplify, seed: Bits, keys: AuthenticationKeys) -> None:
     """Makes the key and sets aside the part for authentication."""
-    secret = packed(amplify(corrected, final.key_bits, seed))
+    secret = pack_bits(amplify(corrected, final.key_bits, seed))
     share = final.slots * SLOT_BYTES
     keys.add(final.first_slot, secret[:share])
     block.secret_bits, block.replenished_bytes = final.key_bits, share

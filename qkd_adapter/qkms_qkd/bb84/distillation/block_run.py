@@ -12,63 +12,64 @@ from collections.abc import Awaitable, Callable
 
 from qkms_qkd.bb84.distillation.authentication import AuthenticationKeys
 from qkms_qkd.bb84.distillation.block import Block
+from qkms_qkd.bb84.distillation.channel import AuthenticatedChannel, Transport, decode_expected, discard
 from qkms_qkd.bb84.distillation.errors import AuthenticationKeyExhausted, BlockDiscarded
-from qkms_qkd.bb84.distillation.line import Line, Wire, checked, discard
 from qkms_qkd.bb84.distillation.messages import Slots, encode
 
 
 async def run_block(
-    wire: Wire,
-    opened: Callable[[], Awaitable[tuple[Line, list[int]]]],
-    steps: Callable[[Block, Line, list[int]], Awaitable[None]],
+    transport: Transport,
+    open_channel: Callable[[], Awaitable[tuple[AuthenticatedChannel, list[int]]]],
+    steps: Callable[[Block, AuthenticatedChannel, list[int]], Awaitable[None]],
 ) -> Block:
-    """Opens the line with `opened`, which also returns the peer's slots, and fills in the block with `steps`.
+    """Opens the channel with `open_channel`, which also returns the peer's slots, and fills in the block with
+    `steps`.
 
     A discarded block holds the reason. Raises AuthenticationKeyExhausted.
     """
     block = Block()
     try:
-        line, peers_slots = await opened()
+        channel, peers_slots = await open_channel()
         try:
-            await steps(block, line, peers_slots)
+            await steps(block, channel, peers_slots)
         finally:
-            block.sent_bytes, block.sent_frames = line.sent_bytes, line.sent_frames
+            block.sent_bytes, block.sent_frames = channel.sent_bytes, channel.sent_frames
     except BlockDiscarded as reason:
         block.discarded = reason
         if reason.code != "PEER_DISCARDED":
-            await discard(wire, reason)
+            await discard(transport, reason)
     except AuthenticationKeyExhausted as reason:
-        await discard(wire, BlockDiscarded("AUTHENTICATION_KEY_NOT_SHARED", str(reason)))
+        await discard(transport, BlockDiscarded("AUTHENTICATION_KEY_NOT_SHARED", str(reason)))
         raise
     return block
 
 
-async def open_as_alice(wire: Wire, keys: AuthenticationKeys) -> tuple[Line, list[int]]:
-    """Returns the line of this block and Bob's slots. Raises BlockDiscarded, AuthenticationKeyExhausted."""
+async def open_as_alice(transport: Transport, keys: AuthenticationKeys) -> tuple[AuthenticatedChannel, list[int]]:
+    """Returns the channel of this block and Bob's slots. Raises BlockDiscarded, AuthenticationKeyExhausted."""
     held = keys.held()
-    frame = await wire.receive()
-    bobs = checked(frame, (Slots,)).held
+    frame = await transport.receive()
+    bobs = decode_expected(frame, (Slots,)).held
     shared = [slot for slot in held if slot in set(bobs)]
     if not shared:
         raise BlockDiscarded(
             "AUTHENTICATION_KEY_NOT_SHARED",
             "the ends have no authentication key in common; if this persists, give both a new pre-shared secret",
         )
-    answer = encode(Slots(held, shared[0]))
-    await wire.send(answer)
+    response = encode(Slots(held, shared[0]))
+    await transport.send(response)
     own = keys.take(shared[0])
-    return Line(wire, own.alice, own.bob, answer, frame, tags_first=False), bobs
+    return AuthenticatedChannel(transport, own.alice, own.bob, response, frame, tags_first=False), bobs
 
 
-async def open_as_bob(wire: Wire, keys: AuthenticationKeys) -> tuple[Line, list[int]]:
-    """Returns the line of this block and Alice's slots. Raises BlockDiscarded, AuthenticationKeyExhausted."""
+async def open_as_bob(transport: Transport, keys: AuthenticationKeys) -> tuple[AuthenticatedChannel, list[int]]:
+    """Returns the channel of this block and Alice's slots. Raises BlockDiscarded, AuthenticationKeyExhausted."""
     hello = encode(Slots(keys.held()))
-    await wire.send(hello)
-    frame = await wire.receive()
-    answer = checked(frame, (Slots,))
-    if answer.chosen not in keys.held():
+    await transport.send(hello)
+    frame = await transport.receive()
+    response = decode_expected(frame, (Slots,))
+    if response.chosen not in keys.held():
         raise BlockDiscarded(
             "MESSAGE_MALFORMED", "the other party chose an authentication key that is not held here"
         )
-    own = keys.take(answer.chosen)
-    return Line(wire, own.bob, own.alice, hello, frame, tags_first=True), answer.held
+    own = keys.take(response.chosen)
+    return AuthenticatedChannel(transport, own.bob, own.alice, hello, frame, tags_first=True), response.held

@@ -9,27 +9,27 @@ import numpy as np
 
 from qkms_qkd.bb84.distillation import cascade
 from qkms_qkd.bb84.distillation.authentication import SLOT_BYTES, AuthenticationKeys
-from qkms_qkd.bb84.distillation.block import Block, Limits, finish, judge_key_basis, judge_test_basis, key_length
+from qkms_qkd.bb84.distillation.block import Block, Limits, check_key_basis, check_test_basis, finish, key_length
 from qkms_qkd.bb84.distillation.block_run import open_as_bob, run_block
+from qkms_qkd.bb84.distillation.channel import AuthenticatedChannel, Transport
 from qkms_qkd.bb84.distillation.errors import BlockDiscarded
 from qkms_qkd.bb84.distillation.finite_key import bounds
-from qkms_qkd.bb84.distillation.line import Line, Wire
 from qkms_qkd.bb84.distillation.messages import (
     Amplify,
     Corrected,
     Detected,
     FrameSeed,
     Parities,
+    ParityResponse,
     Sifted,
-    Told,
     Verified,
     Verify,
-    packed,
-    unpacked,
+    pack_bits,
+    unpack_bits,
 )
 from qkms_qkd.bb84.distillation.tally import tally
 from qkms_qkd.bb84.distillation.toeplitz import seed_bits
-from qkms_qkd.bb84.distillation.verification import POINT_BYTES, value
+from qkms_qkd.bb84.distillation.verification import POINT_BYTES, hash_key
 from qkms_qkd.bb84.physics.records import Bits, Detections
 from qkms_qkd.bb84.physics.setup import KEY_BASIS, TEST_BASIS, Setup
 
@@ -53,40 +53,42 @@ class Bob:
         self._setup = setup
         self._limits = limits
 
-    async def distil(self, found: Detections, wire: Wire, alarm: str | None = None) -> Block:
+    async def distil(self, found: Detections, transport: Transport, alarm: str | None = None) -> Block:
         """Returns Bob's record of the block. `alarm` is the alarm of the detector monitor, if any.
 
         Raises AuthenticationKeyExhausted.
         """
 
-        async def opened() -> tuple[Line, list[int]]:
+        async def open_channel() -> tuple[AuthenticatedChannel, list[int]]:
             if alarm is not None:
                 raise BlockDiscarded("DETECTORS_BLINDED", alarm)
-            return await open_as_bob(wire, self.keys)
+            return await open_as_bob(transport, self.keys)
 
-        async def steps(block: Block, line: Line, alices_slots: list[int]) -> None:
-            await self._distil(block, found, line, alices_slots)
+        async def steps(block: Block, channel: AuthenticatedChannel, alices_slots: list[int]) -> None:
+            await self._distil(block, found, channel, alices_slots)
 
-        return await run_block(wire, opened, steps)
+        return await run_block(transport, open_channel, steps)
 
-    async def _distil(self, block: Block, found: Detections, line: Line, alices_slots: list[int]) -> None:
-        raw = await self._sift(block, found, line)
-        await line.confirm()
+    async def _distil(
+        self, block: Block, found: Detections, channel: AuthenticatedChannel, alices_slots: list[int]
+    ) -> None:
+        raw = await self._sift(block, found, channel)
+        await channel.confirm()
         self.keys.keep_only(alices_slots)
-        qber = judge_test_basis(block, self._limits)
+        qber = check_test_basis(block, self._limits)
         block.bounds = bounds(block.tally, self._setup, self._limits.eps_secret)
-        key = await self._correct(block, raw, qber, line)
-        judge_key_basis(block, self._limits)
+        key = await self._correct(block, raw, qber, channel)
+        check_key_basis(block, self._limits)
 
-        asked = await line.receive(Verify)
-        if len(asked.point) != POINT_BYTES:
-            raise BlockDiscarded("MESSAGE_MALFORMED", f"the verification point has {len(asked.point)} bytes")
-        block.verified = value(key, asked.point) == asked.value
-        await line.send(Verified(block.verified))
+        request = await channel.receive(Verify)
+        if len(request.point) != POINT_BYTES:
+            raise BlockDiscarded("MESSAGE_MALFORMED", f"the verification point has {len(request.point)} bytes")
+        block.verified = hash_key(key, request.point) == request.value
+        await channel.send(Verified(block.verified))
         if not block.verified:
             raise BlockDiscarded("NOT_VERIFIED", "the keys differ after error correction")
 
-        final = await line.receive(Amplify)
+        final = await channel.receive(Amplify)
         if final.leaked_bits != block.parity_bits or not 0 < final.key_bits <= key_length(block, self._limits):
             raise BlockDiscarded(
                 "MESSAGE_MALFORMED",
@@ -96,11 +98,11 @@ class Bob:
             raise BlockDiscarded(
                 "MESSAGE_MALFORMED", "the other party asks for more authentication keys than the key can hold"
             )
-        seed = unpacked(final.seed, seed_bits(key.size, final.key_bits))
-        await line.confirm()
+        seed = unpack_bits(final.seed, seed_bits(key.size, final.key_bits))
+        await channel.confirm()
         finish(block, key, final, seed, self.keys)
 
-    async def _sift(self, block: Block, found: Detections, line: Line) -> Bits:
+    async def _sift(self, block: Block, found: Detections, channel: AuthenticatedChannel) -> Bits:
         """Returns Bob's sifted key, still with errors, and fills the tally."""
         parts: list[Bits] = []
         number = found.position.size
@@ -108,40 +110,40 @@ class Bob:
             stop = min(number, start + PORTION_CLICKS)
             basis, bit = found.basis[start:stop], found.bit[start:stop]
             positions = found.position[start:stop].astype("<i8").tobytes()
-            test_bits = packed(bit[basis == TEST_BASIS])
-            await line.send(Detected(stop - start, positions, packed(basis), test_bits, stop < number))
-            heard = await line.receive(Sifted)
-            same = unpacked(heard.kept, stop - start) == 1
+            test_bits = pack_bits(bit[basis == TEST_BASIS])
+            await channel.send(Detected(stop - start, positions, pack_bits(basis), test_bits, stop < number))
+            message = await channel.receive(Sifted)
+            same = unpack_bits(message.kept, stop - start) == 1
             basis, bit = basis[same], bit[same]
             mine = bit[basis == TEST_BASIS]
-            hers = unpacked(heard.test_bits, mine.size)
+            hers = unpack_bits(message.test_bits, mine.size)
             parts.append(bit[basis == KEY_BASIS])
-            block.tally += tally(basis, _intensities(heard.intensities, basis.size), mine ^ hers)
+            block.tally += tally(basis, _intensities(message.intensities, basis.size), mine ^ hers)
         key = np.concatenate(parts)
         block.sifted_bits = key.size
         return key
 
-    async def _correct(self, block: Block, raw: Bits, qber: float, line: Line) -> Bits:
+    async def _correct(self, block: Block, raw: Bits, qber: float, channel: AuthenticatedChannel) -> Bits:
         """Returns Bob's key after error correction."""
-        seed = (await line.receive(FrameSeed)).seed
+        seed = (await channel.receive(FrameSeed)).seed
         parts: list[Bits] = []
         frames = cascade.split(raw)
         for frame, bits in enumerate(frames):
-            corrections = cascade.Corrections(bits, cascade.frame_seed(seed, frame), qber)
-            questions = corrections.questions()
-            question = next(questions, None)
-            while question is not None:
-                await line.send(Parities(frame, question.number, question.cuts.astype("<i8").tobytes()))
-                told = unpacked((await line.receive(Told)).bits, question.cuts.size)
-                block.parity_bits += question.cuts.size
+            corrections = cascade.Corrector(bits, cascade.frame_seed(seed, frame), qber)
+            requests = corrections.requests()
+            request = next(requests, None)
+            while request is not None:
+                await channel.send(Parities(frame, request.number, request.cuts.astype("<i8").tobytes()))
+                disclosed = unpack_bits((await channel.receive(ParityResponse)).bits, request.cuts.size)
+                block.parity_bits += request.cuts.size
                 try:
-                    question = questions.send(told)
+                    request = requests.send(disclosed)
                 except StopIteration:
-                    question = None
+                    request = None
             block.flipped_bits += corrections.flipped
             parts.append(corrections.bits)
             self._progress((frame + 1) / len(frames))
-        await line.send(Corrected(block.flipped_bits))
+        await channel.send(Corrected(block.flipped_bits))
         return np.concatenate(parts)
 
 

@@ -1,19 +1,19 @@
-"""Cascade error correction: Bob asks for parities, Alice answers, Bob flips his wrong bits.
+"""Cascade error correction: Bob asks for parities, Alice responds, Bob flips his wrong bits.
 
 Brassard and Salvail (Eurocrypt '93, LNCS 765, 410). The first block size and the many cheap last passes follow
 Martinez-Mateo, Pacher, Peev, Ciurana and Martin (Quantum Inf. Comput. 15, 453, 2015). The second and third passes
 use smaller blocks than theirs, which costs 2% more parities and saves most round trips.
 
-Every parity that Alice disclosed is reused. Each pass puts the bits in another order, and Alice's answers are
+Every parity that Alice disclosed is reused. Each pass puts the bits in another order, and Alice's responses are
 parities of prefixes of that order, at cuts. The parity between two neighbouring cuts is therefore known, whether
 it belongs to a block of the pass or to a piece of an earlier bisection. Where Bob's parity of a piece differs, he
 bisects the piece: one new cut, one leaked bit. A corrected bit changes the piece that holds it in every pass,
 which is the cascade. Each round trip bisects all odd pieces of one pass, the earliest that has any. These pieces
 are disjoint, so no error is searched for twice.
 
-The parties share no memory: `Answers` is Alice's side, `Corrections` is Bob's, and messages pass between them. The
-orders come from SHAKE-256 over a public seed, so they are the same on any machine. Each requested cut leaks one
-bit. The parity of the whole frame is disclosed in the first pass and not again. Pure.
+The parties share no memory: `ParityResponder` is Alice's side, `Corrector` is Bob's, and messages pass between
+them. The orders come from SHAKE-256 over a public seed, so they are the same on any machine. Each requested cut
+leaks one bit. The parity of the whole frame is disclosed in the first pass and not again. Pure.
 """
 
 import hashlib
@@ -64,7 +64,7 @@ def _prefix_parities(bits: Bits) -> Bits:
 
 
 @dataclass(slots=True)
-class Answers:
+class ParityResponder:
     """Alice's side for one frame. `leaked_bits` counts the parities she disclosed."""
 
     bits: Bits
@@ -84,16 +84,16 @@ class Answers:
         return self._prefixes[number][cuts]
 
     def __repr__(self) -> str:
-        return f"Answers(frame_bits={self.bits.size}, leaked_bits={self.leaked_bits})"
+        return f"ParityResponder(frame_bits={self.bits.size}, leaked_bits={self.leaked_bits})"
 
 
-def frames(key: Bits, seed: bytes) -> list[Answers]:
+def frames(key: Bits, seed: bytes) -> list[ParityResponder]:
     """Alice's side for every frame of a sifted key."""
-    return [Answers(bits, frame_seed(seed, frame)) for frame, bits in enumerate(split(key))]
+    return [ParityResponder(bits, frame_seed(seed, frame)) for frame, bits in enumerate(split(key))]
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class ParityRequest:
     """Asks for the parities of the first `cuts[i]` bits in the order of pass `number`."""
 
     number: int
@@ -102,16 +102,16 @@ class Question:
 
 @dataclass(slots=True)
 class _Pass:
-    """`told` are Alice's prefix parities at `cuts`; `odd` marks the pieces whose parity differs at Bob."""
+    """`disclosed` are Alice's prefix parities at `cuts`; `odd` marks the pieces whose parity differs at Bob."""
 
     order: NDArray[np.int64]
-    place: NDArray[np.int64]
+    position: NDArray[np.int64]
     cuts: Cuts
-    told: Bits
+    disclosed: Bits
     odd: NDArray[np.bool_]
 
 
-class Corrections:
+class Corrector:
     """Bob's side for one frame. `bits` are corrected step by step; `flipped` counts the corrections."""
 
     def __init__(self, bits: Bits, seed: bytes, qber: float) -> None:
@@ -122,9 +122,9 @@ class Corrections:
         self._sizes = block_bits(bits.size, qber)
         self._passes: list[_Pass] = []
 
-    def questions(self) -> Generator[Question, Bits, None]:
-        """Yields each question to Alice; send back her parities for it. Ends whatever the answers are: each
-        question makes a cut, and no bit is flipped twice. Raises BlockDiscarded."""
+    def requests(self) -> Generator[ParityRequest, Bits, None]:
+        """Yields each request to Alice; send back her parities for it. Ends whatever the responses are: each
+        request makes a cut, and no bit is flipped twice. Raises BlockDiscarded."""
         for number, size in enumerate(self._sizes):
             yield from self._open(number, size)
             while (
@@ -132,22 +132,22 @@ class Corrections:
             ) is not None:
                 yield from self._narrow(busy)
 
-    def _open(self, number: int, size: int) -> Generator[Question, Bits, None]:
+    def _open(self, number: int, size: int) -> Generator[ParityRequest, Bits, None]:
         frame = self.bits.size
         cuts = np.append(np.arange(0, frame, size), frame)
         zero = np.zeros(1, np.uint8)
         if number == 0:
-            told = np.append(zero, (yield Question(number, cuts[1:])))
+            disclosed = np.append(zero, (yield ParityRequest(number, cuts[1:])))
         else:
-            inner = (yield Question(number, cuts[1:-1])) if cuts.size > 2 else zero[:0]
-            told = np.concatenate([zero, inner, self._passes[0].told[-1:]])
+            inner = (yield ParityRequest(number, cuts[1:-1])) if cuts.size > 2 else zero[:0]
+            disclosed = np.concatenate([zero, inner, self._passes[0].disclosed[-1:]])
         arrangement = order(self._seed, number, frame)
-        place = np.empty_like(arrangement)
-        place[arrangement] = np.arange(frame)
-        differs = told ^ _prefix_parities(self.bits[arrangement])[cuts]
-        self._passes.append(_Pass(arrangement, place, cuts, told, differs[1:] != differs[:-1]))
+        position = np.empty_like(arrangement)
+        position[arrangement] = np.arange(frame)
+        differs = disclosed ^ _prefix_parities(self.bits[arrangement])[cuts]
+        self._passes.append(_Pass(arrangement, position, cuts, disclosed, differs[1:] != differs[:-1]))
 
-    def _narrow(self, number: int) -> Generator[Question, Bits, None]:
+    def _narrow(self, number: int) -> Generator[ParityRequest, Bits, None]:
         """Flips the odd pieces of one bit. If there are none, halves all odd pieces of the pass."""
         one = self._passes[number]
         odd = np.flatnonzero(one.odd)
@@ -156,27 +156,27 @@ class Corrections:
             self._flip(one.order[low[single]])
             return
         middle = (low + high) // 2
-        told = yield Question(number, middle)
-        in_left = (told ^ one.told[odd] ^ self._left_parities(one, low, middle)) == 1
+        disclosed = yield ParityRequest(number, middle)
+        in_left = (disclosed ^ one.disclosed[odd] ^ self._left_parities(one, low, middle)) == 1
         one.odd[odd] = in_left
         one.odd = np.insert(one.odd, odd + 1, ~in_left)
         one.cuts = np.insert(one.cuts, odd + 1, middle)
-        one.told = np.insert(one.told, odd + 1, told)
+        one.disclosed = np.insert(one.disclosed, odd + 1, disclosed)
 
     def _left_parities(self, one: _Pass, low: Cuts, middle: Cuts) -> Bits:
         """Bob's parities of the bits from `low` to `middle`. No such range is empty."""
         lengths = middle - low
         starts = np.cumsum(lengths) - lengths
-        places = np.arange(int(lengths.sum())) + np.repeat(low - starts, lengths)
-        return np.bitwise_xor.reduceat(self.bits[one.order[places]], starts)
+        positions = np.arange(int(lengths.sum())) + np.repeat(low - starts, lengths)
+        return np.bitwise_xor.reduceat(self.bits[one.order[positions]], starts)
 
     def _flip(self, wrong: NDArray[np.int64]) -> None:
-        # Alice's parities determine the bits flipped here. Flipping one back means that her answers conflict.
+        # Alice's parities determine the bits flipped here. Flipping one back means that her responses conflict.
         if self._settled[wrong].any():
             raise BlockDiscarded("MESSAGE_FORGED", "the received parities contradict each other")
         self._settled[wrong] = True
         self.bits[wrong] ^= 1
         self.flipped += wrong.size
         for one in self._passes:
-            piece = np.searchsorted(one.cuts, one.place[wrong], side="right") - 1
+            piece = np.searchsorted(one.cuts, one.position[wrong], side="right") - 1
             np.logical_xor.at(one.odd, piece, True)

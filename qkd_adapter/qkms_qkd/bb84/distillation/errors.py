@@ -9,7 +9,7 @@ DiscardCode = Literal[
     "DETECTORS_BLINDED",  # a monitor of the receiver raised an alarm
     "AUTHENTICATION_KEY_NOT_SHARED",  # the parties have no common slot, according to unauthenticated messages
     "MESSAGE_FORGED",  # a tag does not match the received messages
-    "MESSAGE_MALFORMED",  # a message is out of place or invalid
+    "MESSAGE_MALFORMED",  # a message is out of sequence or invalid
     "PEER_DISCARDED",  # the other party gave up; its reason is in the message, unauthenticated
 ]
 

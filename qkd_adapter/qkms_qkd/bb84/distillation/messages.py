@@ -1,7 +1,7 @@
 """Messages between Alice and Bob: MessagePack with a type in each message.
 
 Bits travel packed, eight per byte, most significant first; integer arrays are little-endian. The receiver checks
-each message against its request: `unpacked` and `integers` reject unexpected lengths. Pure.
+each message against its request: `unpack_bits` and `unpack_integers` reject unexpected lengths. Pure.
 """
 
 import msgspec
@@ -50,7 +50,7 @@ class Parities(Message, frozen=True):
     cuts: bytes
 
 
-class Told(Message, frozen=True):
+class ParityResponse(Message, frozen=True, tag="Told"):
     """Alice: the parities asked for."""
 
     bits: bytes
@@ -63,7 +63,7 @@ class FrameSeed(Message, frozen=True):
 
 
 class Corrected(Message, frozen=True):
-    """Bob: has no more questions; `flipped` counts his corrections."""
+    """Bob: has no more requests; `flipped` counts his corrections."""
 
     flipped: int
 
@@ -111,7 +111,7 @@ AnyMessage = (
     | Sifted
     | FrameSeed
     | Parities
-    | Told
+    | ParityResponse
     | Corrected
     | Verify
     | Verified
@@ -136,19 +136,19 @@ def decode(frame: bytes) -> AnyMessage:
         raise BlockDiscarded("MESSAGE_MALFORMED", f"received an unreadable message ({error})") from None
 
 
-def packed(bits: Bits | NDArray[np.bool_]) -> bytes:
+def pack_bits(bits: Bits | NDArray[np.bool_]) -> bytes:
     """Packs bits into bytes."""
     return np.packbits(bits).tobytes()
 
 
-def unpacked(data: bytes, count: int) -> Bits:
+def unpack_bits(data: bytes, count: int) -> Bits:
     """Unpacks `count` bits. Raises BlockDiscarded."""
     if count < 0 or len(data) != (count + 7) // 8:
         raise BlockDiscarded("MESSAGE_MALFORMED", f"received {len(data)} bytes instead of {count} bits")
     return np.unpackbits(np.frombuffer(data, np.uint8), count=count)
 
 
-def integers(data: bytes) -> NDArray[np.int64]:
+def unpack_integers(data: bytes) -> NDArray[np.int64]:
     """Little-endian 64-bit integers. Raises BlockDiscarded."""
     if len(data) % 8:
         raise BlockDiscarded("MESSAGE_MALFORMED", f"{len(data)} bytes are not a whole number of integers")

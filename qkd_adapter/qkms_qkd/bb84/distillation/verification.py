@@ -15,7 +15,7 @@ POINT_BYTES = 16
 VALUE_BITS = 128
 
 
-def value(key: Bits, point: bytes) -> bytes:
+def hash_key(key: Bits, point: bytes) -> bytes:
     """The hash of the key at this point (16 bytes); the length in bits is part of it."""
     packed = np.packbits(key).tobytes()
     return Poly1305.generate_tag(point + bytes(16), key.size.to_bytes(8, "big") + packed)

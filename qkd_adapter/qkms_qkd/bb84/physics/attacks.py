@@ -143,7 +143,7 @@ class Blinding:
         ]
 
 
-def attack_named(name: str, fraction: float) -> Attack:
+def build_attack(name: str, fraction: float) -> Attack:
     """The attack of this name on the command line. Raises ValueError."""
     if not 0 <= fraction <= 1:
         raise ValueError(f"the attacked fraction must be from 0 to 1, not {fraction}")

@@ -1,4 +1,4 @@
-"""Pulse-by-pulse simulation of a link: which pulses click, and what Alice and Bob note of them.
+"""Pulse-by-pulse simulation of a link: which pulses click, and what Alice and Bob record of them.
 
 Only clicks are drawn, yet their joint distribution is exactly that of drawing every pulse. Pulses are independent,
 and each falls into one of the `cells` or stays silent. In a stretch of N pulses the number of clicks is therefore
@@ -46,7 +46,7 @@ def transmit(
     bits: BitSource,
     stretch_clicks: int = STRETCH_CLICKS,
 ) -> Iterator[tuple[Preparations, Detections]]:
-    """Sends `pulses` pulses and yields both parties' notes, stretch by stretch."""
+    """Sends `pulses` pulses and yields both parties' records, stretch by stretch."""
     table = cells(setup, attack)
     stretch_pulses = math.ceil(stretch_clicks / max(float(table.probability.sum()), stretch_clicks / pulses))
     busy_until = 0
@@ -57,7 +57,7 @@ def transmit(
         if setup.dead_time_pulses:
             live, busy_until = ready(position, setup.dead_time_pulses, busy_until)
             position, label = position[live], label[live]
-        yield _notes(setup, table, position, label, sent, number, rng, bits)
+        yield _records(setup, table, position, label, sent, number, rng, bits)
 
 
 def _clicks(
@@ -70,10 +70,10 @@ def _clicks(
     silent = rng.multinomial(pulses - clicks, table.silent / table.silent.sum())
     signal, decoy, vacuum = (int(by_cell[table.intensity == k].sum() + silent[k]) for k in range(3))
     label = rng.permutation(np.repeat(np.arange(by_cell.size), by_cell))
-    return _places(pulses, clicks, rng), label, (signal, decoy, vacuum)
+    return _positions(pulses, clicks, rng), label, (signal, decoy, vacuum)
 
 
-def _places(pulses: int, clicks: int, rng: np.random.Generator) -> NDArray[np.int64]:
+def _positions(pulses: int, clicks: int, rng: np.random.Generator) -> NDArray[np.int64]:
     """A uniform subset of the pulses, ascending: drawn one by one, ignoring repetitions."""
     if clicks > pulses // 4:
         return np.sort(rng.choice(pulses, clicks, replace=False)).astype(np.int64)
@@ -103,7 +103,7 @@ def ready(position: NDArray[np.int64], dead_time: int, busy_until: int) -> tuple
     return live, int(position[live][-1]) + dead_time + 1
 
 
-def _notes(
+def _records(
     setup: Setup,
     table: Cells,
     position: NDArray[np.int64],

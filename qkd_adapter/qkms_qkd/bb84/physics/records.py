@@ -1,4 +1,4 @@
-"""Notes of Alice and Bob after the quantum transmission: parallel arrays with one entry per click. Positions are
+"""Records of Alice and Bob after the quantum transmission: parallel arrays with one entry per click. Positions are
 pulse numbers from 0, ascending."""
 
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ Bits = NDArray[np.uint8]
 
 @dataclass(frozen=True, slots=True)
 class Preparations:
-    """Alice's notes of what she sent. A real Alice has them for every pulse; only those of clicks are ever used,
+    """Alice's records of what she sent. A real Alice has them for every pulse; only those of clicks are ever used,
     so only those are here. `sent` counts all pulses by intensity."""
 
     position: NDArray[np.int64]
@@ -26,8 +26,8 @@ class Preparations:
 
 @dataclass(frozen=True, slots=True)
 class Detections:
-    """Bob's notes: the pulse, his basis and his bit for each click. `double` counts pulses at which both detectors
-    clicked; their bits are random."""
+    """Bob's records: the pulse, his basis and his bit for each click. `double` counts pulses at which both
+    detectors clicked; their bits are random."""
 
     position: NDArray[np.int64]
     basis: Bits
@@ -39,8 +39,8 @@ class Detections:
         return f"Detections(clicks={self.position.size}, pulses={self.pulses}, bit=<redacted>)"
 
 
-def joined_preparations(parts: list[Preparations]) -> Preparations:
-    """Joins the notes of several stretches, in order."""
+def join_preparations(parts: list[Preparations]) -> Preparations:
+    """Joins the records of several stretches, in order."""
     signal, decoy, vacuum = (sum(part.sent[k] for part in parts) for k in range(3))
     return Preparations(
         position=np.concatenate([part.position for part in parts]),
@@ -51,8 +51,8 @@ def joined_preparations(parts: list[Preparations]) -> Preparations:
     )
 
 
-def joined_detections(parts: list[Detections]) -> Detections:
-    """Joins the notes of several stretches, in order."""
+def join_detections(parts: list[Detections]) -> Detections:
+    """Joins the records of several stretches, in order."""
     return Detections(
         position=np.concatenate([part.position for part in parts]),
         basis=np.concatenate([part.basis for part in parts]),

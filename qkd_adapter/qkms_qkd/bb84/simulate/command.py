@@ -78,7 +78,7 @@ def simulate_command(
     benchmark: bool,
 ) -> None:
     """Runs the simulation and prints the report."""
-    from qkms_qkd.bb84.physics.attacks import attack_named
+    from qkms_qkd.bb84.physics.attacks import build_attack
     from qkms_qkd.bb84.physics.setup import Setup
     from qkms_qkd.bb84.simulate.plot import plot
     from qkms_qkd.bb84.simulate.report import as_json, as_text
@@ -96,7 +96,7 @@ def simulate_command(
             key_basis_share=key_basis,
             dead_time_pulses=dead_time,
         )
-        attack = attack_named(attack_name, eve)
+        attack = build_attack(attack_name, eve)
         if plot_file is not None:
             choose_format(plot_file)
     except ValueError as error:

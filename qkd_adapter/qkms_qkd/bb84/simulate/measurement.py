@@ -1,10 +1,10 @@
 """Rates measured in a simulation, with standard errors, compared with theory. Pure.
 
-An observer who reads both parties' notes counts clicks and errors by intensity; errors are counted in equal bases.
-Gains are per pulse that found the detectors ready: each click makes them miss `dead_time_pulses` pulses. Counts
-are binomial, and derived quantities have first-order propagated errors. The decoy bounds are those of `decoy`, for
-infinitely many pulses and without fluctuations; `finite_key` has the bounds that a key relies on. A negative key
-rate means that there is no key.
+An observer who reads both parties' records counts clicks and errors by intensity; errors are counted in equal
+bases. Gains are per pulse that found the detectors ready: each click makes them miss `dead_time_pulses` pulses.
+Counts are binomial, and derived quantities have first-order propagated errors. The decoy bounds are those of
+`decoy`, for infinitely many pulses and without fluctuations; `finite_key` has the bounds that a key relies on. A
+negative key rate means that there is no key.
 """
 
 import math
@@ -48,7 +48,7 @@ class Quantity:
 
 
 def count(sent: Preparations, found: Detections) -> Counts:
-    """Counts both notebooks of the same clicks."""
+    """Counts both records of the same clicks."""
     equal = sent.basis == found.basis
     wrong = equal & (sent.bit != found.bit)
 

@@ -14,7 +14,7 @@ from qkms_qkd.bb84.physics.setup import Setup, photon_numbers
 
 
 def transmit_naively(setup: Setup, attack: Attack, pulses: int, seed: int) -> tuple[Preparations, Detections]:
-    """Sends `pulses` pulses and returns both parties' notes of those that clicked."""
+    """Sends `pulses` pulses and returns both parties' records of those that clicked."""
     draw = random.Random(seed)  # noqa: S311 - a simulation, never keys
     numbers = [photon_numbers(mean) for mean in setup.intensities]
     routes = [[attack.routes(setup, n) for n in range(len(row))] for row in numbers]

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _GYS_KM, _GYS_QBER, _GYS_PHOTONS = 122.0, 0.089, 0.1
 _MA_CUTOFFS_KM = (142.05, 140.55)
-_LEAST_RATE = 1e-8
+_MIN_RATE = 1e-8
 """Bits per pulse at the bottom of the plot; a run without a key is drawn there."""
 _BLUE, _RED, _GREY = "#1f5f99", "#c0392b", "#777777"
 
@@ -88,7 +88,7 @@ def _draw_rate(axes: "Axes", run: Simulation) -> None:
         _MA_CUTOFFS_KM[1] - 1, 2e-3, "Ma et al. 2005:\n140.55 and 142.05 km", ha="right", fontsize=9, color=_GREY
     )
     asymptotic = _named(run, "key rate per pulse, asymptotic")
-    if asymptotic is not None and asymptotic.measured > _LEAST_RATE:
+    if asymptotic is not None and asymptotic.measured > _MIN_RATE:
         axes.errorbar(
             run.setup.length_km, asymptotic.measured, yerr=asymptotic.standard_error, fmt="o", color=_RED, ms=6,
             capsize=3, zorder=5, label=f"this run, asymptotic bound ± standard error{_eve(run)}",
@@ -96,11 +96,11 @@ def _draw_rate(axes: "Axes", run: Simulation) -> None:
     finite = run.alice.secret_bits / run.pulses
     label = "this run, finite key" if finite else "this run: no finite key"
     axes.plot(
-        run.setup.length_km, max(finite, _LEAST_RATE), "s" if finite else "v", color="black", ms=6, zorder=5,
+        run.setup.length_km, max(finite, _MIN_RATE), "s" if finite else "v", color="black", ms=6, zorder=5,
         clip_on=False, label=label,
     )  # fmt: skip
     axes.set_yscale("log")
-    axes.set_ylim(_LEAST_RATE, 1e-2)
+    axes.set_ylim(_MIN_RATE, 1e-2)
     axes.set_xlim(0, _furthest_km(run))
     axes.set_ylabel("secret bits per pulse")
     axes.set_xlabel("fibre, km")

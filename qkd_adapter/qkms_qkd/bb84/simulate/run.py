@@ -16,11 +16,11 @@ from qkms_qkd.bb84.distillation.authentication import SLOT_BYTES, Authentication
 from qkms_qkd.bb84.distillation.block import Block, Limits
 from qkms_qkd.bb84.distillation.bob import Bob
 from qkms_qkd.bb84.distillation.finite_key import pulses_for_a_key
-from qkms_qkd.bb84.memory_wire import distil, memory_wires
+from qkms_qkd.bb84.memory_wire import distil, memory_transports
 from qkms_qkd.bb84.physics.attacks import Attack
 from qkms_qkd.bb84.physics.monitor import Reading, read
 from qkms_qkd.bb84.physics.pulses import seeded_bits, transmit
-from qkms_qkd.bb84.physics.records import joined_detections, joined_preparations
+from qkms_qkd.bb84.physics.records import join_detections, join_preparations
 from qkms_qkd.bb84.physics.setup import Setup
 from qkms_qkd.bb84.simulate.measurement import Counts, Quantity, count, quantities
 
@@ -61,8 +61,8 @@ def simulate(setup: Setup, attack: Attack, pulses: int, seed: int, progress: Pro
         parts.append(part)
         done += part[1].pulses
         progress("transmitting", done / pulses)
-    sent = joined_preparations([part[0] for part in parts])
-    found = joined_detections([part[1] for part in parts])
+    sent = join_preparations([part[0] for part in parts])
+    found = join_detections([part[1] for part in parts])
     del parts
     transmitted = time.perf_counter()
 
@@ -70,7 +70,7 @@ def simulate(setup: Setup, attack: Attack, pulses: int, seed: int, progress: Pro
     secret = rng.bytes(PRESHARED_BYTES)
     alice = Alice(setup, AuthenticationKeys(secret), seeded_bits(rng), Limits())
     bob = Bob(setup, AuthenticationKeys(secret), Limits(), lambda done: progress("correcting", done))
-    hers, his = asyncio.run(distil(alice, bob, sent, found, memory_wires(), reading.alarm))
+    hers, his = asyncio.run(distil(alice, bob, sent, found, memory_transports(), reading.alarm))
     finished = time.perf_counter()
 
     counts = count(sent, found)

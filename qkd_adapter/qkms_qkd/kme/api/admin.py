@@ -18,11 +18,11 @@ from qkms_qkd.http.identity import principal
 from qkms_qkd.kme.delivery.direct_keys import DirectKeys
 from qkms_qkd.kme.fault_switches import FaultSwitches
 from qkms_qkd.kme.faults import Faults, KmeFaults
-from qkms_qkd.kme.link.channel import ChannelError, NotGreetedError
+from qkms_qkd.kme.link.channel import ChannelError, HelloRequiredError
 from qkms_qkd.kme.link.quantum_link import QuantumLink
 from qkms_qkd.kme.settings import Settings
-from qkms_qkd.serving.parsing import BodyUnreadable, decoded
-from qkms_qkd.serving.web import Handler, bounded_body, json_answer, peer_certificate, refusal
+from qkms_qkd.serving.parsing import MalformedBody, decode_body
+from qkms_qkd.serving.web import Handler, json_response, peer_certificate, read_body, refusal
 
 log = structlog.get_logger(__name__)
 
@@ -40,53 +40,53 @@ class AdminApi:
 
     def add_routes(self, router: web.UrlDispatcher) -> None:
         """Registers the endpoints."""
-        router.add_get("/admin/v1/links", self._guarded(self._list), allow_head=False)
-        router.add_put("/admin/v1/links/{peer}/faults", self._guarded(self._set_link_faults))
-        router.add_get("/admin/v1/faults", self._guarded(self._faults), allow_head=False)
-        router.add_put("/admin/v1/faults", self._guarded(self._set_faults))
+        router.add_get("/admin/v1/links", self._admin_only(self._list), allow_head=False)
+        router.add_put("/admin/v1/links/{peer}/faults", self._admin_only(self._set_link_faults))
+        router.add_get("/admin/v1/faults", self._admin_only(self._faults), allow_head=False)
+        router.add_put("/admin/v1/faults", self._admin_only(self._set_faults))
 
-    def _guarded(self, answer: Handler) -> Handler:
+    def _admin_only(self, handler: Handler) -> Handler:
         async def guarded(request: web.Request) -> web.Response:
             caller = principal(peer_certificate(request))
             if caller in self._settings.kme.admins:
-                return await answer(request)
+                return await handler(request)
             log.warning("admin.stranger", caller=caller, path=request.path)
             return refusal(403, "the caller is not an administrator of this KME (kme.admins)")
 
         return guarded
 
     async def _list(self, _: web.Request) -> web.Response:
-        links = [await self._described(link) for link in self._links.values()]
-        return json_answer({"links": links, "kme_faults": self._switches.faults})
+        links = [await self._describe(link) for link in self._links.values()]
+        return json_response({"links": links, "kme_faults": self._switches.faults})
 
     async def _faults(self, _: web.Request) -> web.Response:
-        return json_answer(self._switches.faults)
+        return json_response(self._switches.faults)
 
     async def _set_faults(self, request: web.Request) -> web.Response:
         try:
-            faults = decoded(await bounded_body(request), KmeFaults)
-        except BodyUnreadable as error:
+            faults = decode_body(await read_body(request), KmeFaults)
+        except MalformedBody as error:
             return refusal(400, f"faults: the request {error}")
         await self._switches.set(faults)
         log.warning("admin.kme_faults_set", principal=principal(peer_certificate(request)), **asdict(faults))
-        return json_answer(faults)
+        return json_response(faults)
 
     async def _set_link_faults(self, request: web.Request) -> web.Response:
         link = self._links.get(request.match_info["peer"])
         if link is None:
             return refusal(404, f"KME {self._settings.kme.id} has no link to {request.match_info['peer'][:128]}")
         try:
-            faults = decoded(await bounded_body(request), Faults)
-        except BodyUnreadable as error:
+            faults = decode_body(await read_body(request), Faults)
+        except MalformedBody as error:
             return refusal(400, f"faults: the request {error}")
         try:
             await link.set_faults(faults)
-        except (ChannelError, NotGreetedError) as error:
-            return refusal(503, f"KME {link.peer} runs this link and does not answer ({error}); try again")
+        except (ChannelError, HelloRequiredError) as error:
+            return refusal(503, f"KME {link.peer} runs this link and does not respond ({error}); try again")
         log.warning("admin.faults_set", peer=link.peer, principal=principal(peer_certificate(request)))
-        return json_answer(await self._described(link))
+        return json_response(await self._describe(link))
 
-    async def _described(self, link: QuantumLink) -> dict[str, object]:
+    async def _describe(self, link: QuantumLink) -> dict[str, object]:
         state = link.state()
         report = state.report
         section = next(section for section in self._settings.links if section.peer == link.peer)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from qkms_qkd.kme.config.resolution import Warn, choose_base, resolve_path
 from qkms_qkd.kme.config.toml_files import read_bytes
-from qkms_qkd.kme.network.file import NetworkFile, SpanSection, checked, parse_network
+from qkms_qkd.kme.network.file import NetworkFile, SiteLinkSection, check_network, parse_network
 
 
 def read_network(path: str | Path, warn: Warn) -> NetworkFile:
@@ -17,10 +17,10 @@ def read_network(path: str | Path, warn: Warn) -> NetworkFile:
         return network
     base = choose_base({"plan": network.plan}, Path(path).parent, warn)
     planned = _read_planned_links(resolve_path("plan", network.plan, base), network.names(), warn)
-    return checked(replace(network, links=[*network.links, *planned]))
+    return check_network(replace(network, links=[*network.links, *planned]))
 
 
-def _read_planned_links(path: Path, sites: Collection[str], warn: Warn) -> list[SpanSection]:
+def _read_planned_links(path: Path, sites: Collection[str], warn: Warn) -> list[SiteLinkSection]:
     """Returns the plan's links between these sites that yield keys. Raises SettingsError."""
     # Imports networkx only here, because that takes as long as all other imports together.
     from qkms_qkd.plan.capacity import capacities
@@ -31,7 +31,7 @@ def _read_planned_links(path: Path, sites: Collection[str], warn: Warn) -> list[
     for warning in find_warnings(plan):
         warn(f"{path}: {warning}")
     return [
-        SpanSection(
+        SiteLinkSection(
             sites=one.link.sites,
             length_km=one.link.km,
             pulse_rate_hz=1.0,

@@ -33,14 +33,14 @@ def network_problems(network: NetworkSection, own_id: str, peers: Collection[str
             yield f"network.links[{i}]", f"joins {one!r} to itself"
         if own_id in (one, other) and not {one, other} & set(peers):
             yield f"network.links[{i}]", f"is a link of {own_id!r} that has no [[links]] entry"
-    for name, least, most in (
+    for name, minimum, maximum in (
         ("disjoint_routes", 1, MAX_ROUTES),
         ("max_relays", 1, MAX_RELAYS),
         ("max_additional", 0, MAX_ADDITIONAL),
     ):
         value = getattr(network, name)
-        if not least <= value <= most:
-            yield f"network.{name}", f"must be from {least} to {most}, not {value}"
+        if not minimum <= value <= maximum:
+            yield f"network.{name}", f"must be from {minimum} to {maximum}, not {value}"
 
 
 class QuotaSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

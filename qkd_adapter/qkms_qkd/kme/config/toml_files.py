@@ -9,7 +9,7 @@ import msgspec
 from qkms.cli.arguments import describe_input, read_input
 from qkms.fs.text import plain
 
-_Form = TypeVar("_Form", bound=msgspec.Struct)
+_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 _WHERE = re.compile(r"(?P<what>.*?)(?: - at `(?P<where>[^`]*)`)?\Z", re.DOTALL)
 _MISSING_OR_UNKNOWN = re.compile(r"Object (?P<problem>missing required|contains unknown) field `(?P<name>[^`]*)`")
 
@@ -37,12 +37,12 @@ def read_bytes(path: str | Path) -> bytes:
         ) from None
 
 
-def decoded_toml(text: bytes, form: type[_Form]) -> _Form:
+def decode_toml(text: bytes, struct: type[_Struct]) -> _Struct:
     """Decodes TOML text (UTF-8). Raises SettingsError."""
     try:
-        return msgspec.toml.decode(text, type=form)
+        return msgspec.toml.decode(text, type=struct)
     except msgspec.ValidationError as error:
-        raise _named(str(error)) from None
+        raise _to_settings_error(str(error)) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise SettingsError("file", f"is not TOML: {error}") from None
     except RecursionError:
@@ -51,7 +51,7 @@ def decoded_toml(text: bytes, form: type[_Form]) -> _Form:
         raise SettingsError("file", "has a number with far too many digits") from None
 
 
-def _named(message: str) -> SettingsError:
+def _to_settings_error(message: str) -> SettingsError:
     parts = _WHERE.match(message)
     what, where = (parts["what"], parts["where"] or "$") if parts else (message, "$")
     field = where.removeprefix("$").removeprefix(".")

@@ -1,7 +1,7 @@
 """Keys of this KME's own links: drawn for a master here, held for a slave at the other end.
 
 A draw reserves keys here, has the peer KME assign them to the slave, and only then delivers them. Both ends
-therefore hold a key before either delivers it. If the peer's answer is lost, both ends forget the keys. `delivery`
+therefore hold a key before either delivers it. If the peer's response is lost, both ends forget the keys. `supply`
 decides who may draw, and what to do when a link has no keys.
 """
 
@@ -11,10 +11,10 @@ import structlog
 from msgspec.structs import replace
 
 from qkms_qkd.kme.config.network_sections import Pair
-from qkms_qkd.kme.link.channel import ChannelError, NotGreetedError
+from qkms_qkd.kme.link.channel import ChannelError, HelloRequiredError
 from qkms_qkd.kme.link.quantum_link import QuantumLink
-from qkms_qkd.kme.messages.link import Assign, AssignAnswer, Parts
-from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool, TooFewKeysError, described, stored_keys
+from qkms_qkd.kme.messages.link import Assign, AssignResponse, Parts
+from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool, TooFewKeysError, describe_key, stored_keys
 from qkms_qkd.kme.store.sharing import OverShareError, Sharing
 from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.supply import Delivered, UnavailableError
@@ -47,20 +47,20 @@ class DirectKeys:
             try:
                 deliveries = await self._reserve(link, assign, number, collided)
             except UnavailableError:
-                self._sharing.give_back(link.peer, pair, counted)
+                self._sharing.refund(link.peer, pair, counted)
                 raise
-            if await self._assigned(link, replace(assign, deliveries=deliveries), collided):
+            if await self._assign_at_peer(link, replace(assign, deliveries=deliveries), collided):
                 return await self._deliver(deliveries)
-        self._sharing.give_back(link.peer, pair, counted)
+        self._sharing.refund(link.peer, pair, counted)
         raise UnavailableError("STORE_EXHAUSTED", "both ends are drawing the same keys; try again")
 
-    async def hear_assign(self, link: QuantumLink, demand: Assign) -> AssignAnswer:
+    async def handle_assign(self, link: QuantumLink, demand: Assign) -> AssignResponse:
         """Assigns keys that the peer drew for one of our SAEs."""
         now_s = self._worker.now_s()
-        answer = await self._worker.run(self._pool.assign, link.peer, demand, not link.runs_model, now_s)
-        if not answer.unknown and not answer.busy:
+        response = await self._worker.run(self._pool.assign, link.peer, demand, not link.runs_model, now_s)
+        if not response.unknown and not response.busy:
             self._sharing.count(link.peer, _pair(demand), _size(demand), time.monotonic())
-        return answer
+        return response
 
     async def _admit(self, link: QuantumLink, pair: Pair, need: int) -> int:
         """Returns how many stored keys count for the pair from now on. Raises UnavailableError."""
@@ -69,7 +69,7 @@ class DirectKeys:
         except OverShareError as error:
             raise UnavailableError(
                 "STORE_EXHAUSTED",
-                f"the link to KME {link.peer} gives no keys to this pair: {error}; try again later",
+                f"the link to KME {link.peer} refuses keys to this pair: {error}; try again later",
             ) from None
 
     async def _reserve(self, link: QuantumLink, demand: Assign, number: int, excluding: set[str]) -> list[Parts]:
@@ -81,25 +81,25 @@ class DirectKeys:
                 f"the store of the link to KME {link.peer} is exhausted: {error}; try again later",
             ) from None
 
-    async def _assigned(self, link: QuantumLink, demand: Assign, collided: set[str]) -> bool:
+    async def _assign_at_peer(self, link: QuantumLink, demand: Assign, collided: set[str]) -> bool:
         """Whether the peer holds the reserved keys for the slave. If not, they are free again or deleted."""
         try:
-            answer = await link.channel.assign(demand)
-        except (ChannelError, NotGreetedError) as error:
+            response = await link.channel.assign(demand)
+        except (ChannelError, HelloRequiredError) as error:
             if isinstance(error, ChannelError) and not error.definite:
                 await self._worker.run(self._pool.abandon, demand.deliveries)
             else:
                 await self._worker.run(self._pool.release, demand.deliveries, ())
-                self._sharing.give_back(link.peer, _pair(demand), _size(demand))
+                self._sharing.refund(link.peer, _pair(demand), _size(demand))
             log.warning("draw.peer_failed", peer=link.peer, reason=str(error))
             raise UnavailableError(
                 "LINK_DOWN",
-                f"KME {link.peer} does not answer, so both ends cannot hold the same key; try again later",
+                f"KME {link.peer} does not respond, so both ends cannot hold the same key; try again later",
             ) from error
-        if not answer.unknown and not answer.busy:
+        if not response.unknown and not response.busy:
             return True
-        collided.update(answer.busy)
-        await self._worker.run(self._pool.release, demand.deliveries, answer.unknown)
+        collided.update(response.busy)
+        await self._worker.run(self._pool.release, demand.deliveries, response.unknown)
         return False
 
     async def _deliver(self, deliveries: list[Parts]) -> Delivered:
@@ -110,7 +110,7 @@ class DirectKeys:
             raise UnavailableError(
                 "STORE_EXHAUSTED", "the keys were discarded while being drawn; try again"
             ) from None
-        return Delivered([described(key) for key in keys])
+        return Delivered([describe_key(key) for key in keys])
 
 
 def _pair(demand: Assign) -> Pair:

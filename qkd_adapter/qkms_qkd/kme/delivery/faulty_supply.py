@@ -1,8 +1,8 @@
-"""Faulty KME as SAEs see it: a layer around its supply, and a middleware around the answers of its APIs.
+"""Faulty KME as SAEs see it: a layer around its supply, and a middleware around the responses of its APIs.
 
-Faulty answers look like correct ones. A wrong key has the right length and key_ID, an empty store gives the answer
-of a store that was drawn empty, and a redelivered key looks new. Keys for redelivery stay in memory until the
-first call after that fault ends. The wrong clock is not here, because the KME itself uses it (see
+Faulty responses look like correct ones. A wrong key has the right length and key_ID, an empty store gives the
+response of a store that was drawn empty, and a redelivered key looks new. Keys for redelivery stay in memory until
+the first call after that fault ends. The wrong clock is not here, because the KME itself uses it (see
 `fault_switches`).
 """
 
@@ -24,8 +24,8 @@ _Respond = Callable[[web.Request], Awaitable[web.StreamResponse]]
 class FaultySupply:
     """The `Supply` of one KME with its faults applied; methods are those of `Supply`."""
 
-    def __init__(self, sound: Supply, switches: FaultSwitches) -> None:
-        self._sound = sound
+    def __init__(self, supply: Supply, switches: FaultSwitches) -> None:
+        self._supply = supply
         self._switches = switches
         self._drawn: dict[tuple[str, tuple[str, ...], int, int], Delivered] = {}
         self._collected: dict[tuple[str, str, tuple[str, ...]], Delivered] = {}
@@ -33,50 +33,49 @@ class FaultySupply:
     @property
     def terms(self) -> Terms:
         """The same for every pair."""
-        return self._sound.terms
+        return self._supply.terms
 
     async def remotes(self, caller: Caller) -> list[str]:
         """The SAEs that may share keys with the caller."""
-        return await self._sound.remotes(caller)
+        return await self._supply.remotes(caller)
 
     async def entropy(self, caller: Caller, size_bytes: int) -> bytes:
         """This many random bytes; no fault changes them."""
-        return await self._sound.entropy(caller, size_bytes)
+        return await self._supply.entropy(caller, size_bytes)
 
     async def standing(self, caller: Caller, slave: str) -> Standing:
         """The state of the pair, with an empty store if exhausted."""
-        standing = await self._sound.standing(caller, slave)
-        return replace(standing, stored=0) if self._switches.faults.exhausted else standing
+        status = await self._supply.standing(caller, slave)
+        return replace(status, stored=0) if self._switches.faults.exhausted else status
 
     async def draw(self, caller: Caller, demand: Demand) -> Delivered:
         """Draws keys. Fails without touching stored keys if exhausted; returns earlier keys if redelivering."""
         faults = self._faults()
         if faults.exhausted:
             # Requests that are invalid for other reasons get the same refusal here.
-            standings = [await self._sound.standing(caller, slave) for slave in demand.slaves]
+            statuses = [await self._supply.standing(caller, slave) for slave in demand.slaves]
             raise UnavailableError(
                 "STORE_EXHAUSTED",
-                f"the store for KME {standings[0].target_kme} is exhausted: no stored key is free; "
-                "try again later",
+                f"the store for KME {statuses[0].target_kme} is exhausted: no stored key is free; try again later",
             )
-        asked = caller.sae, demand.slaves, demand.number, demand.size_bits
-        if asked in self._drawn:
-            return self._drawn[asked]
-        delivered = await self._sound.draw(caller, demand)
+        request_key = caller.sae, demand.slaves, demand.number, demand.size_bits
+        if request_key in self._drawn:
+            return self._drawn[request_key]
+        delivered = await self._supply.draw(caller, demand)
         if faults.redeliver:
-            self._drawn[asked] = delivered
+            self._drawn[request_key] = delivered
         return delivered
 
     async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> Delivered:
         """Collects keys: altered ones if they are to be wrong, the same ones again if redelivering."""
         faults = self._faults()
-        asked = caller.sae, master, tuple(key_ids)
-        delivered = self._collected.get(asked) or await self._sound.collect(caller, master, key_ids)
+        request_key = caller.sae, master, tuple(key_ids)
+        delivered = self._collected.get(request_key) or await self._supply.collect(caller, master, key_ids)
         if faults.redeliver:
-            self._collected[asked] = delivered
+            self._collected[request_key] = delivered
         if not faults.wrong_key:
             return delivered
-        return replace(delivered, keys=[replace(each, key=_altered(each.key)) for each in delivered.keys])
+        return replace(delivered, keys=[replace(each, key=_flip_bit(each.key)) for each in delivered.keys])
 
     def _faults(self) -> KmeFaults:
         """The current faults. Forgets the kept keys once redelivery is off."""
@@ -87,19 +86,19 @@ class FaultySupply:
         return faults
 
 
-def slow_answers(switches: FaultSwitches) -> Middleware:
-    """Delays every answer except those of the admin API, which turns the fault off."""
+def delay_responses(switches: FaultSwitches) -> Middleware:
+    """Delays every response except those of the admin API, which turns the fault off."""
 
     @web.middleware
     async def slow(request: web.Request, handler: _Respond) -> web.StreamResponse:
-        answer = await handler(request)
+        response = await handler(request)
         if not request.path.startswith("/admin/"):
             await asyncio.sleep(switches.faults.slow_s)
-        return answer
+        return response
 
     return slow
 
 
-def _altered(key: QkdKey) -> QkdKey:
+def _flip_bit(key: QkdKey) -> QkdKey:
     """Flips one bit, the smallest possible difference between two ends."""
     return replace(key, key=bytes([key.key[0] ^ 1]) + key.key[1:])

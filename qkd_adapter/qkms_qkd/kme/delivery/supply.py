@@ -1,12 +1,13 @@
 """Key delivery to SAEs: draws as master and collects as slave, with the checks of ETSI GS QKD 014.
 
 A single slave whose KME is linked to this one is served from that link. Several slaves, or one that no link can
-serve now, get relayed keys if there is a [network]. This module does not handle HTTP; its errors name the answer
+serve now, get relayed keys if there is a [network]. This module does not handle HTTP; its errors name the response
 of the standard.
 
-Vendor extensions: `status_extension` {qber, skr_bps, link_state, relays}; see `provenance` for those of keys. In
-`extension_mandatory`, {"qkms_route_type": "direct"} refuses relayed keys, and {"qkms_disjoint_routes": n} refuses
-keys that fewer than n relays could learn together. Both old names, without the prefix, are accepted too.
+Vendor extensions: `status_extension` {qber, skr_bps, link_state, relays}; see `store.pool.describe_key` for those
+of keys. In `extension_mandatory`, {"qkms_route_type": "direct"} refuses relayed keys, and {"qkms_disjoint_routes":
+n} refuses keys that fewer than n relays could learn together. Both old names, without the prefix, are accepted
+too.
 """
 
 import os
@@ -17,7 +18,7 @@ import structlog
 
 from qkms_qkd.http.identity import PeerCertificate, principal, sae_id
 from qkms_qkd.kme.delivery.direct_keys import DirectKeys
-from qkms_qkd.kme.delivery.uncollected_keys import NotNamedError, UncollectedKeys
+from qkms_qkd.kme.delivery.uncollected_keys import UncollectedKeys, WrongPartyError
 from qkms_qkd.kme.link.quantum_link import QuantumLink
 from qkms_qkd.kme.messages.link import Assign
 from qkms_qkd.kme.settings import Settings
@@ -99,16 +100,16 @@ class Delivery:
         if self._relaying is None or (link and (stored or link.state().up)):
             return Standing(self._settings.kme.id, kme, stored, _extension(link))
         try:
-            relays, reach = await self._relaying.standing(kme)
+            relays, route_state = await self._relaying.route_status(kme)
         except UnavailableError:
             return Standing(self._settings.kme.id, kme, stored, _extension(link))
         extension = {
-            "qber": reach.qber,
-            "skr_bps": reach.skr_bps,
-            "link_state": "up" if reach.up else "down",
+            "qber": route_state.qber,
+            "skr_bps": route_state.skr_bps,
+            "link_state": "up" if route_state.up else "down",
             "relays": relays,
         }
-        return Standing(self._settings.kme.id, kme, reach.stored, extension)
+        return Standing(self._settings.kme.id, kme, route_state.stored, extension)
 
     async def draw(self, caller: Caller, demand: Demand) -> Delivered:
         """Draws fresh keys for the caller, held for every slave. Raises RefusedError, UnavailableError."""
@@ -139,7 +140,7 @@ class Delivery:
             )
         except KeyNotFoundError:
             raise KeysNotFoundError from None
-        except NotNamedError:
+        except WrongPartyError:
             raise StrangerError from None
 
     def check_parties(self, link: QuantumLink, demand: Assign) -> None:
@@ -162,7 +163,7 @@ class Delivery:
         kme = self._settings.kme_of(other)
         if kme is None:
             raise RefusedError(f"SAE {other} is not known to KME {own}")
-        if kme in self._links or (self._relaying and (kme == own or self._relaying.known(kme))):
+        if kme in self._links or (self._relaying and (kme == own or self._relaying.is_reachable(kme))):
             return kme
         raise _no_link(own, kme)
 

@@ -11,7 +11,7 @@ from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool
 from qkms_qkd.serving.supply import Supplied
 
 
-class NotNamedError(Exception):
+class WrongPartyError(Exception):
     """The key is here, but for another master or slave."""
 
 
@@ -26,7 +26,7 @@ class UncollectedKeys:
     def collect(self, master: str, slave: str, delivery_ids: Sequence[str], now_s: float) -> list[Supplied]:
         """Deletes the keys that `master` drew for `slave` here and returns them; all or none.
 
-        Raises KeyNotFoundError, NotNamedError.
+        Raises KeyNotFoundError, WrongPartyError.
         """
         with self._database.transaction():
             direct = {key_id: self._pool.holders(key_id) for key_id in delivery_ids}
@@ -34,7 +34,7 @@ class UncollectedKeys:
             if not all(direct[key_id] or relayed[key_id] for key_id in delivery_ids):
                 raise KeyNotFoundError
             if any((master, slave) not in direct[key_id] + relayed[key_id] for key_id in delivery_ids):
-                raise NotNamedError
+                raise WrongPartyError
             return [
                 self._pool.take(key_id, now_s) if direct[key_id] else self._shares.take(key_id, slave, now_s)
                 for key_id in delivery_ids

@@ -13,20 +13,20 @@ import msgspec
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.messages.link import (
     Assign,
-    AssignAnswer,
+    AssignResponse,
     Discard,
     Hello,
-    HelloAnswer,
+    HelloResponse,
     LinkReport,
     Offer,
 )
-from qkms_qkd.kme.messages.relay import Carry, CarryAnswer, Claim, Probe, Reach
-from qkms_qkd.serving.parsing import BodyUnreadable, decoded
+from qkms_qkd.kme.messages.relay import Claim, Probe, RouteState, Transfer, TransferResponse
+from qkms_qkd.serving.parsing import MalformedBody, decode_body
 
 MAX_MESSAGE_BYTES = 8 << 20
-NOT_GREETED = 409
+HELLO_REQUIRED = 409
 _TIMEOUT_S = 3.0
-_Answer = TypeVar("_Answer", bound=msgspec.Struct)
+_Response = TypeVar("_Response", bound=msgspec.Struct)
 
 
 class ChannelError(Exception):
@@ -41,12 +41,12 @@ class UnsupportedError(ChannelError):
     """The peer runs an earlier release, which lacks this operation."""
 
 
-class NotGreetedError(Exception):
+class HelloRequiredError(Exception):
     """The peer has restarted since the last hello."""
 
 
-class Nothing(msgspec.Struct, frozen=True):
-    """An empty answer."""
+class EmptyResponse(msgspec.Struct, frozen=True):
+    """An empty response."""
 
 
 class Channel:
@@ -59,45 +59,45 @@ class Channel:
             trust_env=False,
         )
 
-    async def hello(self, message: Hello) -> HelloAnswer:
+    async def hello(self, message: Hello) -> HelloResponse:
         """Exchanges the ids of the keys that each end holds. Raises ChannelError."""
-        return await self._ask("hello", message, HelloAnswer)
+        return await self._request("hello", message, HelloResponse)
 
     async def offer(self, message: Offer) -> None:
-        """Hands over finished keys. Raises ChannelError, NotGreetedError."""
-        await self._ask("offer", message, Nothing)
+        """Hands over finished keys. Raises ChannelError, HelloRequiredError."""
+        await self._request("offer", message, EmptyResponse)
 
-    async def assign(self, message: Assign) -> AssignAnswer:
+    async def assign(self, message: Assign) -> AssignResponse:
         """Asks the peer to hold drawn keys for their slave. Raises ChannelError."""
-        return await self._ask("assign", message, AssignAnswer)
+        return await self._request("assign", message, AssignResponse)
 
     async def discard(self, key_ids: list[str]) -> None:
         """Asks the peer to forget keys. Raises ChannelError."""
-        await self._ask("discard", Discard(key_ids), Nothing)
+        await self._request("discard", Discard(key_ids), EmptyResponse)
 
-    async def claim(self, message: Claim, within_s: float) -> AssignAnswer:
+    async def claim(self, message: Claim, within_s: float) -> AssignResponse:
         """Claims pads. Raises ChannelError, which is an UnsupportedError for a peer of release 0.1.0."""
-        return await self._ask("claim", message, AssignAnswer, within_s)
+        return await self._request("claim", message, AssignResponse, within_s)
 
-    async def carry(self, message: Carry) -> CarryAnswer:
+    async def transfer(self, message: Transfer) -> TransferResponse:
         """Forwards shares of relayed keys. Raises ChannelError."""
-        return await self._ask("carry", message, CarryAnswer, message.within_s)
+        return await self._request("carry", message, TransferResponse, message.within_s)
 
-    async def probe(self, message: Probe) -> Reach:
+    async def probe(self, message: Probe) -> RouteState:
         """Asks for the state of the rest of a route. Raises ChannelError."""
-        return await self._ask("probe", message, Reach, message.within_s)
+        return await self._request("probe", message, RouteState, message.within_s)
 
     async def set_faults(self, faults: Faults) -> LinkReport:
         """Sets the faults at the end that runs the link. Raises ChannelError."""
-        return await self._ask("faults", faults, LinkReport)
+        return await self._request("faults", faults, LinkReport)
 
     async def close(self) -> None:
         """Closes the connections."""
         await self._session.close()
 
-    async def _ask(
-        self, operation: str, message: msgspec.Struct, form: type[_Answer], within_s: float | None = None
-    ) -> _Answer:
+    async def _request(
+        self, operation: str, message: msgspec.Struct, struct: type[_Response], within_s: float | None = None
+    ) -> _Response:
         try:
             async with self._session.post(
                 f"{self._base}/{operation}",
@@ -109,18 +109,18 @@ class Channel:
                 while chunk := await response.content.read(MAX_MESSAGE_BYTES):
                     body += chunk
                     if len(body) > MAX_MESSAGE_BYTES:
-                        raise ChannelError(f"{operation}: the answer is too long", definite=False)
+                        raise ChannelError(f"{operation}: the response is too long", definite=False)
         except aiohttp.ClientConnectorError as error:
             raise ChannelError(f"{operation}: {error}", definite=True) from error
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             reason = str(error) or type(error).__name__
             raise ChannelError(f"{operation}: {reason}", definite=False) from error
-        if response.status == NOT_GREETED:
-            raise NotGreetedError
+        if response.status == HELLO_REQUIRED:
+            raise HelloRequiredError
         if response.status != 200:
             kind = UnsupportedError if response.status == 404 else ChannelError
-            raise kind(f"{operation}: answered {response.status}", definite=response.status < 500)
+            raise kind(f"{operation}: returned HTTP {response.status}", definite=response.status < 500)
         try:
-            return decoded(body, form)
-        except BodyUnreadable as error:
-            raise ChannelError(f"{operation}: unreadable answer (it {error})", definite=False) from None
+            return decode_body(body, struct)
+        except MalformedBody as error:
+            raise ChannelError(f"{operation}: unreadable response (it {error})", definite=False) from None

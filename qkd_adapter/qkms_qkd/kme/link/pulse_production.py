@@ -25,16 +25,16 @@ from qkms_qkd.bb84.distillation.authentication import SLOT_BYTES, Authentication
 from qkms_qkd.bb84.distillation.block import Block, Limits
 from qkms_qkd.bb84.distillation.bob import Bob
 from qkms_qkd.bb84.distillation.errors import AuthenticationKeyExhausted
-from qkms_qkd.bb84.memory_wire import distil, memory_wires
-from qkms_qkd.bb84.physics.attacks import NoAttack, attack_named
+from qkms_qkd.bb84.memory_wire import distil, memory_transports
+from qkms_qkd.bb84.physics.attacks import NoAttack, build_attack
 from qkms_qkd.bb84.physics.cells import expected
 from qkms_qkd.bb84.physics.pulses import transmit
 from qkms_qkd.bb84.physics.records import (
     Bits,
     Detections,
     Preparations,
-    joined_detections,
-    joined_preparations,
+    join_detections,
+    join_preparations,
 )
 from qkms_qkd.bb84.physics.setup import Setup
 from qkms_qkd.kme.faults import Faults
@@ -43,7 +43,7 @@ from qkms_qkd.kme.link.production import LinkQuality
 MAX_CLICKS = 2e6
 PRESHARED_BLOCKS = 1024
 _Stretch = tuple[Faults, int]
-_Notes = tuple[Preparations, Detections]
+_Records = tuple[Preparations, Detections]
 
 
 class PulseProduction:
@@ -105,7 +105,7 @@ class PulseProduction:
         found: list[bytes] = []
         if self._work is not None and self.idle:
             block, self._work = self._work, None
-            found = self._finished(block, key_bits)
+            found = self._finish(block, key_bits)
             found, self._outdated = ([] if self._outdated else found), False
         if self._work is None and self._stretches and now_s - self._block_since_s >= self._block_s:
             stretches, self._stretches = self._stretches, []
@@ -116,15 +116,15 @@ class PulseProduction:
     def _advance(self, now_s: float) -> None:
         pulses = int((now_s - self._since_s) * self._setup.pulse_rate_hz)
         self._since_s = max(self._since_s, now_s)
-        pulses = min(pulses, self._most_pulses() - sum(number for _, number in self._stretches))
+        pulses = min(pulses, self._max_pulses() - sum(number for _, number in self._stretches))
         if pulses > 0 and not self.faults.cut:
             self._stretches.append((self.faults, pulses))
 
-    def _most_pulses(self) -> int:
+    def _max_pulses(self) -> int:
         rates = expected(self._setup, NoAttack())
         return int(MAX_CLICKS / sum(s * gain for s, gain in zip(self._setup.shares, rates.gain, strict=True)))
 
-    def _finished(self, work: asyncio.Task[Block], key_bits: int) -> list[bytes]:
+    def _finish(self, work: asyncio.Task[Block], key_bits: int) -> list[bytes]:
         try:
             block = work.result()
         except AuthenticationKeyExhausted as reason:
@@ -148,23 +148,23 @@ class PulseProduction:
 
     def _block(self, stretches: list[_Stretch]) -> Block:
         """Sends the pulses and distils them; runs in a thread. Raises AuthenticationKeyExhausted."""
-        notes: list[_Notes] = []
+        records: list[_Records] = []
         start = 0
         for faults, pulses in stretches:
-            for sent, found in self._sent(faults, pulses):
+            for sent, found in self._transmit(faults, pulses):
                 position = sent.position + start
-                notes.append((replace(sent, position=position), replace(found, position=position)))
+                records.append((replace(sent, position=position), replace(found, position=position)))
             start += pulses
-        sent, found = joined_preparations([one for one, _ in notes]), joined_detections([two for _, two in notes])
-        hers, his = asyncio.run(distil(self._alice, self._bob, sent, found, memory_wires()))
+        sent, found = join_preparations([one for one, _ in records]), join_detections([two for _, two in records])
+        hers, his = asyncio.run(distil(self._alice, self._bob, sent, found, memory_transports()))
         if hers.key != his.key:
             raise AssertionError("both parties verified their keys, but the keys differ")
         return hers if hers.discarded is None or hers.discarded.code != "PEER_DISCARDED" else his
 
-    def _sent(self, faults: Faults, pulses: int) -> Iterator[_Notes]:
+    def _transmit(self, faults: Faults, pulses: int) -> Iterator[_Records]:
         link = self._setup.link
         degraded = replace(link, misalignment=link.misalignment + faults.extra_misalignment)
-        attack = attack_named("intercept-resend", faults.intercept_resend)
+        attack = build_attack("intercept-resend", faults.intercept_resend)
         return transmit(replace(self._setup, link=degraded), attack, pulses, self._rng, system_bits)
 
 

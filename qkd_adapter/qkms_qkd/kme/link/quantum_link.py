@@ -2,8 +2,8 @@
 
 The end with the smaller KME id runs the model. Keys are random bytes whose number and QBER follow the decoy-state
 figures (`production`), or both come from simulated pulses (`pulse_production`). As on a real link, no key is
-distilled while the peer does not answer. Both ends tell each other which keys to forget. `delivery` handles the
-draws.
+distilled while the peer does not respond. Both ends tell each other which keys to forget. `kme.delivery` handles
+the draws.
 """
 
 import asyncio
@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING
 import structlog
 
 from qkms_qkd.kme.faults import Faults
-from qkms_qkd.kme.link.channel import Channel, ChannelError, NotGreetedError
+from qkms_qkd.kme.link.channel import Channel, ChannelError, HelloRequiredError
 from qkms_qkd.kme.link.production import GivenProduction, Production
 from qkms_qkd.kme.link_store import LinkStore
-from qkms_qkd.kme.messages.link import Hello, HelloAnswer, LinkReport, Offer
+from qkms_qkd.kme.messages.link import Hello, HelloResponse, LinkReport, Offer
 from qkms_qkd.kme.settings import KeysSection, LinkSection
 from qkms_qkd.kme.store.worker import Worker
 
@@ -62,20 +62,20 @@ class QuantumLink:
         self._production = _production(link, keys)
         if self.runs_model:
             self._production.set_faults(store.faults(), time.monotonic())
-        self._greeted = False
-        self._greeted_by = ""
+        self._hello_sent = False
+        self._peer_incarnation = ""
         self._peer_store_id = ""
         self._block_due_s = 0.0
         self._received: LinkReport | None = None
-        self._heard_s = -_SILENCE_S
+        self._last_contact_s = -_SILENCE_S
         self._wake = asyncio.Event()
-        self._trouble = ""
+        self._peer_error = ""
 
     def state(self) -> LinkState:
         """The state of the link. It is up if the quantum channel is intact and the peer was heard recently."""
         report = self._report() if self.runs_model else self._received
-        heard = time.monotonic() - self._heard_s < _SILENCE_S
-        up = heard and report is not None and not report.faults.cut
+        recent = time.monotonic() - self._last_contact_s < _SILENCE_S
+        up = recent and report is not None and not report.faults.cut
         return LinkState(up, self.runs_model, report)
 
     async def run(self) -> None:
@@ -84,13 +84,13 @@ class QuantumLink:
             pause_s = _IDLE_S
             try:
                 pause_s = await self._round()
-                self._note_trouble("")
-            except NotGreetedError:
-                self._greeted = False
+                self._log_peer_error("")
+            except HelloRequiredError:
+                self._hello_sent = False
                 pause_s = 0.0
             except ChannelError as error:
-                self._greeted = False
-                self._note_trouble(str(error))
+                self._hello_sent = False
+                self._log_peer_error(str(error))
             await self._sleep(pause_s)
 
     async def set_faults(self, faults: Faults) -> LinkReport:
@@ -104,26 +104,26 @@ class QuantumLink:
         log.warning("link.faults_set", peer=self.peer, **_fields(faults))
         return self._report()
 
-    async def hear_hello(self, hello: Hello) -> HelloAnswer:
-        """Answers the hello of the running end: both ends agree on the keys that they hold."""
+    async def handle_hello(self, hello: Hello) -> HelloResponse:
+        """Responds to the hello of the running end: both ends agree on the keys that they hold."""
         dropped = await self._worker.run(self._store.drop_unknown, hello.known)
         known = await self._worker.run(self._store.known)
-        self._greeted_by, self._peer_store_id = hello.incarnation, hello.store_id
+        self._peer_incarnation, self._peer_store_id = hello.incarnation, hello.store_id
         log.info("link.resynchronised", peer=self.peer, common=len(known), dropped=dropped)
-        return HelloAnswer(known)
+        return HelloResponse(known)
 
-    async def hear_offer(self, offer: Offer) -> None:
-        """Stores finished keys from the running end. Raises NotGreetedError before its hello."""
-        if offer.incarnation != self._greeted_by:
-            raise NotGreetedError
+    async def handle_offer(self, offer: Offer) -> None:
+        """Stores finished keys from the running end. Raises HelloRequiredError before its hello."""
+        if offer.incarnation != self._peer_incarnation:
+            raise HelloRequiredError
         if offer.keys:
             await self._worker.run(self._store.accept, self._peer_store_id, offer.keys, self._worker.now_s())
         was_up = self.state().up
-        self._received, self._heard_s = offer.report, time.monotonic()
+        self._received, self._last_contact_s = offer.report, time.monotonic()
         if self.state().up != was_up:
             log.info("link.up" if self.state().up else "link.down", peer=self.peer, qber=offer.report.qber)
 
-    async def hear_discard(self, key_ids: list[str]) -> None:
+    async def handle_discard(self, key_ids: list[str]) -> None:
         """Forgets keys at the peer's request."""
         await self._worker.run(self._store.forget, key_ids)
 
@@ -134,26 +134,26 @@ class QuantumLink:
             await self._worker.run(self._store.forget, forgotten)
         if not self.runs_model:
             return _IDLE_S
-        if not self._greeted:
-            await self._greet()
+        if not self._hello_sent:
+            await self._send_hello()
         if time.monotonic() >= self._block_due_s:
             room = await self._distil()
             self._block_due_s = time.monotonic() + (
                 self._link.block_s if room else max(_IDLE_S, self._link.block_s)
             )
-        await self._hand_over()
-        self._heard_s = time.monotonic()
-        return max(0.0, min(_IDLE_S, self._block_due_s - self._heard_s))
+        await self._offer_keys()
+        self._last_contact_s = time.monotonic()
+        return max(0.0, min(_IDLE_S, self._block_due_s - self._last_contact_s))
 
-    async def _greet(self) -> None:
+    async def _send_hello(self) -> None:
         known = await self._worker.run(self._store.known)
         hello = Hello(self._incarnation, self._worker.store_id, self._keys.size_bits, known)
-        answer = await self.channel.hello(hello)
-        dropped = await self._worker.run(self._store.drop_unknown, answer.known)
+        response = await self.channel.hello(hello)
+        dropped = await self._worker.run(self._store.drop_unknown, response.known)
         # Pulses sent while nobody received them are lost.
         self._production.restart(time.monotonic())
-        self._greeted = True
-        log.info("link.resynchronised", peer=self.peer, common=len(answer.known), dropped=dropped)
+        self._hello_sent = True
+        log.info("link.resynchronised", peer=self.peer, common=len(response.known), dropped=dropped)
 
     async def _distil(self) -> int:
         """Closes the block and stores its keys. Returns the room left in the store."""
@@ -168,8 +168,8 @@ class QuantumLink:
             await self._worker.run(self._store.add, keys, self._worker.now_s())
         return room - len(keys)
 
-    async def _hand_over(self) -> None:
-        """Offers keys until the peer holds every finished one; at least once, as a sign of life."""
+    async def _offer_keys(self) -> None:
+        """Offers keys until the peer holds every finished one; at least once, as a heartbeat."""
         while True:
             keys = await self._worker.run(self._store.offered, _OFFER_KEYS, self._worker.now_s())
             await self.channel.offer(Offer(self._incarnation, self._report(), keys))
@@ -186,12 +186,12 @@ class QuantumLink:
             faults=self._production.faults,
         )
 
-    def _note_trouble(self, trouble: str) -> None:
-        if trouble and not self._trouble:
-            log.warning("link.peer_unreachable", peer=self.peer, reason=trouble)
-        elif self._trouble and not trouble:
+    def _log_peer_error(self, peer_error: str) -> None:
+        if peer_error and not self._peer_error:
+            log.warning("link.peer_unreachable", peer=self.peer, reason=peer_error)
+        elif self._peer_error and not peer_error:
             log.info("link.peer_reached", peer=self.peer)
-        self._trouble = trouble
+        self._peer_error = peer_error
 
     async def _sleep(self, seconds: float) -> None:
         try:

@@ -39,14 +39,14 @@ class Hello(msgspec.Struct, frozen=True):
     known: list[str]
 
 
-class HelloAnswer(msgspec.Struct, frozen=True):
-    """The ids of unassigned keys that the answering end holds."""
+class HelloResponse(msgspec.Struct, frozen=True):
+    """The ids of unassigned keys that the responding end holds."""
 
     known: list[str]
 
 
 class Offer(msgspec.Struct, frozen=True):
-    """Finished keys and the current report; an empty offer is a sign of life."""
+    """Finished keys and the current report; an empty offer is a heartbeat."""
 
     incarnation: str
     report: LinkReport
@@ -69,7 +69,7 @@ class Assign(msgspec.Struct, frozen=True):
     deliveries: list[Parts]
 
 
-class AssignAnswer(msgspec.Struct, frozen=True):
+class AssignResponse(msgspec.Struct, frozen=True):
     """Both empty: assigned. Otherwise nothing changed: ids of keys not held, and of keys in use."""
 
     unknown: list[str] = []

@@ -1,6 +1,6 @@
-"""Messages with which sites relay keys, over the channel of each link (`channel_messages`).
+"""Messages with which sites relay keys, over the channel of each link (`messages.link`).
 
-A site forwards a message to the next site of the route and answers once that site has answered.
+A site forwards a message to the next site of the route and responds once that site has responded.
 """
 
 from typing import Literal
@@ -11,24 +11,25 @@ FailureCode = Literal["LINK_DOWN", "STORE_EXHAUSTED"]
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """Asks the peer for the sole right to encrypt with these stored keys. All or none; see `AssignAnswer`."""
+    """Asks the peer for the sole right to encrypt with these stored keys. All or none; see `AssignResponse`."""
 
     key_ids: list[str]
 
 
-class Part(msgspec.Struct, frozen=True):
+class EncryptedShare(msgspec.Struct, frozen=True):
     """One key, or a share of one, on its way over one link: XORed with the stored keys `pads`, in order."""
 
     delivery_id: str
     pads: list[str]
     sealed: bytes
+    """The ciphertext."""
 
 
-class Carry(msgspec.Struct, frozen=True, kw_only=True):
+class Transfer(msgspec.Struct, frozen=True, kw_only=True):
     """Shares of keys that `master` drew for `slave`, sent along `route`, which includes the KMEs of both ends.
 
     `share` is one of `shares` (from 0); the XOR of all of them is the key. `age_s` is the age of the oldest pad so
-    far. `within_s` is how long the sender waits for the answer.
+    far. `within_s` is how long the sender waits for the response.
     """
 
     route: list[str]
@@ -39,7 +40,7 @@ class Carry(msgspec.Struct, frozen=True, kw_only=True):
     shares: int
     age_s: float
     within_s: float
-    parts: list[Part]
+    parts: list[EncryptedShare]
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -51,7 +52,7 @@ class Failure(msgspec.Struct, frozen=True):
     certain: bool = True
 
 
-class CarryAnswer(msgspec.Struct, frozen=True):
+class TransferResponse(msgspec.Struct, frozen=True):
     """The slave's KME holds the keys, unless `pads_refused` (they are in use there) or `failure`."""
 
     age_s: float = 0.0
@@ -66,7 +67,7 @@ class Probe(msgspec.Struct, frozen=True):
     within_s: float
 
 
-class Reach(msgspec.Struct, frozen=True):
+class RouteState(msgspec.Struct, frozen=True):
     """State of a route: fewest keys, highest QBER (None if a link measures none), lowest rate, whether all links
     are up.
 
@@ -79,11 +80,11 @@ class Reach(msgspec.Struct, frozen=True):
     skr_bps: float
     weakest: tuple[str, str]
 
-    def joined(self, onward: "Reach") -> "Reach":
+    def combine(self, onward: "RouteState") -> "RouteState":
         """Combines this section of the route with the one after it."""
-        weaker = min(self, onward, key=lambda reach: reach.stored)
+        weaker = min(self, onward, key=lambda route_state: route_state.stored)
         known = self.qber is not None and onward.qber is not None
-        return Reach(
+        return RouteState(
             weaker.stored,
             self.up and onward.up,
             max(self.qber or 0.0, onward.qber or 0.0) if known else None,

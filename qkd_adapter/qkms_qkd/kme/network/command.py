@@ -10,7 +10,7 @@ from qkms_qkd.bb84.decoy import GYS, figures
 from qkms_qkd.cli import fail, report, verbatim
 from qkms_qkd.kme.config.network_loader import read_network
 from qkms_qkd.kme.config.toml_files import SettingsError
-from qkms_qkd.kme.network.file import NetworkFile, SpanSection
+from qkms_qkd.kme.network.file import NetworkFile, SiteLinkSection
 from qkms_qkd.kme.network.route import Route, relays
 
 _DESCRIPTION = """\
@@ -69,12 +69,12 @@ def routes(network: NetworkFile) -> dict[tuple[str, str], list[Route]]:
     from qkms_qkd.kme.network.topology import Topology
 
     topology = Topology(frozenset(link.sites) for link in network.links)
-    most = len(network.sites)
+    maximum = len(network.sites)
     longest = network.relaying.max_relays if network.relaying else 0
-    return {(a, b): topology.routes(a, b, most, longest) for a, b in combinations(network.names(), 2)}
+    return {(a, b): topology.routes(a, b, maximum, longest) for a, b in combinations(network.names(), 2)}
 
 
-def _rate_bps(link: SpanSection) -> float:
+def _rate_bps(link: SiteLinkSection) -> float:
     if link.model == "given":
         return link.secret_bps
     return figures(link.length_km, GYS, 0.0).rate_vacuum_weak * link.pulse_rate_hz

@@ -10,7 +10,7 @@ import msgspec
 
 from qkms_qkd.http.identity import SaeIdentity
 from qkms_qkd.kme.config.network_sections import NetworkSection, QuotaSection
-from qkms_qkd.kme.config.toml_files import SettingsError, decoded_toml
+from qkms_qkd.kme.config.toml_files import SettingsError, decode_toml
 from qkms_qkd.kme.settings import (
     KeysSection,
     KmeSection,
@@ -39,7 +39,7 @@ class SiteSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     """IDs of the SAEs that this KME serves."""
 
 
-class SpanSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class SiteLinkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """[[links]]: a QKD link between two sites."""
 
     sites: tuple[str, str]
@@ -80,7 +80,7 @@ class NetworkFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     """Certificates. `{site}` in a path stands for the site's ID."""
     sites: list[SiteSection]
     """The KMEs of the network; at least one."""
-    links: list[SpanSection] = []
+    links: list[SiteLinkSection] = []
     """The QKD links between the sites."""
     plan: str | None = None
     """A file of `qkms-kme plan`. Its links between these sites are added, with their planned key rates."""
@@ -112,15 +112,15 @@ class NetworkFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
                 id=name,
                 listen=site.listen,
                 link_listen=site.link_listen,
-                data_dir=_filled(self.data_dir, name),
+                data_dir=_fill_site(self.data_dir, name),
                 sae_identity=self.sae_identity,
                 admins=self.admins,
                 trust_domain=self.trust_domain,
             ),
             tls=TlsSection(
-                ca=_filled(self.tls.ca, name),
-                certificate=_filled(self.tls.certificate, name),
-                private_key=_filled(self.tls.private_key, name),
+                ca=_fill_site(self.tls.ca, name),
+                certificate=_fill_site(self.tls.certificate, name),
+                private_key=_fill_site(self.tls.private_key, name),
             ),
             keys=self.keys,
             skip=SkipSection(listen=site.skip_listen) if site.skip_listen else None,
@@ -132,7 +132,7 @@ class NetworkFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         check_settings(settings)
         return settings
 
-    def _end(self, link: SpanSection, name: str, sites: dict[str, SiteSection]) -> LinkSection:
+    def _end(self, link: SiteLinkSection, name: str, sites: dict[str, SiteSection]) -> LinkSection:
         peer = link.sites[link.sites[0] == name]
         return LinkSection(
             peer=peer,
@@ -158,10 +158,10 @@ class NetworkFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 def parse_network(text: bytes) -> NetworkFile:
     """Parses a network from TOML text (UTF-8). Raises SettingsError."""
-    return checked(decoded_toml(text, NetworkFile))
+    return check_network(decode_toml(text, NetworkFile))
 
 
-def checked(network: NetworkFile) -> NetworkFile:
+def check_network(network: NetworkFile) -> NetworkFile:
     """Returns the network if the settings of every site are valid. Raises SettingsError."""
     for field, problem in _problems(network):
         raise SettingsError(field, problem)
@@ -192,5 +192,5 @@ def _problems(network: NetworkFile) -> Iterator[tuple[str, str]]:
         yield "data_dir", "must contain {site}, because each KME needs its own folder"
 
 
-def _filled(path: str, name: str) -> str:
+def _fill_site(path: str, name: str) -> str:
     return path.replace("{site}", name)

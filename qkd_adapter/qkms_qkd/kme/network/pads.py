@@ -9,8 +9,8 @@ import sqlite3
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from qkms_qkd.kme.messages.link import Assign, AssignAnswer, Parts
-from qkms_qkd.kme.messages.relay import Part
+from qkms_qkd.kme.messages.link import Assign, AssignResponse, Parts
+from qkms_qkd.kme.messages.relay import EncryptedShare
 from qkms_qkd.kme.store.database import Database
 from qkms_qkd.kme.store.pool import NO_MASTER, KeyNotFoundError, Pool
 
@@ -41,8 +41,8 @@ class PadStore:
         """Reserves free keys of a link as pads for `number` keys of this size. Raises TooFewKeysError."""
         return self._pool.reserve(peer, Assign(NO_MASTER, NO_MASTER, size_bits, []), number, parity, excluding)
 
-    def grant(self, peer: str, key_ids: Sequence[str], yields: bool, now_s: float) -> AssignAnswer:
-        """Gives keys up to the peer as its pads, all or none. A key is granted only once.
+    def grant(self, peer: str, key_ids: Sequence[str], yields: bool, now_s: float) -> AssignResponse:
+        """Grants keys to the peer as its pads, all or none. A key is granted only once.
 
         `yields`: this end gives way when both ends have reserved the same key.
         """
@@ -57,9 +57,9 @@ class PadStore:
                         "WHERE key_id=?",
                         (NO_MASTER, now_s, key_id),
                     )
-        return AssignAnswer(unknown, busy)
+        return AssignResponse(unknown, busy)
 
-    def open(self, reserved: Sequence[Parts], size_bits: int, now_s: float) -> Pads:
+    def read(self, reserved: Sequence[Parts], size_bits: int, now_s: float) -> Pads:
         """Reads reserved pads, which stay reserved. Raises KeyNotFoundError if the peer took one."""
         keys, ages = [], [0.0]
         for parts in reserved:
@@ -68,26 +68,30 @@ class PadStore:
                 rows = self._database.execute("SELECT * FROM keys WHERE key_id=? AND state='reserved'", (key_id,))
                 if not rows:
                     raise KeyNotFoundError
-                pad += self._database.open(rows[0])
+                pad += self._database.read_key(rows[0])
                 ages.append(now_s - rows[0]["distilled_s"])
             keys.append(pad[: size_bits // 8])
         return Pads(keys, max(ages))
 
-    def spent(self, reserved: Sequence[Parts]) -> None:
+    def delete_used(self, reserved: Sequence[Parts]) -> None:
         """Deletes pads that the peer has used."""
         with self._database.transaction():
             self._database.delete([key_id for parts in reserved for key_id in parts.key_ids])
 
-    def take(self, peer: str, parts: Sequence[Part], size_bits: int, yields: bool, now_s: float) -> Pads | None:
+    def take(
+        self, peer: str, parts: Sequence[EncryptedShare], size_bits: int, yields: bool, now_s: float
+    ) -> Pads | None:
         """Deletes the pads that the peer names and returns them. Returns None and changes nothing if one is in
         use.
 
         Peers of release 0.1.0 name pads that they have not claimed; `yields` as in `grant`.
         """
         with self._database.transaction():
-            return self.taken(peer, parts, size_bits, yields, now_s)
+            return self.take_in_transaction(peer, parts, size_bits, yields, now_s)
 
-    def taken(self, peer: str, parts: Sequence[Part], size_bits: int, yields: bool, now_s: float) -> Pads | None:
+    def take_in_transaction(
+        self, peer: str, parts: Sequence[EncryptedShare], size_bits: int, yields: bool, now_s: float
+    ) -> Pads | None:
         """As `take`, within the caller's transaction."""
         found = [[self._row(peer, key_id) for key_id in part.pads] for part in parts]
         rows = [row for pads in found for row in pads]

@@ -17,14 +17,14 @@ from functools import reduce
 import structlog
 
 from qkms_qkd.kme.config.network_sections import NetworkSection
-from qkms_qkd.kme.messages.relay import Carry, Failure, Part, Reach
-from qkms_qkd.kme.network.forwarder import HOP_S, Carrier
+from qkms_qkd.kme.messages.relay import EncryptedShare, Failure, RouteState, Transfer
+from qkms_qkd.kme.network.forwarder import HOP_S, Forwarder
 from qkms_qkd.kme.network.pads import xor
 from qkms_qkd.kme.network.route import Edge, Route, relays
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.network.topology import Topology
 from qkms_qkd.kme.settings import Settings
-from qkms_qkd.kme.store.pool import relayed, stored_keys
+from qkms_qkd.kme.store.pool import describe_relayed_key, stored_keys
 from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.supply import Delivered, Demand, UnavailableError
 
@@ -35,7 +35,7 @@ _SITE_S = 2.0
 _AVOID_S = 10.0
 
 
-class _Failed(Exception):
+class _AttemptFailed(Exception):
     """An attempt failed at this link; another route may work."""
 
     def __init__(self, failure: Failure) -> None:
@@ -46,7 +46,7 @@ class _Failed(Exception):
 class NoRouteError(UnavailableError):
     """There are fewer disjoint routes than requested. `weakest`: the state of the last route that was too weak."""
 
-    def __init__(self, target: str, wanted: int, found: int, weakest: Reach | None) -> None:
+    def __init__(self, target: str, wanted: int, found: int, weakest: RouteState | None) -> None:
         down = weakest is None or not weakest.up
         why = f"; {' - '.join(weakest.weakest)} has {weakest.stored} keys" if weakest else ""
         super().__init__(
@@ -59,27 +59,27 @@ class Relaying:
     """Relaying as the master's KME does it."""
 
     def __init__(
-        self, settings: Settings, network: NetworkSection, carrier: Carrier, shares: ShareStore, worker: Worker
+        self, settings: Settings, network: NetworkSection, forwarder: Forwarder, shares: ShareStore, worker: Worker
     ) -> None:
         self._settings = settings
         self._own = settings.kme.id
         self._network = network
-        self._carrier = carrier
+        self._forwarder = forwarder
         self._shares = shares
         self._worker = worker
         own = [(self._own, link.peer) for link in settings.links]
         self._topology = Topology(frozenset(pair) for pair in [*network.links, *own])
-        self._within = self._topology.within(self._own, network.max_relays)
+        self._reachable = self._topology.within(self._own, network.max_relays)
         self._avoided: dict[Edge, float] = {}
 
-    def known(self, kme: str) -> bool:
+    def is_reachable(self, kme: str) -> bool:
         """Whether any route leads to this KME when all links work."""
-        return kme in self._within
+        return kme in self._reachable
 
-    async def standing(self, kme: str) -> tuple[list[str], Reach]:
+    async def route_status(self, kme: str) -> tuple[list[str], RouteState]:
         """The relays of a key that is drawn now, and the state of all its routes. Raises UnavailableError."""
-        routes, reaches = await self._usable(kme, self._network.disjoint_routes, 1, set())
-        return [relay for route in routes for relay in relays(route)], reduce(Reach.joined, reaches)
+        routes, route_states = await self._find_routes(kme, self._network.disjoint_routes, 1, set())
+        return [relay for route in routes for relay in relays(route)], reduce(RouteState.combine, route_states)
 
     async def draw(self, master: str, demand: Demand, disjoint_routes: int) -> Delivered:
         """Draws fresh keys, held for every slave at its KME. Raises UnavailableError."""
@@ -87,51 +87,51 @@ class Relaying:
         for _ in range(_ATTEMPTS):
             try:
                 return await self._attempt(master, demand, disjoint_routes, short)
-            except _Failed as error:
+            except _AttemptFailed as error:
                 log.warning("relay.attempt_failed", link=error.failure.link, reason=error.failure.reason)
-                self._remember(error.failure, short)
+                self._avoid(error.failure, short)
         raise UnavailableError(
             "LINK_DOWN", f"relaying failed {_ATTEMPTS} times over different links; try again later"
         )
 
     async def _attempt(self, master: str, demand: Demand, disjoint_routes: int, short: set[Edge]) -> Delivered:
         keys = [secrets.token_bytes(demand.size_bits // 8) for _ in range(demand.number)]
-        parts = [Part(str(uuid.uuid4()), [], b"") for _ in keys]
+        parts = [EncryptedShare(str(uuid.uuid4()), [], b"") for _ in keys]
         passed: set[str] = set()
         ages, fewest = [0.0], disjoint_routes
         for slave in demand.slaves:
             kme = self._settings.kme_of(slave)
             assert kme is not None
             if kme == self._own:
-                whole = self._carry([kme], master, slave, demand.size_bits, 0, 1, parts)
+                whole = self._build_transfer([kme], master, slave, demand.size_bits, 0, 1, parts)
                 await self._worker.run(self._shares.put, whole, keys, self._worker.now_s())
                 continue
             need = demand.number * stored_keys(demand.size_bits, self._settings.keys.size_bits)
-            routes, _ = await self._usable(kme, disjoint_routes, need, short)
-            carries = [
-                self._carry(route, master, slave, demand.size_bits, i, len(routes), parts)
+            routes, _ = await self._find_routes(kme, disjoint_routes, need, short)
+            transfers = [
+                self._build_transfer(route, master, slave, demand.size_bits, i, len(routes), parts)
                 for i, route in enumerate(routes)
             ]
-            ages += await self._sent(carries, _split(keys, len(routes)))
+            ages += await self._send_all(transfers, _split(keys, len(routes)))
             relaying = {relay for route in routes for relay in relays(route)}
             passed |= relaying
             fewest = min(fewest, len(routes)) if relaying else fewest
         return Delivered(
             [
-                relayed(part.delivery_id, key, max(ages), passed, fewest)
+                describe_relayed_key(part.delivery_id, key, max(ages), passed, fewest)
                 for part, key in zip(parts, keys, strict=True)
             ]
         )
 
-    async def _sent(self, carries: Sequence[Carry], shares: Sequence[Sequence[bytes]]) -> list[float]:
-        """Sends all carries and returns their ages. Raises _Failed if one failed, after all have ended."""
-        answers = await asyncio.gather(*map(self._carrier.send, carries, shares))
-        for answer in answers:
-            if answer.failure is not None:
-                raise _Failed(answer.failure)
-        return [answer.age_s for answer in answers]
+    async def _send_all(self, transfers: Sequence[Transfer], shares: Sequence[Sequence[bytes]]) -> list[float]:
+        """Sends all transfers and returns their ages. Raises _Failed if one failed, after all have ended."""
+        responses = await asyncio.gather(*map(self._forwarder.send, transfers, shares))
+        for response in responses:
+            if response.failure is not None:
+                raise _AttemptFailed(response.failure)
+        return [response.age_s for response in responses]
 
-    def _carry(
+    def _build_transfer(
         self,
         route: Sequence[str],
         master: str,
@@ -139,9 +139,9 @@ class Relaying:
         size_bits: int,
         share: int,
         shares: int,
-        parts: list[Part],
-    ) -> Carry:
-        return Carry(
+        parts: list[EncryptedShare],
+    ) -> Transfer:
+        return Transfer(
             route=list(route),
             master=master,
             slave=slave,
@@ -153,33 +153,37 @@ class Relaying:
             parts=parts,
         )
 
-    async def _usable(self, kme: str, wanted: int, need: int, short: set[Edge]) -> tuple[list[Route], list[Reach]]:
+    async def _find_routes(
+        self, kme: str, wanted: int, need: int, short: set[Edge]
+    ) -> tuple[list[Route], list[RouteState]]:
         """Disjoint routes whose links all have at least `need` keys. Adds links with fewer keys to `short`.
 
         Raises NoRouteError.
         """
-        weakest: Reach | None = None
+        weakest: RouteState | None = None
         while True:
-            avoiding = {*short, *self._avoiding()}
+            avoiding = {*short, *self._avoided_links()}
             routes = self._topology.routes(self._own, kme, wanted, self._network.max_relays, avoiding)
             if routes and not relays(routes[0]):
                 routes = routes[:1]
             elif len(routes) < wanted:
                 raise NoRouteError(kme, wanted, len(routes), weakest)
-            reaches = await asyncio.gather(*(self._carrier.reach(r, self._within_s(r)) for r in routes))
-            weak = [reach for reach in reaches if reach.stored < need]
+            route_states = await asyncio.gather(
+                *(self._forwarder.route_state(r, self._within_s(r)) for r in routes)
+            )
+            weak = [route_state for route_state in route_states if route_state.stored < need]
             if not weak:
-                return routes, reaches
+                return routes, route_states
             weakest = weak[0]
-            short.update(frozenset(reach.weakest) for reach in weak)
+            short.update(frozenset(route_state.weakest) for route_state in weak)
 
-    def _remember(self, failure: Failure, short: set[Edge]) -> None:
+    def _avoid(self, failure: Failure, short: set[Edge]) -> None:
         link = frozenset(failure.link)
         short.add(link)
         if failure.code == "LINK_DOWN":
             self._avoided[link] = time.monotonic() + _AVOID_S
 
-    def _avoiding(self) -> list[Edge]:
+    def _avoided_links(self) -> list[Edge]:
         now = time.monotonic()
         return [link for link, until in self._avoided.items() if until > now]
 

@@ -28,7 +28,7 @@ class Topology:
         if not {source, target} <= {site for link in usable for site in link}:
             return []
         flow = nx.max_flow_min_cost(_split(usable, source, number), (source, "start"), (target, "in"))
-        found = sorted((_followed(flow, source, target, hop) for hop in _hops(flow, source)), key=_by_length)
+        found = sorted((_follow(flow, source, target, hop) for hop in _hops(flow, source)), key=_by_length)
         short = [route for route in found if len(relays(route)) <= max_relays]
         if len(short) == len(found) or len(found) == 1:
             return short
@@ -60,7 +60,7 @@ def _hops(flow: _Flow, site: str) -> list[str]:
     return [there for (there, _), used in flow[site, "out"].items() if used]
 
 
-def _followed(flow: _Flow, source: str, target: str, hop: str) -> Route:
+def _follow(flow: _Flow, source: str, target: str, hop: str) -> Route:
     route = [source, hop]
     while route[-1] != target:
         [onward] = _hops(flow, route[-1])

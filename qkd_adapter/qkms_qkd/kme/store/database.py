@@ -24,7 +24,7 @@ from pathlib import Path
 
 from qkms_qkd import storage
 from qkms_qkd.kme.settings import DATABASE_NAME
-from qkms_qkd.storage import Seal
+from qkms_qkd.storage import WrappingKey
 
 _TABLES = """
 CREATE TABLE IF NOT EXISTS store (store_id TEXT NOT NULL, proof BLOB NOT NULL);
@@ -59,13 +59,13 @@ CREATE INDEX IF NOT EXISTS keys_by_delivery ON keys (delivery_id);
 class Database:
     """One KME's key rows. `store_id` is drawn once per database and tells a new database from an old one.
 
-    Raises SealError when the key file is not the one the database was made with.
+    Raises KeyWrapError when the key file is not the one the database was made with.
     """
 
-    def __init__(self, data_dir: Path, seal: Seal, peers: Collection[str], key_bits: int) -> None:
+    def __init__(self, data_dir: Path, wrapping_key: WrappingKey, peers: Collection[str], key_bits: int) -> None:
         path = data_dir / DATABASE_NAME
-        self._connection = storage.opened(path)
-        self._seal = seal
+        self._connection = storage.open_database(path)
+        self._wrapping_key = wrapping_key
         self._dirty = False
         self.key_bits = key_bits
         try:
@@ -92,23 +92,23 @@ class Database:
         """Creates tables that do not exist yet."""
         self._connection.executescript(tables)
 
-    def seal(self, key_id: str, key: bytes) -> bytes:
-        """Seals a key for storage, bound to its id so that rows cannot be swapped."""
-        return self._seal.seal(key, key_id.encode())
+    def wrap(self, key_id: str, key: bytes) -> bytes:
+        """Wraps a key for storage, bound to its id so that rows cannot be swapped."""
+        return self._wrapping_key.wrap(key, key_id.encode())
 
-    def unseal(self, sealed: bytes, key_id: str) -> bytes:
-        """Opens a key sealed by `seal`. Raises SealError."""
-        return self._seal.open(sealed, key_id.encode())
+    def unwrap(self, wrapped: bytes, key_id: str) -> bytes:
+        """Unwraps a key that `wrap` returned. Raises KeyWrapError."""
+        return self._wrapping_key.unwrap(wrapped, key_id.encode())
 
     def take(self, row: sqlite3.Row) -> bytes:
-        """Deletes a row and returns its key. Raises SealError."""
-        key = self.open(row)
+        """Deletes a row and returns its key. Raises KeyWrapError."""
+        key = self.read_key(row)
         self.delete([row["key_id"]])
         return key
 
-    def open(self, row: sqlite3.Row) -> bytes:
-        """The key of a row, which stays. Raises SealError."""
-        return self.unseal(row["sealed"], row["key_id"])
+    def read_key(self, row: sqlite3.Row) -> bytes:
+        """The key of a row, which stays. Raises KeyWrapError."""
+        return self.unwrap(row["sealed"], row["key_id"])
 
     def delete(self, key_ids: Collection[str]) -> None:
         """Deletes rows; `scrub` removes them from the write-ahead log as well."""
@@ -138,9 +138,9 @@ class Database:
             stored = self.execute("SELECT store_id, proof FROM store")
             store_id = str(stored[0]["store_id"]) if stored else uuid.uuid4().hex
             if stored:
-                self._seal.open(stored[0]["proof"], store_id.encode())
+                self._wrapping_key.unwrap(stored[0]["proof"], store_id.encode())
             else:
-                proof = self._seal.seal(b"", store_id.encode())
+                proof = self._wrapping_key.wrap(b"", store_id.encode())
                 self.execute("INSERT INTO store VALUES (?, ?)", (store_id, proof))
             for peer in peers:
                 self.execute("INSERT OR IGNORE INTO links (peer) VALUES (?)", (peer,))

@@ -9,7 +9,7 @@ import sqlite3
 import uuid
 from collections.abc import Collection, Iterable, Sequence
 
-from qkms_qkd.kme.messages.link import Assign, AssignAnswer, Parts
+from qkms_qkd.kme.messages.link import Assign, AssignResponse, Parts
 from qkms_qkd.kme.store.database import Database
 from qkms_qkd.link import QkdKey
 from qkms_qkd.serving.supply import Supplied
@@ -86,7 +86,7 @@ class Pool:
                     "UPDATE keys SET state='discarding' WHERE key_id=? AND state='reserved'", delivery.key_ids
                 )
 
-    def assign(self, peer: str, demand: Assign, yields: bool, now_s: float) -> AssignAnswer:
+    def assign(self, peer: str, demand: Assign, yields: bool, now_s: float) -> AssignResponse:
         """Holds the peer's deliveries for their slave. Repeating a call changes nothing.
 
         `yields`: this end gives way when both ends draw the same key at once, but not if the key is a pad here.
@@ -104,7 +104,7 @@ class Pool:
             if not unknown and not busy:
                 for delivery in demand.deliveries:
                     self._mark("assigned", demand, delivery, now_s)
-        return AssignAnswer(unknown, busy)
+        return AssignResponse(unknown, busy)
 
     def deliver(self, deliveries: Sequence[Parts], now_s: float) -> list[QkdKey]:
         """Deletes the reserved keys here and returns them. Raises KeyNotFoundError if one was discarded."""
@@ -123,7 +123,7 @@ class Pool:
 
     def take(self, delivery_id: str, now_s: float) -> Supplied:
         """Deletes an assigned delivery here and returns it."""
-        return described(self._take(delivery_id, "assigned", now_s))
+        return describe_key(self._take(delivery_id, "assigned", now_s))
 
     def expire(self, before_s: float) -> int:
         """Deletes keys that were assigned before this time and never collected; returns their number."""
@@ -172,11 +172,11 @@ def _assignable(row: sqlite3.Row, demand: Assign, delivery: Parts, yields: bool)
     )
 
 
-def described(key: QkdKey, disjoint_routes: int = 1) -> Supplied:
+def describe_key(key: QkdKey, disjoint_routes: int = 1) -> Supplied:
     """The key with its `key_extension`: `age_s`, and the relays of a relayed key.
 
     `relays` are all sites that handled the key or a share of it. As many of them as `disjoint_routes` must
-    conspire to learn the key.
+    collude to learn the key.
     """
     extension: dict[str, object] = {"age_s": round(key.age_s or 0.0, 3)}
     if key.relays:
@@ -184,6 +184,8 @@ def described(key: QkdKey, disjoint_routes: int = 1) -> Supplied:
     return Supplied(key, extension)
 
 
-def relayed(key_id: str, key: bytes, age_s: float, relays: Iterable[str], disjoint_routes: int) -> Supplied:
+def describe_relayed_key(
+    key_id: str, key: bytes, age_s: float, relays: Iterable[str], disjoint_routes: int
+) -> Supplied:
     """A key that passed these relays."""
-    return described(QkdKey(key_id, key, max(0.0, age_s), tuple(sorted(set(relays)))), disjoint_routes)
+    return describe_key(QkdKey(key_id, key, max(0.0, age_s), tuple(sorted(set(relays)))), disjoint_routes)

@@ -16,7 +16,7 @@ from qkms_qkd.kme.config.network_sections import Pair, QuotaSection
 from qkms_qkd.kme.store.pool import TooFewKeysError
 
 WINDOW_S = 60.0
-ASKS_S = 5.0
+ACTIVE_S = 5.0
 
 
 class OverShareError(TooFewKeysError):
@@ -24,7 +24,7 @@ class OverShareError(TooFewKeysError):
 
 
 @dataclass(slots=True)
-class _Had:
+class _Usage:
     """The stored keys that a pair received within the window: each time, and in total."""
 
     times: deque[tuple[float, int]] = field(default_factory=deque)
@@ -34,14 +34,14 @@ class _Had:
         self.times.append((now_s, number))
         self.total += number
 
-    def give_back(self, number: int) -> None:
-        """Takes back keys that were counted, the last ones first."""
-        for place in reversed(range(len(self.times))):
+    def refund(self, number: int) -> None:
+        """Refunds counted keys, the last ones first."""
+        for index in reversed(range(len(self.times))):
             if not number:
                 return
-            at_s, counted = self.times[place]
+            at_s, counted = self.times[index]
             returned = min(number, counted)
-            self.times[place] = at_s, counted - returned
+            self.times[index] = at_s, counted - returned
             self.total -= returned
             number -= returned
 
@@ -55,7 +55,7 @@ class Sharing:
 
     def __init__(self, quotas: Sequence[QuotaSection]) -> None:
         self._quotas = {frozenset(quota.saes): quota.keys_per_minute for quota in quotas}
-        self._links: dict[str, dict[Pair, _Had]] = defaultdict(dict)
+        self._links: dict[str, dict[Pair, _Usage]] = defaultdict(dict)
 
     def draw(self, link: str, pair: Pair, need: int, free: int, now_s: float) -> int:
         """Counts `need` stored keys for the pair, if it may have them while `free` keys are available.
@@ -65,28 +65,30 @@ class Sharing:
         """
         self.count(link, pair, 0, now_s)
         pairs = self._links[link]
-        had = pairs[pair].total
+        used = pairs[pair].total
         quota = self._quotas.get(pair)
-        if quota is not None and had + need > quota:
-            raise OverShareError(f"these SAEs received {had} keys within a minute; their quota is {quota}")
-        asking = [each for each in pairs.values() if each.times[-1][0] > now_s - ASKS_S]
-        part = (free + sum(each.total for each in asking)) / len(asking)
-        if len(asking) > 1 and need <= free and had + need > part:
-            raise OverShareError(f"{len(asking)} pairs share it, and this one received {had} keys within a minute")
+        if quota is not None and used + need > quota:
+            raise OverShareError(f"these SAEs received {used} keys within a minute; their quota is {quota}")
+        active = [each for each in pairs.values() if each.times[-1][0] > now_s - ACTIVE_S]
+        part = (free + sum(each.total for each in active)) / len(active)
+        if len(active) > 1 and need <= free and used + need > part:
+            raise OverShareError(
+                f"{len(active)} pairs share it, and this one received {used} keys within a minute"
+            )
         if need > free:
             return 0
         self.count(link, pair, need, now_s)
         return need
 
-    def give_back(self, link: str, pair: Pair, number: int) -> None:
-        """Counts keys no longer that `draw` counted, but that stay in the store."""
-        if had := self._links[link].get(pair):
-            had.give_back(number)
+    def refund(self, link: str, pair: Pair, number: int) -> None:
+        """Refunds keys that `draw` counted but that stay in the store."""
+        if used := self._links[link].get(pair):
+            used.refund(number)
 
     def count(self, link: str, pair: Pair, number: int, now_s: float) -> None:
         """Counts stored keys of the link that the pair received, at either end."""
         pairs = self._links[link]
-        pairs.setdefault(pair, _Had()).add(number, now_s)
+        pairs.setdefault(pair, _Usage()).add(number, now_s)
         for each in list(pairs):
             pairs[each].forget(now_s - WINDOW_S)
             if not pairs[each].times:

@@ -1,0 +1,136 @@
+"""Stops, kills and lost disks at either end: keys survive, both ends agree again, no key is delivered twice."""
+
+import shutil
+import signal
+import time
+from pathlib import Path
+
+import pytest
+from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
+
+from qkms_dev.cluster.waits import patient
+from qkms_qkd.errors import LinkError
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.mark.parametrize(
+    ("ends", "number"),
+    [
+        (("kme-1", "kme-2"), signal.SIGTERM),
+        (("kme-1",), signal.SIGKILL),
+        (("kme-2",), signal.SIGKILL),
+        (("kme-1", "kme-2"), signal.SIGKILL),
+    ],
+)
+async def test_keys_survive_a_restart(pair: KmeNetwork, ends: tuple[str, ...], number: int) -> None:
+    pair.wait_stored("kme-1", "kme-2", 200)
+    pair.set_faults("kme-1", "kme-2", cut=True)
+    async with pair.both_ends("kme-1", "kme-2") as (master, slave):
+        drawn = await master.draw(3)
+        for end in ends:
+            pair.stop(end, number)
+        pair.start(*ends)
+        collected = await slave.collect([key.key_id for key in drawn])
+        assert [key.key for key in collected] == [key.key for key in drawn]
+        for link in (master, slave):
+            with pytest.raises(LinkError) as caught:
+                await link.collect([drawn[0].key_id])
+            assert caught.value.code == "KEY_NOT_FOUND"
+        # The link is cut, so keys drawn now were stored before.
+        assert pair.stored("kme-1", "kme-2") == 197
+        [again] = await master.draw()
+        assert (await slave.collect([again.key_id]))[0].key == again.key
+
+
+@pytest.mark.parametrize("loser", ["kme-1", "kme-2"])
+async def test_both_ends_agree_again_after_one_lost_its_disk(pair: KmeNetwork, loser: str) -> None:
+    pair.wait_stored("kme-1", "kme-2", 200)
+    pair.stop(loser)
+    shutil.rmtree(pair.data_dir(loser))
+    pair.start(loser)
+    # More keys than one store held, so some of them are new.
+    async with pair.both_ends("kme-1", "kme-2") as (master, slave):
+        for _ in range(3):
+            pair.wait_stored("kme-1", "kme-2", 100)
+            drawn = await master.draw(100)
+            collected = await slave.collect([key.key_id for key in drawn])
+            assert [key.key for key in collected] == [key.key for key in drawn]
+
+
+async def test_no_key_is_delivered_that_the_peer_cannot_hold(pair: KmeNetwork) -> None:
+    pair.wait_stored("kme-1", "kme-2", 200)
+    pair.set_faults("kme-1", "kme-2", cut=True)
+    pair.stop("kme-2", signal.SIGKILL)
+    async with pair.both_ends("kme-1", "kme-2") as (master, slave):
+        with pytest.raises(LinkError) as caught:
+            await master.draw(5)
+        assert caught.value.code == "LINK_DOWN"
+        assert "kme-2" in caught.value.message
+        assert (await master.status()).stored_key_count == 200
+        pair.start("kme-2")
+        drawn = await master.draw(5)
+        collected = await slave.collect([key.key_id for key in drawn])
+        assert [key.key for key in collected] == [key.key for key in drawn]
+
+
+async def test_a_hanging_peer_costs_only_the_drawn_keys(pair: KmeNetwork) -> None:
+    pair.wait_stored("kme-1", "kme-2", 200)
+    pair.set_faults("kme-1", "kme-2", cut=True)
+    pair.signal("kme-2", signal.SIGSTOP)
+    async with pair.both_ends("kme-1", "kme-2") as (master, _):
+        with pytest.raises(LinkError) as caught:
+            await master.draw(5)
+        assert caught.value.code == "LINK_DOWN"
+        pair.signal("kme-2", signal.SIGCONT)
+        # The peer may have assigned them when it resumed, so both ends forget the five keys.
+        for end in (("kme-1", "kme-2"), ("kme-2", "kme-1")):
+            eventually(f"{end[0]} forgets", lambda end=end: pair.stored(*end) == 195)
+        await master.draw(5)
+
+
+def test_a_link_is_down_while_its_peer_is_down(tmp_path: Path) -> None:
+    pair = KmeNetwork(tmp_path, 2, patience=1.0)
+
+    def becomes(kme: str, peer: str, state: str) -> None:
+        eventually(f"{kme} sees it {state}", lambda: pair.admin_links(kme)[peer]["link_state"] == state)
+
+    try:
+        pair.start()
+        becomes("kme-2", "kme-1", "up")
+        pair.stop("kme-1")
+        becomes("kme-2", "kme-1", "down")
+        pair.start("kme-1")
+        becomes("kme-2", "kme-1", "up")
+        pair.stop("kme-2")
+        becomes("kme-1", "kme-2", "down")
+    finally:
+        pair.stop_all()
+
+
+def test_sigterm_stops_promptly_with_status_0(pair: KmeNetwork) -> None:
+    with pair.http(pair.node("kme-1"), pair.url("kme-1")) as http:
+        assert http.get("/api/v1/keys/node-2/status").status_code == 200
+        # The open connection must not delay the exit.
+        started = time.monotonic()
+        assert pair.stop("kme-1") == 0
+        assert time.monotonic() - started < patient(10)
+    # Links may have more to say in between: another KME greeted this one just as it was told to stop.
+    said = [line["event"] for line in pair.log("kme-1")]
+    assert "kme.stopping" in said
+    assert said[-1] == "kme.stopped"
+
+
+async def test_uncollected_keys_expire(tmp_path: Path) -> None:
+    network = KmeNetwork(tmp_path, 2, keys="max_uncollected_s = 0.5\n")
+    try:
+        network.start()
+        network.wait_stored("kme-1", "kme-2", 1)
+        async with network.both_ends("kme-1", "kme-2") as (master, slave):
+            [drawn] = await master.draw()
+            eventually("the key expires", lambda: any(e["event"] == "keys.expired" for e in network.log("kme-2")))
+            with pytest.raises(LinkError) as caught:
+                await slave.collect([drawn.key_id])
+            assert caught.value.code == "KEY_NOT_FOUND"
+    finally:
+        network.stop_all()
