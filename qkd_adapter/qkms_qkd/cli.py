@@ -1,31 +1,28 @@
-"""What the commands of `qkms-kme` share: the form of their errors and of their help."""
+"""What the commands of `qkms-kme` share: option parsing, and the format of errors and help."""
 
 import sys
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import click
 
-from qkms.cli import exits
-from qkms.cli.program import Program
+from qkms.cli.parameters import expand_prefixes
+from qkms.cli.program import ServerProgram
 
 PROGRAM = "qkms-kme"
 BAD_INPUT = 2
 """Exit status when the caller must correct an option or a file."""
 
 
-class KmeProgram(Program):
+class KmeCommand(click.Command):
+    """A command that accepts unique prefixes of its long options, as every release has."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parses the arguments."""
+        return super().parse_args(ctx, expand_prefixes(ctx, args))
+
+
+class KmeProgram(KmeCommand, ServerProgram):
     """The command group of `qkms-kme`."""
-
-    def main(self, *args: Any, **extra: Any) -> Any:
-        """Runs the program under its own name, also when started with `python -m`."""
-        return super().main(*args, **{"prog_name": PROGRAM, **extra})
-
-    def ending(self, ctx: click.Context, error: BaseException) -> tuple[str, int]:
-        """Reports an OSError as it is: here it comes from a listener or a store more often than from stdout."""
-        text, status = super().ending(ctx, error)
-        if text and isinstance(error, OSError):
-            text = f"{PROGRAM}: {exits.system_fault(error)}"
-        return text, status
 
 
 def report(message: object) -> None:

@@ -15,7 +15,7 @@ from qkms.cli.arguments import describe_input
 from qkms.cli.exits import FAILED
 from qkms.fs.atomic import stamp
 from qkms.fs.lock import held_folder
-from qkms_qkd.cli import fail, verbatim
+from qkms_qkd.cli import KmeCommand, fail, verbatim
 from qkms_qkd.kme.config.network_loader import read_network
 from qkms_qkd.kme.config.resolution import resolve_settings
 from qkms_qkd.kme.config.toml_files import SettingsError
@@ -101,7 +101,7 @@ The log goes to stderr, one JSON object per line; event "kme.ready" means that a
 SIGTERM or Ctrl-C stops the KME. It reloads its certificates when the files change, and on SIGHUP."""
 
 
-@click.command("serve", short_help="Run a KME.", help=DESCRIPTION, epilog=verbatim(_EXAMPLE))
+@click.command("serve", cls=KmeCommand, short_help="Run a KME.", help=DESCRIPTION, epilog=verbatim(_EXAMPLE))
 @click.option("--config", metavar="FILE", help="TOML file of one KME, see below.")
 @click.option("--network", metavar="FILE", help="TOML file of a network (qkms-kme map --help).")
 @click.option(

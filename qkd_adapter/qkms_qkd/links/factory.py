@@ -60,29 +60,29 @@ class LinkOpener:
     retry_s: float
     prefetching: Prefetching | None = None
 
-    def open(self, local_sae: str, peer_sae: str, oversight: Oversight) -> Link:
+    def open(self, local_sae: str, peer_sae: str, policy: Oversight) -> Link:
         """Opens the link from `local_sae` to `peer_sae`. Raises TlsFilesError if no KME has usable TLS files."""
         parts: list[KmeLink] = []
         problems: list[TlsFilesError] = []
         for source in self.sources:
             link: Link
             try:
-                link = self._open_source(source, local_sae, peer_sae, oversight)
+                link = self._open_source(source, local_sae, peer_sae, policy)
             except TlsFilesError as error:
                 problems.append(error)
                 link = UnopenedLink(source.kme_id, peer_sae, str(error))
             parts.append(KmeLink(source.kme_id, source.priority, link))
         if len(problems) == len(parts):
             raise problems[0]
-        return parts[0].link if len(parts) == 1 else FailoverLink(parts, oversight, self.retry_s)
+        return parts[0].link if len(parts) == 1 else FailoverLink(parts, policy, self.retry_s)
 
-    def _open_source(self, source: LinkSource, local_sae: str, peer_sae: str, oversight: Oversight) -> Link:
+    def _open_source(self, source: LinkSource, local_sae: str, peer_sae: str, policy: Oversight) -> Link:
         link = open_link(source, local_sae, peer_sae)
         # Key files are local already.
         if self.prefetching is None or source.protocol == "files":
             return link
-        place = Place(source.kme_id, local_sae, peer_sae)
-        return PrefetchLink(link, place, self.prefetching.store, self.prefetching.marks, oversight)
+        link_id = Place(source.kme_id, local_sae, peer_sae)
+        return PrefetchLink(link, link_id, self.prefetching.store, self.prefetching.marks, policy)
 
 
 class UnopenedLink:

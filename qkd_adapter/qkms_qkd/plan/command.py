@@ -6,7 +6,7 @@ import click
 
 from qkms.cli.arguments import STREAM, describe_input
 from qkms.cli.exits import FAILED
-from qkms_qkd.cli import fail, report, verbatim
+from qkms_qkd.cli import KmeCommand, fail, report, verbatim
 from qkms_qkd.kme.config.toml_files import SettingsError
 
 _DESCRIPTION = """\
@@ -40,7 +40,11 @@ docs/qkd/planning.md has all fields, and the models behind the rates."""
 
 
 @click.command(
-    "plan", short_help="Plan a network: key rates, relays, failures.", help=_DESCRIPTION, epilog=verbatim(_EXAMPLE)
+    "plan",
+    cls=KmeCommand,
+    short_help="Plan a network: key rates, relays, failures.",
+    help=_DESCRIPTION,
+    epilog=verbatim(_EXAMPLE),
 )
 @click.argument("file", metavar="FILE")
 @click.option("--json", "json_output", is_flag=True, help="Print one JSON object.")

@@ -43,23 +43,23 @@ class Marks:
 
 
 class PrefetchLink:
-    """Serves `link`, which leads to the KME of `place`, from `store`, which outlives this object."""
+    """Serves `link`, which leads to the KME of `link_id`, from `store`, which outlives this object."""
 
     def __init__(
         self,
         link: Link,
-        place: Place,
+        link_id: Place,
         store: PrefetchStore,
         marks: Marks,
-        oversight: Oversight,
+        policy: Oversight,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self.peer_sae = link.peer_sae
         self._link = link
-        self._place = place
+        self._link_id = link_id
         self._store = store
         self._marks = marks
-        self._oversight = oversight
+        self._policy = policy
         self._monotonic_s = monotonic_s
         self._paused_until_s = 0.0
         self._last_error_code = ""
@@ -101,21 +101,21 @@ class PrefetchLink:
         return await self._link.draw(number, size_bits)
 
     def _check(self, status: LinkStatus) -> LinkStatus:
-        reason = self._oversight.refusal(self._place.kme, status)
+        reason = self._policy.refusal(self._link_id.kme, status)
         if reason is not None:
             raise reason
         return status
 
     async def _take(self, number: int) -> list[QkdKey]:
         try:
-            return await self._store.take(self._place, number, self._marks.size_bits, self._marks.max_age_s)
+            return await self._store.take(self._link_id, number, self._marks.size_bits, self._marks.max_age_s)
         except PrefetchError as error:
             self._pause(error.code, str(error))
             return []
 
     async def _count(self) -> int:
         try:
-            return await self._store.count(self._place, self._marks.size_bits, self._marks.max_age_s)
+            return await self._store.count(self._link_id, self._marks.size_bits, self._marks.max_age_s)
         except PrefetchError as error:
             self._pause(error.code, str(error))
             return 0
@@ -123,7 +123,7 @@ class PrefetchLink:
     def _own_status(self, held: int, error: LinkError) -> LinkStatus:
         return LinkStatus(
             peer_sae=self.peer_sae,
-            source_kme=self._place.kme,
+            source_kme=self._link_id.kme,
             target_kme="",
             key_size=self._marks.size_bits,
             stored_key_count=None,
@@ -147,8 +147,8 @@ class PrefetchLink:
                 number = self._batch_size(self._check(await self._link.status()), held)
                 requested_s = self._store.clock_s()
                 keys = await self._link.draw(number, self._marks.size_bits)
-                self._oversight.drew(self._place.kme, number, self._marks.size_bits)
-                await self._store.put(self._place, keys, requested_s)
+                self._policy.drew(self._link_id.kme, number, self._marks.size_bits)
+                await self._store.put(self._link_id, keys, requested_s)
                 held += number
             self._last_error_code = ""
         except (LinkError, PrefetchError) as error:
@@ -163,6 +163,6 @@ class PrefetchLink:
 
     def _pause(self, code: str, reason: str) -> None:
         if code != self._last_error_code:
-            log.warning("prefetch.paused", kme=self._place.kme, peer=self.peer_sae, code=code, reason=reason)
+            log.warning("prefetch.paused", kme=self._link_id.kme, peer=self.peer_sae, code=code, reason=reason)
         self._last_error_code = code
         self._paused_until_s = self._monotonic_s() + PAUSE_S

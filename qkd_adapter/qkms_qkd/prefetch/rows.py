@@ -88,13 +88,13 @@ class KeyRows:
             log.warning("prefetch.unreadable", count=len(lost), file=str(self._path))
             self._delete(lost)
 
-    def count(self, place: Place, bits: int, max_age_s: float) -> int:
+    def count(self, link_id: Place, bits: int, max_age_s: float) -> int:
         """The number of keys of this size that are not too old."""
-        self._expire(place, max_age_s)
-        [row] = self._execute(_COUNT, (*place, bits))
+        self._expire(link_id, max_age_s)
+        [row] = self._execute(_COUNT, (*link_id, bits))
         return int(row["held"])
 
-    def put(self, place: Place, keys: Sequence[QkdKey], requested_s: float, wrapping_key: WrappingKey) -> None:
+    def put(self, link_id: Place, keys: Sequence[QkdKey], requested_s: float, wrapping_key: WrappingKey) -> None:
         """Stores keys, requested at `requested_s`, durably. Of two keys with the same id the first one stays."""
         now_s = self._clock_s()
         slack_s = max(0.0, now_s - requested_s)
@@ -102,25 +102,25 @@ class KeyRows:
         for key in keys:
             bits = len(key.key) * 8
             content = msgspec.msgpack.encode(_Content(key.key, key.age_s, slack_s, key.relays))
-            wrapped = wrapping_key.wrap(content, _context(place, key.key_id, bits, now_s))
-            rows.append((*place, key.key_id, bits, now_s, wrapped))
+            wrapped = wrapping_key.wrap(content, _context(link_id, key.key_id, bits, now_s))
+            rows.append((*link_id, key.key_id, bits, now_s, wrapped))
         with transaction(self._database):
             kept = self._database.executemany(_INSERT, rows).rowcount
         if kept != len(rows):
-            log.warning("prefetch.key_came_twice", kme=place.kme, peer=place.peer_sae, count=len(rows) - kept)
+            log.warning("prefetch.key_came_twice", kme=link_id.kme, peer=link_id.peer_sae, count=len(rows) - kept)
 
     def take(
-        self, place: Place, number: int, bits: int, max_age_s: float, wrapping_key: WrappingKey
+        self, link_id: Place, number: int, bits: int, max_age_s: float, wrapping_key: WrappingKey
     ) -> list[QkdKey]:
         """Durably deletes the `number` oldest keys and returns them; none if there are fewer."""
-        self._expire(place, max_age_s)
-        rows = self._execute(_OLDEST, (*place, bits, number))
+        self._expire(link_id, max_age_s)
+        rows = self._execute(_OLDEST, (*link_id, bits, number))
         if len(rows) < number:
             return []
         keys = [self._key(row, wrapping_key) for row in rows]
         if any(key is None for key in keys):
             self.discard_unreadable(wrapping_key)
-            return self.take(place, number, bits, max_age_s, wrapping_key)
+            return self.take(link_id, number, bits, max_age_s, wrapping_key)
         self._delete(rows)
         return [key for key in keys if key is not None]
 
@@ -136,10 +136,10 @@ class KeyRows:
 
     def _key(self, row: sqlite3.Row, wrapping_key: WrappingKey) -> QkdKey | None:
         """The key of a row; None if it cannot be unwrapped."""
-        place = Place(row["kme"], row["local_sae"], row["peer_sae"])
+        link_id = Place(row["kme"], row["local_sae"], row["peer_sae"])
         try:
             plaintext = wrapping_key.unwrap(
-                row["sealed"], _context(place, row["key_id"], row["bits"], row["drawn_s"])
+                row["sealed"], _context(link_id, row["key_id"], row["bits"], row["drawn_s"])
             )
         except KeyWrapError:
             return None
@@ -149,11 +149,11 @@ class KeyRows:
             row["key_id"], content.key, age_s, content.relays, prefetched=True, age_slack_s=content.slack_s
         )
 
-    def _expire(self, place: Place, max_age_s: float) -> None:
+    def _expire(self, link_id: Place, max_age_s: float) -> None:
         now_s = self._clock_s()
-        old = self._execute(_EXPIRED, (*place, now_s - max_age_s, now_s))
+        old = self._execute(_EXPIRED, (*link_id, now_s - max_age_s, now_s))
         if old:
-            log.warning("prefetch.expired", kme=place.kme, peer=place.peer_sae, count=len(old))
+            log.warning("prefetch.expired", kme=link_id.kme, peer=link_id.peer_sae, count=len(old))
             self._delete(old)
 
     def _delete(self, rows: Sequence[sqlite3.Row]) -> None:
@@ -175,5 +175,5 @@ def _open_table(path: Path) -> sqlite3.Connection:
     return connection
 
 
-def _context(place: Place, key_id: str, bits: int, drawn_s: float) -> bytes:
-    return msgspec.msgpack.encode((*place, key_id, bits, drawn_s))
+def _context(link_id: Place, key_id: str, bits: int, drawn_s: float) -> bytes:
+    return msgspec.msgpack.encode((*link_id, key_id, bits, drawn_s))

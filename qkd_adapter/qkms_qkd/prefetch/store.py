@@ -54,20 +54,20 @@ class PrefetchStore:
         """Forgets the key at once."""
         self._wrapping_key = None
 
-    async def count(self, place: Place, bits: int, max_age_s: float) -> int:
+    async def count(self, link_id: Place, bits: int, max_age_s: float) -> int:
         """The number of keys of `bits` that can be taken. Deletes those that are too old."""
-        return await self._run(self._count, place, bits, max_age_s)
+        return await self._run(self._count, link_id, bits, max_age_s)
 
-    async def put(self, place: Place, keys: Sequence[QkdKey], requested_s: float) -> None:
+    async def put(self, link_id: Place, keys: Sequence[QkdKey], requested_s: float) -> None:
         """Stores keys that were requested at `requested_s` (Unix seconds). On return they survive a crash."""
-        await self._run(self._put, place, keys, requested_s)
+        await self._run(self._put, link_id, keys, requested_s)
 
-    async def take(self, place: Place, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
+    async def take(self, link_id: Place, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
         """Deletes the `number` oldest keys that are not too old and returns them; none if there are fewer.
 
         Their `age_s` continues from the age that the KME reported, or from the draw if it reported none.
         """
-        taken = await self._run(self._take, place, number, bits, max_age_s)
+        taken = await self._run(self._take, link_id, number, bits, max_age_s)
         if not self._closed:
             # The deletion is durable already; the caller need not wait until no file holds the wrapped row.
             self._thread.submit(self._scrub)
@@ -100,21 +100,21 @@ class PrefetchStore:
         self._rows.discard_unreadable(wrapping_key)
         self._wrapping_key = wrapping_key
 
-    def _count(self, place: Place, bits: int, max_age_s: float) -> int:
+    def _count(self, link_id: Place, bits: int, max_age_s: float) -> int:
         if self._rows is None or self._wrapping_key is None:
             return 0
-        return self._rows.count(place, bits, max_age_s)
+        return self._rows.count(link_id, bits, max_age_s)
 
-    def _put(self, place: Place, keys: Sequence[QkdKey], requested_s: float) -> None:
+    def _put(self, link_id: Place, keys: Sequence[QkdKey], requested_s: float) -> None:
         wrapping_key = self._wrapping_key
         if self._rows is not None and wrapping_key is not None:
-            self._rows.put(place, keys, requested_s, wrapping_key)
+            self._rows.put(link_id, keys, requested_s, wrapping_key)
 
-    def _take(self, place: Place, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
+    def _take(self, link_id: Place, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
         wrapping_key = self._wrapping_key
         if self._rows is None or wrapping_key is None:
             return []
-        return self._rows.take(place, number, bits, max_age_s, wrapping_key)
+        return self._rows.take(link_id, number, bits, max_age_s, wrapping_key)
 
     def _scrub(self) -> None:
         if self._rows is not None:

@@ -42,7 +42,7 @@ class Route:
     operation: str
     methods: tuple[str, ...]
     path: str
-    answer: Callable[[Supply, Caller, Request], Awaitable[Response]]
+    handler: Callable[[Supply, Caller, Request], Awaitable[Response]]
 
 
 def encode_response(value: object) -> Response:
@@ -80,7 +80,7 @@ class Api:
     async def answer(self, route: Route, supply: Supply, caller: Caller, request: Request) -> Response:
         """The response to an SAE, with its code for each error."""
         try:
-            return await route.answer(supply, caller, request)
+            return await route.handler(supply, caller, request)
         except RefusedError as error:
             log.info(f"{self.name}.refused", caller=caller.sae, path=request.path, reason=str(error))
             return refusal(400, str(error), error.code)

@@ -8,7 +8,7 @@ import click
 
 from qkms.cli.arguments import STREAM
 from qkms.cli.escaping import bypass_escaping
-from qkms_qkd.cli import fail
+from qkms_qkd.cli import KmeCommand, fail
 
 if TYPE_CHECKING:
     from qkms_qkd.bb84.physics.attacks import Attack
@@ -41,6 +41,7 @@ class _PulseCount(click.ParamType[int]):
 
 @click.command(
     "simulate",
+    cls=KmeCommand,
     short_help="Simulate a BB84 link pulse by pulse.",
     help=_DESCRIPTION,
     context_settings={"show_default": True},

@@ -7,7 +7,7 @@ import msgspec
 
 from qkms.cli.arguments import describe_input
 from qkms_qkd.bb84.decoy import GYS, figures
-from qkms_qkd.cli import fail, report, verbatim
+from qkms_qkd.cli import KmeCommand, fail, report, verbatim
 from qkms_qkd.kme.config.network_loader import read_network
 from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.kme.network.file import NetworkFile, SiteLinkSection
@@ -50,7 +50,11 @@ A network file (serve it with: qkms-kme serve --network FILE). Paths are relativ
 
 
 @click.command(
-    "map", short_help="Check a network file and show its routes.", help=_DESCRIPTION, epilog=verbatim(_EXAMPLE)
+    "map",
+    cls=KmeCommand,
+    short_help="Check a network file and show its routes.",
+    help=_DESCRIPTION,
+    epilog=verbatim(_EXAMPLE),
 )
 @click.argument("file", metavar="FILE")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")

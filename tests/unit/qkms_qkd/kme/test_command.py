@@ -98,3 +98,10 @@ def test_short_help_option(command: list[str]) -> None:
     done = qkms_kme(*command, "-h")
     assert done.returncode == 0
     assert done.stdout.startswith(" ".join(["Usage: qkms-kme", *command]))
+
+
+def test_unique_prefixes_of_options_are_accepted() -> None:
+    assert qkms_kme("--vers").stdout.startswith("qkms-kme ")
+    done = qkms_kme("serve", "--conf", "absent.toml")
+    assert done.returncode == 2
+    assert "absent.toml: cannot be read" in done.stderr
