@@ -20,7 +20,7 @@ from qkms.tls.reload import Reloader
 from qkms.v1 import enrol_pb2
 from qkms_node.api.catalog import SERVICES, Api
 from qkms_node.config.node import Config
-from qkms_node.frontends.descriptors import ENROL_CONNECTIONS, most_connections
+from qkms_node.frontends.descriptors import ENROL_CONNECTIONS, max_rpc_connections
 from qkms_node.frontends.grpc.callers import Callers, CertificateCallers
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Eviction
@@ -56,7 +56,7 @@ class GrpcListeners:
         paths = (files.ca, files.certificate, files.private_key)
         # `credentials` logs unusable files.
         trust = Reloader(paths, lambda: tls.server_context([files.ca], *paths[1:]), lambda _: None)
-        eviction = Eviction(config.rpc.listen, most_connections(), partial(dropped, "rpc"))
+        eviction = Eviction(config.rpc.listen, max_rpc_connections(), partial(dropped, "rpc"))
         self._callers = CertificateCallers(trust, eviction)
         self._servers = [self._build_main(config, api, health)]
         self._loops = [self._callers.watch_files, eviction.run]
@@ -86,7 +86,7 @@ class GrpcListeners:
             {
                 "max_receive_message_length": MAX_MESSAGE_BYTES,
                 "max_send_message_length": 4 * 1024 * 1024,
-                "max_allowed_incoming_connections": most_connections(),
+                "max_allowed_incoming_connections": max_rpc_connections(),
                 "max_connection_idle_ms": IDLE_MS,
                 "max_connection_age_ms": AGE_MS,
                 # Above the limits of the pipeline: those refuse a call, while this one lets it wait unseen.

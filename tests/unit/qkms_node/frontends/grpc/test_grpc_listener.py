@@ -82,7 +82,7 @@ def test_the_oldest_unauthenticated_connections_make_room():
 
 
 async def test_silent_connections_are_dropped_and_callers_stay(tmp_path, monkeypatch):
-    monkeypatch.setattr(server, "most_connections", lambda: 8)
+    monkeypatch.setattr(server, "max_rpc_connections", lambda: 8)
     monkeypatch.setattr(server, "HANDSHAKE_MS", 3_600_000)
     async with local_node(tmp_path) as node, node.channel() as early:
         watch = key_pb2_grpc.KeyServiceStub(early).WatchKeys(key_pb2.WatchKeysRequest())
