@@ -1,9 +1,9 @@
 """Encrypts a file of any size under a key of the cluster, and decrypts it.
 
-    python examples/encrypt_file.py encrypt documents README.md README.sealed
-    python examples/encrypt_file.py decrypt documents README.sealed README.copy
+    python examples/encrypt_file.py encrypt documents README.md README.enc
+    python examples/encrypt_file.py decrypt documents README.enc README.copy
 
-The cluster makes and opens the file's data key; the file itself never leaves this machine.
+The cluster generates and unwraps the file's data key; the file itself never leaves this machine.
 """
 
 import sys
@@ -21,7 +21,7 @@ CHUNK = 1 << 20
 
 
 def chunks(file: BinaryIO, size: int) -> Iterator[tuple[bytes, bytes]]:
-    """Each chunk with its nonce, which counts and marks the last chunk: none can be moved or cut off."""
+    """Each chunk with its nonce, which counts and marks the last chunk: none can be reordered or dropped."""
     number, chunk = 0, file.read(size)
     while True:
         following = file.read(size)
@@ -40,8 +40,8 @@ def encrypt(kms: Client, key: str, source: BinaryIO, target: BinaryIO) -> None:
 
 
 def decrypt(kms: Client, key: str, source: BinaryIO, target: BinaryIO) -> None:
-    sealed_key = source.read(int.from_bytes(source.read(2), "big"))
-    cipher = AESGCM(kms.decrypt(key, sealed_key).plaintext)
+    wrapped_key = source.read(int.from_bytes(source.read(2), "big"))
+    cipher = AESGCM(kms.decrypt(key, wrapped_key).plaintext)
     for nonce, chunk in chunks(source, CHUNK + 16):
         target.write(cipher.decrypt(nonce, chunk, None))
 
@@ -49,11 +49,11 @@ def decrypt(kms: Client, key: str, source: BinaryIO, target: BinaryIO) -> None:
 def main() -> None:
     command, key, source, target = sys.argv[1:]
     partial = Path(f"{target}.partial")
-    with Client.from_profile() as kms, Path(source).open("rb") as given, partial.open("wb") as made:
+    with Client.from_profile() as kms, Path(source).open("rb") as reader, partial.open("wb") as writer:
         if command == "encrypt":
             with suppress(KeyExists):
                 kms.create_key(key)
-        {"encrypt": encrypt, "decrypt": decrypt}[command](kms, key, given, made)
+        {"encrypt": encrypt, "decrypt": decrypt}[command](kms, key, reader, writer)
     partial.rename(target)
 
 

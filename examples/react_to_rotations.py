@@ -25,7 +25,7 @@ def rewrap(kms: Client, key: str, folder: Path) -> int:
 
 
 def replace(path: Path, content: bytes) -> None:
-    """Never leaves half a file, whatever happens."""
+    """Replaces a file atomically."""
     partial = path.with_name(f".{path.name}.new")
     partial.write_bytes(content)
     partial.rename(path)

@@ -22,18 +22,20 @@ class Notes:
     def __init__(self, kms: Client, path: str = ":memory:") -> None:
         self._kms = kms
         self._database = sqlite3.connect(path)
-        self._database.execute("CREATE TABLE IF NOT EXISTS notes (tenant, id, sealed, PRIMARY KEY (tenant, id))")
+        self._database.execute(
+            "CREATE TABLE IF NOT EXISTS notes (tenant, id, ciphertext, PRIMARY KEY (tenant, id))"
+        )
         with suppress(KeyExists):
             kms.create_key("notes", required_context=["tenant"])
 
     def put(self, tenant: str, note: str, text: bytes) -> None:
-        sealed = self._kms.encrypt("notes", text, context={"tenant": tenant})
+        encrypted = self._kms.encrypt("notes", text, context={"tenant": tenant})
         with self._database:
-            self._database.execute("REPLACE INTO notes VALUES (?, ?, ?)", (tenant, note, sealed.ciphertext))
+            self._database.execute("REPLACE INTO notes VALUES (?, ?, ?)", (tenant, note, encrypted.ciphertext))
 
     def get(self, tenant: str, note: str) -> bytes | None:
         row = self._database.execute(
-            "SELECT sealed FROM notes WHERE (tenant, id) = (?, ?)", (tenant, note)
+            "SELECT ciphertext FROM notes WHERE (tenant, id) = (?, ?)", (tenant, note)
         ).fetchone()
         return None if row is None else self._kms.decrypt("notes", row[0], context={"tenant": tenant}).plaintext
 

@@ -2,8 +2,8 @@
 
     with Client.from_profile() as client:
         client.create_key("payments")
-        sealed = client.encrypt("payments", b"42 EUR", context={"tenant": "a"})
-        client.decrypt("payments", sealed, context={"tenant": "a"}).plaintext
+        encrypted = client.encrypt("payments", b"42 EUR", context={"tenant": "a"})
+        client.decrypt("payments", encrypted, context={"tenant": "a"}).plaintext
 
         client.batch([batch.encrypt("payments", row) for row in rows])
 
@@ -165,7 +165,7 @@ _MODULES = (
     *("errors", "types", "types.access", "consistency", "profile", "types.secret", "types.invitation"),
     *("retirement", "types.pending", "sync.client", "sync.watch", "aio.client", "aio.watch"),
 )
-"""Where the names are, the quickest to load first."""
+"""The modules that define the names, the fastest to load first."""
 
 
 def __getattr__(name: str) -> Any:

@@ -2,7 +2,7 @@
 
     from qkms_client import batch
 
-    sealed = client.batch([batch.encrypt("payments", row) for row in rows])
+    results = client.batch([batch.encrypt("payments", row) for row in rows])
 
 The arguments are those of the client's methods. An item can be sent more than
 once.
@@ -39,7 +39,7 @@ def encrypt(
     aad: Octets = b"",
     consistency: Consistency | None = None,
 ) -> Item[Encrypted]:
-    """As Client.encrypt."""
+    """A batch item that encrypts data; see `Client.encrypt`."""
     return Item(lambda rules, timeout: crypto.encrypt(rules, key, plaintext, context, aad, consistency, timeout))
 
 
@@ -53,7 +53,7 @@ def decrypt(
     aad: Octets = b"",
     consistency: Consistency | None = None,
 ) -> Item[Decrypted]:
-    """As Client.decrypt."""
+    """A batch item that decrypts a ciphertext; see `Client.decrypt`."""
     return Item(
         lambda rules, timeout: crypto.decrypt(rules, key, ciphertext, version, context, aad, consistency, timeout)
     )
@@ -68,7 +68,7 @@ def rewrap(
     aad: Octets = b"",
     consistency: Consistency | None = None,
 ) -> Item[Rewrapped]:
-    """As Client.rewrap."""
+    """A batch item that re-encrypts a ciphertext with the primary version; see `Client.rewrap`."""
     return Item(lambda rules, timeout: crypto.rewrap(rules, key, ciphertext, context, aad, consistency, timeout))
 
 
@@ -80,7 +80,7 @@ def generate_data_key(
     without_plaintext: bool = False,
     consistency: Consistency | None = None,
 ) -> Item[DataKey]:
-    """As Client.generate_data_key."""
+    """A batch item that generates a data key; see `Client.generate_data_key`."""
     return Item(
         lambda rules, timeout: crypto.generate_data_key(
             rules, key, context, without_plaintext, consistency, timeout
@@ -97,7 +97,7 @@ def derive_key(
     length: int = 32,
     consistency: Consistency | None = None,
 ) -> Item[DerivedKey]:
-    """As Client.derive_key."""
+    """A batch item that derives a key; see `Client.derive_key`."""
     return Item(
         lambda rules, timeout: crypto.derive_key(rules, key, context, version, length, consistency, timeout)
     )
@@ -105,7 +105,7 @@ def derive_key(
 
 @checked
 def random_bytes(length: int) -> Item[bytes]:
-    """As Client.random_bytes."""
+    """A batch item that returns random bytes; see `Client.random_bytes`."""
     return Item(lambda rules, timeout: crypto.random_bytes(rules, length, timeout))
 
 
@@ -120,9 +120,9 @@ def sign(
     p1363: bool = False,
     consistency: Consistency | None = None,
 ) -> Item[Signature]:
-    """As Client.sign."""
-    manner = signing.Manner(digested, context, p1363)
-    return Item(lambda rules, timeout: signing.sign(rules, key, message, version, manner, consistency, timeout))
+    """A batch item that signs a message; see `Client.sign`."""
+    options = signing.SignatureOptions(digested, context, p1363)
+    return Item(lambda rules, timeout: signing.sign(rules, key, message, version, options, consistency, timeout))
 
 
 @checked
@@ -137,11 +137,11 @@ def verify(
     p1363: bool = False,
     consistency: Consistency | None = None,
 ) -> Item[Verification]:
-    """As Client.verify."""
-    manner = signing.Manner(digested, context, p1363)
+    """A batch item that verifies a signature; see `Client.verify`."""
+    options = signing.SignatureOptions(digested, context, p1363)
     return Item(
         lambda rules, timeout: signing.verify(
-            rules, key, message, signature, version, manner, consistency, timeout
+            rules, key, message, signature, version, options, consistency, timeout
         )
     )
 
@@ -154,7 +154,7 @@ def mac(
     version: int | None = None,
     consistency: Consistency | None = None,
 ) -> Item[Mac]:
-    """As Client.mac."""
+    """A batch item that computes a MAC; see `Client.mac`."""
     return Item(lambda rules, timeout: signing.mac(rules, key, data, version, consistency, timeout))
 
 
@@ -167,7 +167,7 @@ def verify_mac(
     version: int | None = None,
     consistency: Consistency | None = None,
 ) -> Item[Verification]:
-    """As Client.verify_mac."""
+    """A batch item that verifies a MAC; see `Client.verify_mac`."""
     return Item(lambda rules, timeout: signing.verify_mac(rules, key, data, mac, version, consistency, timeout))
 
 
@@ -178,7 +178,7 @@ def get_public_key(
     version: int | None = None,
     consistency: Consistency | None = None,
 ) -> Item[PublicKey]:
-    """As Client.get_public_key."""
+    """A batch item that returns a public key; see `Client.get_public_key`."""
     return Item(lambda rules, timeout: signing.get_public_key(rules, key, version, consistency, timeout))
 
 
@@ -188,7 +188,7 @@ def encapsulate(
     *,
     consistency: Consistency | None = None,
 ) -> Item[Encapsulated]:
-    """As Client.encapsulate."""
+    """A batch item that generates a shared secret; see `Client.encapsulate`."""
     return Item(lambda rules, timeout: signing.encapsulate(rules, key, consistency, timeout))
 
 
@@ -200,5 +200,5 @@ def decapsulate(
     version: int | None = None,
     consistency: Consistency | None = None,
 ) -> Item[Decapsulated]:
-    """As Client.decapsulate."""
+    """A batch item that recovers a shared secret; see `Client.decapsulate`."""
     return Item(lambda rules, timeout: signing.decapsulate(rules, key, ciphertext, version, consistency, timeout))

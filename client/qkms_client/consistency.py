@@ -30,7 +30,7 @@ class Consistency:
 
 
 STALE_OK = Consistency(Level.STALE_OK)
-"""Reads the node's current state; the answer's header says how old it may be."""
+"""Reads the node's current state; the response's header says how old it may be."""
 
 
 def linearizable() -> Consistency:
@@ -40,7 +40,7 @@ def linearizable() -> Consistency:
 
 @checked
 def at_least(revision: int) -> Consistency:
-    """The read sees at least the state at `revision`, from an earlier answer's header. Raises ValueError."""
+    """The read sees at least the state at `revision`, from an earlier response's header. Raises ValueError."""
     if not 1 <= revision < 2**64:
         raise ValueError(f"revision {revision} must be from 1 to 2**64 - 1")
     return Consistency(Level.AT_LEAST, revision=revision)

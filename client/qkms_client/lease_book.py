@@ -49,7 +49,7 @@ class Lease:
     """Identifies the version's material; empty if a node of 0.1.0 granted the lease."""
 
     def extend(self, begun: float, lifetime: float) -> None:
-        """Notes that a call that began at `begun` has granted the lease for `lifetime`."""
+        """Records that a call that began at `begun` has granted the lease for `lifetime`."""
         self.until, self.renew_at = begun + lifetime, begun + lifetime * RENEW_SHARE
 
 
@@ -62,12 +62,12 @@ class LeaseBook:
         self._barred: dict[str, float] = {}
         self._renew_at = float("inf")
         self._lock = Lock()
-        CALLS.tell(self._begin_anew)
+        CALLS.on_fork(self._reset_after_fork)
 
-    def _begin_anew(self) -> None:
+    def _reset_after_fork(self) -> None:
         """In the child of a fork. Another thread may have held the lock; the parent reports the uses so far."""
         self._lock = Lock()
-        _reports(self._held.values())
+        _collect_uses(self._held.values())
 
     def use(self, name: str, context: Context, version: int, now: float) -> Lease | None:
         """The lease to decrypt with this version, or with 0 to encrypt; None if there is none. Counts the use."""
@@ -86,11 +86,11 @@ class LeaseBook:
     def add(self, lease: Lease) -> None:
         """Keeps a new lease, in place of an older one for the same version and context."""
         with self._lock:
-            place = (lease.name, lease.context, lease.version)
-            known = self._held.get(place)
+            slot = (lease.name, lease.context, lease.version)
+            known = self._held.get(slot)
             if known is not None:
                 lease.encrypted, lease.decrypted = known.encrypted, known.decrypted
-            self._held[place] = lease
+            self._held[slot] = lease
             if lease.primary == lease.version:
                 self._primary[lease.name, lease.context] = lease.version
             self._renew_at = min(self._renew_at, lease.renew_at)
@@ -98,20 +98,20 @@ class LeaseBook:
                 self._drop(next(iter(self._held.values())))
 
     def renewed(self, lease: Lease, primary: int, begun: float, lifetime: float) -> None:
-        """Notes a renewal."""
+        """Records a renewal."""
         with self._lock:
             lease.primary = primary
             lease.extend(begun, lifetime)
             self._renew_at = min(self._renew_at, lease.renew_at)
 
     def not_reported(self, lease: Lease, uses: Uses) -> None:
-        """Takes back what `due` returned, because the cluster has not learned of it."""
+        """Adds back the uses that `due` returned, because their report failed."""
         with self._lock:
             lease.encrypted += uses[0]
             lease.decrypted += uses[1]
 
     def drop(self, lease: Lease) -> None:
-        """Gives up a lease that the cluster refuses to renew."""
+        """Drops a lease that the cluster refuses to renew."""
         with self._lock:
             self._drop(lease)
 
@@ -127,7 +127,7 @@ class LeaseBook:
                 return []
             held = list(self._held.values())
             used = any(lease.renew_at <= now and (lease.encrypted or lease.decrypted) for lease in held)
-            reports = _reports(held) if used else []  # also of leases that ended since their last use
+            reports = _collect_uses(held) if used else []  # also of leases that ended since their last use
             for lease in held:
                 if lease.until <= now:
                     self._drop(lease)
@@ -139,7 +139,7 @@ class LeaseBook:
             return []
 
     def bar(self, name: str, now: float) -> None:
-        """Notes that a key cannot be leased for the time being."""
+        """Records that a key cannot be leased for the time being."""
         self._barred[name] = now + BARRED_S
 
     def barred(self, name: str, now: float) -> bool:
@@ -152,19 +152,19 @@ class LeaseBook:
             held = list(self._held.values())
             self._held.clear()
             self._primary.clear()
-            return _reports(held)
+            return _collect_uses(held)
 
     def _drop(self, lease: Lease) -> None:
-        place = (lease.name, lease.context, lease.version)
-        if self._held.get(place) is not lease:
+        slot = (lease.name, lease.context, lease.version)
+        if self._held.get(slot) is not lease:
             return
-        del self._held[place]
+        del self._held[slot]
         if self._primary.get((lease.name, lease.context)) == lease.version:
             del self._primary[lease.name, lease.context]
 
 
-def _reports(leases: Iterable[Lease]) -> list[tuple[Lease, Uses]]:
-    """The leases that were used, and how often; their counts begin anew."""
+def _collect_uses(leases: Iterable[Lease]) -> list[tuple[Lease, Uses]]:
+    """The leases that were used, and how often; resets their counts."""
     reports = [
         (lease, (lease.encrypted, lease.decrypted)) for lease in leases if lease.encrypted or lease.decrypted
     ]

@@ -12,7 +12,7 @@
     node-1 = "127.0.0.1:9201"
 
 Paths are PEM files, relative to the profile; a running client picks up renewed
-ones. The PEM text itself may take the place of a path. Every error names the field, and none repeats a secret.
+ones. The PEM text itself may replace a path. Every error names the field, and none quotes a secret.
 """
 
 import os
@@ -89,7 +89,7 @@ class Profile:
         )
 
     def tls_stamp(self) -> Stamp:
-        """A value that changes with any of the PEM files; see `files.stamp`."""
+        """A value that changes with any of the PEM files; a client then reloads them."""
         return stamp(*(each for each in (self.ca, self.certificate, self.private_key) if isinstance(each, Path)))
 
     def ca_fingerprint(self) -> str:

@@ -12,7 +12,8 @@ QUIET = timedelta(days=1)
 
 @dataclass(frozen=True)
 class Retirement:
-    """A version that is disabled (SUSPENDED) and under observation, or scheduled for destruction.
+    """Progress of a retirement: a version that is disabled (SUSPENDED) and under observation, or scheduled for
+    destruction.
 
     `disabled`: since when. `due`: when another call can schedule the destruction, if none has needed it.
     `wanted`: calls refused since then because they needed a disabled version of this key, at the nodes in `asked`.

@@ -51,13 +51,13 @@ class Memory(Target):
             self.lost = ""
         self.keys.append(key)
 
-    def take_up(self, *, begins: bool) -> bool:
+    def activate(self, *, begins: bool) -> bool:
         if self.idle:
             raise TargetFailed("the tunnel still uses the previous key")
         self.began.append(begins)
         return len(self.began) > 1
 
-    def fault(self, key: AgreedKey) -> str:
+    def diagnose(self, key: AgreedKey) -> str:
         return self.lost
 
 
@@ -88,7 +88,7 @@ class End:
             target,
             period_s=PERIOD_S,
             attempt_s=patient(patience_s),
-            told=lambda event, **fields: self.events.append((event, fields)),
+            report=lambda event, **fields: self.events.append((event, fields)),
             now_s=clock,
         )
         self._thread = threading.Thread(target=self._run, daemon=True)

@@ -27,7 +27,7 @@ from qkms_client.flows.sessions import join_session, open_session
 from qkms_client.profile import Profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport.call import Rules
-from qkms_client.transport.flow import Event, Flow, Pause, Send, Tell
+from qkms_client.transport.flow import Callback, Event, Flow, Pause, Send
 from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
 
@@ -157,7 +157,7 @@ class End:
             self.now += step.seconds
             self._event = Event(self.now)
             return
-        if isinstance(step, Tell):
+        if isinstance(step, Callback):
             step.function()
             self._event = Event(self.now)
             return

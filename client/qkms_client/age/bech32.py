@@ -9,9 +9,9 @@ _CHECK = 6
 
 def encode(prefix: str, data: bytes) -> str:
     """The text for `data`, in lower case."""
-    values = _regrouped(data, 8, 5, pad=True)
-    rest = _checksum([*_expanded(prefix), *values, *[0] * _CHECK]) ^ 1
-    check = [(rest >> 5 * (_CHECK - 1 - place)) & 31 for place in range(_CHECK)]
+    values = _convert_bits(data, 8, 5, pad=True)
+    rest = _checksum([*_expand_prefix(prefix), *values, *[0] * _CHECK]) ^ 1
+    check = [(rest >> 5 * (_CHECK - 1 - index)) & 31 for index in range(_CHECK)]
     return f"{prefix}1{''.join(_ALPHABET[value] for value in (*values, *check))}"
 
 
@@ -23,9 +23,9 @@ def decode(text: str) -> tuple[str, bytes]:
     if not one or not prefix or len(rest) < _CHECK or set(rest) - set(_ALPHABET):
         raise ValueError("it is not in Bech32")
     values = [_ALPHABET.index(letter) for letter in rest]
-    if _checksum([*_expanded(prefix), *values]) != 1:
+    if _checksum([*_expand_prefix(prefix), *values]) != 1:
         raise ValueError("its checksum is wrong")
-    return prefix, bytes(_regrouped(values[:-_CHECK], 5, 8, pad=False))
+    return prefix, bytes(_convert_bits(values[:-_CHECK], 5, 8, pad=False))
 
 
 def _checksum(values: Iterable[int]) -> int:
@@ -33,26 +33,26 @@ def _checksum(values: Iterable[int]) -> int:
     for value in values:
         top = found >> 25
         found = (found & 0x1FFFFFF) << 5 ^ value
-        for place, factor in enumerate(_GENERATOR):
-            found ^= factor if top >> place & 1 else 0
+        for index, factor in enumerate(_GENERATOR):
+            found ^= factor if top >> index & 1 else 0
     return found
 
 
-def _expanded(prefix: str) -> list[int]:
+def _expand_prefix(prefix: str) -> list[int]:
     return [*(ord(letter) >> 5 for letter in prefix), 0, *(ord(letter) & 31 for letter in prefix)]
 
 
-def _regrouped(values: Iterable[int], size: int, wanted: int, *, pad: bool) -> list[int]:
-    """Splits numbers of `size` bits into numbers of `wanted` bits. Raises ValueError for surplus bits."""
-    held, bits, groups = 0, 0, []
+def _convert_bits(values: Iterable[int], size: int, new_size: int, *, pad: bool) -> list[int]:
+    """Splits numbers of `size` bits into numbers of `new_size` bits. Raises ValueError for surplus bits."""
+    accumulator, bits, groups = 0, 0, []
     for value in values:
-        held, bits = held << size | value, bits + size
-        while bits >= wanted:
-            bits -= wanted
-            groups.append(held >> bits & (1 << wanted) - 1)
-        held &= (1 << bits) - 1
+        accumulator, bits = accumulator << size | value, bits + size
+        while bits >= new_size:
+            bits -= new_size
+            groups.append(accumulator >> bits & (1 << new_size) - 1)
+        accumulator &= (1 << bits) - 1
     if pad and bits:
-        groups.append(held << wanted - bits)
-    elif not pad and (bits >= size or held):
+        groups.append(accumulator << new_size - bits)
+    elif not pad and (bits >= size or accumulator):
         raise ValueError("it has bits left over")
     return groups

@@ -16,7 +16,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from qkms.crypto.hkdf import expand, extract
-from qkms_client.age.stanzas import MAX_LINE, MAX_LINES, Stanza, decoded, read_stanza, unpadded
+from qkms_client.age.stanzas import MAX_LINE, MAX_LINES, Stanza, decode_base64, encode_base64, read_stanza
 from qkms_client.errors import FileRejected
 
 FILE_KEY_BYTES = 16
@@ -26,18 +26,20 @@ _NONCE = 16
 _INTRO = b"age-encryption.org/v1"
 _END = b"---"
 
-Done = Callable[[int], None]
+Progress = Callable[[int], None]
 
 
-def seal(source: BinaryIO, target: BinaryIO, file_key: bytes, stanzas: list[Stanza], done: Done) -> None:
+def encrypt_payload(
+    source: BinaryIO, target: BinaryIO, file_key: bytes, stanzas: list[Stanza], done: Progress
+) -> None:
     """Writes the encrypted file. `done` gets the number of bytes read with each chunk."""
     header = b"\n".join((_INTRO, b"".join(stanza.encoded() for stanza in stanzas) + _END))
-    target.write(b"%b %b\n" % (header, unpadded(_mac(file_key, header))))
+    target.write(b"%b %b\n" % (header, encode_base64(_mac(file_key, header))))
     nonce = secrets.token_bytes(_NONCE)
     target.write(nonce)
-    cipher = ChaCha20Poly1305(_derived(file_key, nonce, b"payload"))
-    for number, chunk, last in _chunks(source, CHUNK):
-        target.write(cipher.encrypt(_place(number, last), chunk, None))
+    cipher = ChaCha20Poly1305(_derive_key(file_key, nonce, b"payload"))
+    for number, chunk, last in _read_chunks(source, CHUNK):
+        target.write(cipher.encrypt(_chunk_nonce(number, last), chunk, None))
         done(len(chunk))
 
 
@@ -59,12 +61,14 @@ def read_header(source: BinaryIO) -> tuple[list[Stanza], bytes, bytes]:
         first = line()
         if first.startswith(_END + b" "):
             del covered[len(covered) - len(first) - 1 + len(_END) :]
-            return stanzas, bytes(covered), decoded(first[len(_END) + 1 :])
+            return stanzas, bytes(covered), decode_base64(first[len(_END) + 1 :])
         stanzas.append(read_stanza(first, line))
     raise FileRejected("the age header is damaged: too many stanzas")
 
 
-def unseal(source: BinaryIO, target: BinaryIO, file_key: bytes, covered: bytes, mac: bytes, done: Done) -> None:
+def decrypt_payload(
+    source: BinaryIO, target: BinaryIO, file_key: bytes, covered: bytes, mac: bytes, done: Progress
+) -> None:
     """Writes the plaintext of a file whose header has been read. Raises FileRejected.
 
     What has been written by then must be discarded: the end of the file may be missing.
@@ -74,10 +78,10 @@ def unseal(source: BinaryIO, target: BinaryIO, file_key: bytes, covered: bytes, 
     nonce = source.read(_NONCE)
     if len(nonce) != _NONCE:
         raise FileRejected("the file is truncated")
-    cipher = ChaCha20Poly1305(_derived(file_key, nonce, b"payload"))
-    for number, chunk, last in _chunks(source, CHUNK + _TAG):
+    cipher = ChaCha20Poly1305(_derive_key(file_key, nonce, b"payload"))
+    for number, chunk, last in _read_chunks(source, CHUNK + _TAG):
         try:
-            plain = cipher.decrypt(_place(number, last), chunk, None)
+            plain = cipher.decrypt(_chunk_nonce(number, last), chunk, None)
         except (InvalidTag, ValueError):
             raise FileRejected(f"the file is truncated or was altered, at its chunk {number + 1}") from None
         if not plain and number:
@@ -86,18 +90,18 @@ def unseal(source: BinaryIO, target: BinaryIO, file_key: bytes, covered: bytes, 
         done(len(chunk))
 
 
-def _chunks(source: BinaryIO, size: int) -> Iterator[tuple[int, bytes, bool]]:
+def _read_chunks(source: BinaryIO, size: int) -> Iterator[tuple[int, bytes, bool]]:
     """Numbered chunks, and whether each is the last; an empty file has one empty chunk."""
-    number, chunk = 0, _exactly(source, size)
+    number, chunk = 0, _read_exactly(source, size)
     while True:
-        following = _exactly(source, size) if len(chunk) == size else b""
+        following = _read_exactly(source, size) if len(chunk) == size else b""
         yield number, chunk, not following
         if not following:
             return
         number, chunk = number + 1, following
 
 
-def _exactly(source: BinaryIO, size: int) -> bytes:
+def _read_exactly(source: BinaryIO, size: int) -> bytes:
     """`size` bytes, or fewer only at the end: pipes may return less at a time."""
     parts = []
     while size and (part := source.read(size)):
@@ -106,13 +110,13 @@ def _exactly(source: BinaryIO, size: int) -> bytes:
     return b"".join(parts)
 
 
-def _place(number: int, last: bool) -> bytes:
+def _chunk_nonce(number: int, last: bool) -> bytes:
     return number.to_bytes(11, "big") + bytes((last,))
 
 
-def _derived(file_key: bytes, salt: bytes, info: bytes) -> bytes:
+def _derive_key(file_key: bytes, salt: bytes, info: bytes) -> bytes:
     return expand(extract(salt, file_key), info, 32)
 
 
 def _mac(file_key: bytes, header: bytes) -> bytes:
-    return hmac.digest(_derived(file_key, b"", b"header"), header, "sha256")
+    return hmac.digest(_derive_key(file_key, b"", b"header"), header, "sha256")

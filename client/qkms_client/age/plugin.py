@@ -3,7 +3,7 @@
     age -r "$(age-plugin-qkms backups)" -o dump.sql.age dump.sql
     age -d -j qkms dump.sql.age > dump.sql
 
-`age` starts the program and speaks with it in stanzas on standard input and output. The profile is that of `qkms`:
+`age` starts the program and exchanges stanzas with it on standard input and output. The profile is that of `qkms`:
 $QKMS_PROFILE, or the default file.
 """
 
@@ -43,20 +43,20 @@ def key_of(text: str) -> str:
     return data.decode()
 
 
-class Conversation:
+class Connection:
     """Stanzas to and from `age`."""
 
     def __init__(self, source: BinaryIO, target: BinaryIO) -> None:
         self._source = source
         self._target = target
 
-    def heard(self) -> Iterator[Stanza]:
-        """The stanzas up to `done`."""
+    def read_phase(self) -> Iterator[Stanza]:
+        """Yields the stanzas up to `done`."""
         while (stanza := self._next()).args[0] != "done":
             yield stanza
 
-    def say(self, *args: str, body: bytes = b"") -> None:
-        """Sends a stanza, and waits for the answer to it unless it is the last."""
+    def send(self, *args: str, body: bytes = b"") -> None:
+        """Sends a stanza, and waits for the response unless it is the last."""
         self._target.write(Stanza(args, body).encoded())
         self._target.flush()
         if args[0] != "done":
@@ -68,14 +68,14 @@ class Conversation:
     def _line(self) -> bytes:
         line = self._source.readline()
         if not line:
-            raise EOFError("age has ended the conversation")
+            raise EOFError("age closed the connection")
         return line.rstrip(b"\n")
 
 
-def wrap(client: Client, talk: Conversation) -> None:
+def wrap(client: Client, connection: Connection) -> None:
     """recipient-v1: encrypts each file key to each recipient."""
     names, file_keys = [], []
-    for stanza in talk.heard():
+    for stanza in connection.read_phase():
         if stanza.args[0] == "add-recipient":
             names.append(stanza.args[1])
         elif stanza.args[0] == "wrap-file-key":
@@ -84,43 +84,43 @@ def wrap(client: Client, talk: Conversation) -> None:
         for file, file_key in enumerate(file_keys):
             try:
                 key = key_of(name)
-                sealed = client.encrypt(key, file_key, aad=AAD)
+                encrypted = client.encrypt(key, file_key, aad=AAD)
             except (QkmsError, ValueError) as error:
-                talk.say("error", "recipient", str(number), body=str(error).encode())
+                connection.send("error", "recipient", str(number), body=str(error).encode())
                 break
-            talk.say("recipient-stanza", str(file), STANZA, key, body=sealed.ciphertext)
-    talk.say("done")
+            connection.send("recipient-stanza", str(file), STANZA, key, body=encrypted.ciphertext)
+    connection.send("done")
 
 
-def unwrap(client: Client, talk: Conversation) -> None:
+def unwrap(client: Client, connection: Connection) -> None:
     """identity-v1: decrypts the file key of each file that has a stanza of ours."""
-    stanzas = [stanza for stanza in talk.heard() if stanza.args[0] == "recipient-stanza"]
+    stanzas = [stanza for stanza in connection.read_phase() if stanza.args[0] == "recipient-stanza"]
     numbers: Counter[str] = Counter()
-    opened: set[str] = set()
+    decrypted: set[str] = set()
     for stanza in stanzas:
         _, file, kind, *rest = stanza.args
         number, numbers[file] = numbers[file], numbers[file] + 1
-        if kind != STANZA or len(rest) != 1 or file in opened:
+        if kind != STANZA or len(rest) != 1 or file in decrypted:
             continue
         try:
             file_key = client.decrypt(rest[0], stanza.body, aad=AAD).plaintext
         except QkmsError as error:
-            talk.say("error", "stanza", file, str(number), body=str(error).encode())
+            connection.send("error", "stanza", file, str(number), body=str(error).encode())
             continue
-        opened.add(file)
-        talk.say("file-key", file, body=file_key)
-    talk.say("done")
+        decrypted.add(file)
+        connection.send("file-key", file, body=file_key)
+    connection.send("done")
 
 
-def refuse(talk: Conversation, why: str) -> None:
-    """Answers either part with a reason, which `age` shows."""
-    for _ in talk.heard():
+def refuse(connection: Connection, reason: str) -> None:
+    """Responds to either state machine with an error, which `age` shows."""
+    for _ in connection.read_phase():
         pass
-    talk.say("error", "internal", body=why.encode())
-    talk.say("done")
+    connection.send("error", "internal", body=reason.encode())
+    connection.send("done")
 
 
-def profile() -> Path | None:
+def find_profile() -> Path | None:
     """The profile, if its path in $QKMS_PROFILE is relative: `age` runs plugins in another folder than its own."""
     named = os.environ.get(VARIABLE, "")
     if not named or Path(named).expanduser().is_absolute():
@@ -132,25 +132,25 @@ def profile() -> Path | None:
 
 
 def main() -> int:
-    """Runs the part that `age` asks for, or prints a recipient."""
+    """Runs the state machine that `age` asks for, or prints a recipient."""
     [*arguments] = sys.argv[1:]
-    parts = {"--age-plugin=recipient-v1": wrap, "--age-plugin=identity-v1": unwrap}
+    machines = {"--age-plugin=recipient-v1": wrap, "--age-plugin=identity-v1": unwrap}
     if len(arguments) != 1 or arguments[0] in ("-h", "--help"):
         print(USAGE, end="", file=sys.stdout if arguments in (["-h"], ["--help"]) else sys.stderr)
         return 0 if len(arguments) == 1 else 2
-    part = parts.get(arguments[0])
-    if part is None:
+    machine = machines.get(arguments[0])
+    if machine is None:
         print(recipient(arguments[0]))
         return 0
-    talk = Conversation(sys.stdin.buffer, sys.stdout.buffer)
+    connection = Connection(sys.stdin.buffer, sys.stdout.buffer)
     try:
         try:
-            client = Client.from_profile(profile())
+            client = Client.from_profile(find_profile())
         except QkmsError as error:
-            refuse(talk, str(error))
+            refuse(connection, str(error))
             return 1
         with client:
-            part(client, talk)
+            machine(client, connection)
     except (QkmsError, EOFError) as error:
         print(f"age-plugin-qkms: {error}", file=sys.stderr)
         return 1

@@ -22,7 +22,7 @@ class Stanza:
 
     def encoded(self) -> bytes:
         """The stanza as lines. The last line of the body is always shorter than the others, and may be empty."""
-        text = unpadded(self.body)
+        text = encode_base64(self.body)
         lines = [text[start : start + COLUMNS] for start in range(0, len(text) + 1, COLUMNS)]
         return b"\n".join((_START + " ".join(self.args).encode(), *lines, b""))
 
@@ -40,23 +40,23 @@ def read_stanza(first: bytes, line: Callable[[], bytes]) -> Stanza:
         part = line()
         text += part
         if len(part) < COLUMNS:
-            return Stanza(args, decoded(bytes(text)))
+            return Stanza(args, decode_base64(bytes(text)))
         if len(part) > COLUMNS:
             break
     raise FileRejected("the age header is damaged: a body with lines that are too long, or too many")
 
 
-def unpadded(data: bytes) -> bytes:
+def encode_base64(data: bytes) -> bytes:
     """Base64 without padding."""
     return base64.b64encode(data).rstrip(b"=")
 
 
-def decoded(text: bytes) -> bytes:
-    """The inverse of `unpadded`; accepts only the one canonical encoding. Raises FileRejected."""
+def decode_base64(text: bytes) -> bytes:
+    """The inverse of `encode_base64`; accepts only the one canonical encoding. Raises FileRejected."""
     try:
         data = base64.b64decode(text + b"=" * (-len(text) % 4), validate=True)
     except binascii.Error:
         data = b""
-    if unpadded(data) != text:
+    if encode_base64(data) != text:
         raise FileRejected("the age header is damaged: invalid base64")
     return data

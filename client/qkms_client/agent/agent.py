@@ -13,8 +13,8 @@ key. Until then both ends keep the previous key or, if only the first end has th
 stays up.
 
 Ordering: an end installs a key only after the session is confirmed, and closes the session only after that. An
-agent that is told to stop continues until the other end cannot have a key that this end lacks.
-Does not cover the tunnel itself (see `target`), nor who may talk to whom: the cluster's policy decides that.
+agent that is asked to stop continues until the other end cannot have a key that this end lacks. Does not cover the
+tunnel itself (see `target`), nor who may talk to whom: the cluster's policy decides that.
 """
 
 import time
@@ -23,29 +23,29 @@ from collections.abc import Callable
 from threading import Event
 from uuid import UUID
 
-from qkms_client.agent.events import Reports, Told
-from qkms_client.agent.installer import Keeper
-from qkms_client.agent.key_agreement import GaveUp, Joining, Offering, Passed, Side
+from qkms_client.agent.events import EventSink, Reporter
+from qkms_client.agent.installer import Installer
+from qkms_client.agent.key_agreement import AttemptFailed, Initiator, KeyAgreement, Responder, StaleSession
 from qkms_client.agent.rotation import AgreedKey, Tunnel, Turn, key_of, next_rotation_s, rotation_at, session_id
 from qkms_client.agent.target import Target, TargetFailed
 from qkms_client.errors import QkmsError, SessionNotEstablished, SessionNotFound
 from qkms_client.sync.client import Client
 from qkms_client.types import Grade, SessionState
 
-LOOK_S = 0.25
+POLL_S = 0.25
 """Poll interval for a session that the other end has to offer or close."""
-IDLE_LOOK_S = 5.0
+IDLE_POLL_S = 5.0
 """Poll interval for another attempt once a rotation is done."""
 ATTEMPTS = 64
 """Maximum number of attempts per rotation."""
-CLOCKS_DIFFER = 0.1
+MAX_CLOCK_SKEW = 0.1
 """Maximum clock difference between the ends, as a fraction of the period."""
-IN_PLACE = (SessionState.CONFIRMED, SessionState.CLOSED)
+MAYBE_INSTALLED = (SessionState.CONFIRMED, SessionState.CLOSED)
 """States of a session whose key the other end may have installed."""
 
 
 class Agent:
-    """Runs one end until `stop` is set. `told` is called with each event and its fields, never with a key.
+    """Runs one end until `stop` is set. `report` is called with each event and its fields, never with a key.
 
     `attempt_s`: time limit for the other end's part of an attempt.
     """
@@ -59,7 +59,7 @@ class Agent:
         period_s: float,
         attempt_s: float = 15.0,
         required_grade: Grade | None = None,
-        told: Told = lambda *_, **__: None,
+        report: EventSink = lambda *_, **__: None,
         now_s: Callable[[], float] = time.time,
     ) -> None:
         self._client = client
@@ -68,12 +68,12 @@ class Agent:
         self._period_s = period_s
         self._attempt_s = attempt_s
         self._now_s = now_s
-        self._reports = Reports(tunnel.name, told)
-        self._keeper = Keeper(target, self._reports)
-        self._side: Side = (
-            Offering(client, tunnel, target.check, attempt_s, required_grade, period_s)
+        self._reporter = Reporter(tunnel.name, report)
+        self._installer = Installer(target, self._reporter)
+        self._agreement: KeyAgreement = (
+            Initiator(client, tunnel, target.check, attempt_s, required_grade, period_s)
             if tunnel.offers
-            else Joining(client, tunnel, target.check, attempt_s, required_grade)
+            else Responder(client, tunnel, target.check, attempt_s, required_grade)
         )
         self._turn = Turn(-1)
         self._since_s = 0.0
@@ -88,7 +88,7 @@ class Agent:
         return self._tunnel.offers
 
     def run(self) -> bool:
-        """Rotates until told to stop. Returns False if the other end may then have a key that this end lacks."""
+        """Rotates until `stop` is set. Returns False if the other end may then have a key that this end lacks."""
         while not self.stop.is_set():
             self.step()
         deadline = time.monotonic() + 2 * self._attempt_s
@@ -97,7 +97,7 @@ class Agent:
                 problem = (
                     f"{self._tunnel.peer} may have installed a key that this end lacks; start this agent again"
                 )
-                self._reports.say("unfinished", problem=problem)
+                self._reporter.emit("unfinished", problem=problem)
                 return False
             self.step()
         return True
@@ -106,73 +106,73 @@ class Agent:
         """Makes one attempt, or waits once."""
         rotation = rotation_at(self._now_s(), self._period_s)
         if rotation != self._turn.rotation:
-            self._go_to(Turn(rotation))
+            self._set_turn(Turn(rotation))
             self._done = False
-            self._reports.begin_anew()
-        self._keeper.look()
+            self._reporter.reset()
+        self._installer.check()
         if self._turn.attempt >= ATTEMPTS or (self._done and self._tunnel.offers):
-            self._rest()
+            self._idle()
             return
         try:
-            established = self._side.agree(self._turn)
+            established = self._agreement.agree(self._turn)
             if established is None:
-                self._hear_nothing()
+                self._wait_for_offer()
             else:
-                self._place(key_of(established, self._tunnel, self._turn))
-        except Passed as session:
+                self._install(key_of(established, self._tunnel, self._turn))
+        except StaleSession as session:
             self._done = self._done or session.closed
-            self._go_to(self._turn.next_attempt())
-        except GaveUp as reason:
-            self._reports.say("attempt_failed", problem=str(reason))
-            self._go_to(self._turn.next_attempt())
-            self._pause(LOOK_S)
+            self._set_turn(self._turn.next_attempt())
+        except AttemptFailed as reason:
+            self._reporter.emit("attempt_failed", problem=str(reason))
+            self._set_turn(self._turn.next_attempt())
+            self._pause(POLL_S)
         except TargetFailed as error:
             self._wait(error.code, str(error))
         except QkmsError as error:
             self._wait(error.reason, error.message)
 
-    def _place(self, key: AgreedKey) -> None:
-        """Installs a key that both ends hold. Safe to repeat after a QkmsError."""
+    def _install(self, key: AgreedKey) -> None:
+        """Installs a key that both ends hold. Safe to retry after a QkmsError."""
         turn, offers = self._turn, self._tunnel.offers
         begins = self._target.begins(offers=offers) if turn.attempt % 2 == 0 else offers
         if begins:
             self._wait_closed(turn)
         try:
-            self._keeper.put(key, turn, begins=begins)
+            self._installer.install(key, turn, begins=begins)
         except TargetFailed as error:
-            raise GaveUp(f"the key could not be installed: {error}") from error
+            raise AttemptFailed(f"the key could not be installed: {error}") from error
         if not begins:
             self._client.close_session(self._session(turn), timeout=self._attempt_s)
         self._done, self._finished = True, turn
         self._unfinished.clear()
-        self._reports.begin_anew()
-        self._keeper.take_up()
+        self._reporter.reset()
+        self._installer.activate()
         if not offers:
-            self._go_to(turn.next_attempt())
+            self._set_turn(turn.next_attempt())
 
     def _wait_closed(self, turn: Turn) -> None:
         deadline = time.monotonic() + self._attempt_s
         while self._client.get_session(self._session(turn)).state is not SessionState.CLOSED:
             if time.monotonic() > deadline:
-                raise GaveUp(f"{self._tunnel.peer} has the key but did not confirm its installation")
-            self._pause(LOOK_S)
+                raise AttemptFailed(f"{self._tunnel.peer} has the key but did not confirm its installation")
+            self._pause(POLL_S)
 
-    def _hear_nothing(self) -> None:
+    def _wait_for_offer(self) -> None:
         """Waits for an offer, and reports one that is overdue."""
         if self._done:
-            self._rest()
+            self._idle()
             return
-        late_s = min(self._attempt_s, self._period_s / 2) + CLOCKS_DIFFER * self._period_s
+        late_s = min(self._attempt_s, self._period_s / 2) + MAX_CLOCK_SKEW * self._period_s
         if self._now_s() - self._since_s >= late_s:
             problem = f"no offer from {self._tunnel.peer}; is its agent running, with the same tunnel and period?"
-            self._reports.waiting(SessionNotEstablished.default_reason, problem)
-        self._pause(LOOK_S)
+            self._reporter.waiting(SessionNotEstablished.default_reason, problem)
+        self._pause(POLL_S)
 
-    def _rest(self) -> None:
-        self._pause(min(next_rotation_s(self._now_s(), self._period_s), IDLE_LOOK_S, self._keeper.idle_s))
+    def _idle(self) -> None:
+        self._pause(min(next_rotation_s(self._now_s(), self._period_s), IDLE_POLL_S, self._installer.idle_s))
 
     def _wait(self, code: str, problem: str) -> None:
-        self._reports.waiting(code, problem)
+        self._reporter.waiting(code, problem)
         self._pause(min(self._attempt_s, 1.0))
 
     def _pause(self, seconds: float) -> None:
@@ -185,22 +185,22 @@ class Agent:
         return session_id(self._tunnel, turn)
 
     # Bookkeeping for a clean stop.
-    def _go_to(self, turn: Turn) -> None:
+    def _set_turn(self, turn: Turn) -> None:
         if self._is_unfinished():
             self._unfinished.append(self._turn)
-        self._turn = self._reports.turn = turn
+        self._turn = self._reporter.turn = turn
         self._since_s = self._now_s()
 
     def _is_unfinished(self) -> bool:
-        return self._side.has_confirmed(self._turn) and self._turn != self._finished
+        return self._agreement.has_confirmed(self._turn) and self._turn != self._finished
 
     def _may_differ(self) -> bool:
         """Whether the other end may have installed a key that this end lacks."""
-        return self._is_unfinished() or any(self._may_be_in_place(turn) for turn in self._unfinished)
+        return self._is_unfinished() or any(self._may_be_installed(turn) for turn in self._unfinished)
 
-    def _may_be_in_place(self, turn: Turn) -> bool:
+    def _may_be_installed(self, turn: Turn) -> bool:
         try:
-            return self._client.get_session(self._session(turn)).state in IN_PLACE
+            return self._client.get_session(self._session(turn)).state in MAYBE_INSTALLED
         except SessionNotFound:
             return False
         except QkmsError:

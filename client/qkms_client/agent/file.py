@@ -42,7 +42,7 @@ class FileTarget(Target):
         """See Target."""
         content = self._encode(key.key)
         try:
-            if self._now() == content:
+            if self._read() == content:
                 return
             self._replace(content)
         except OSError as error:
@@ -50,25 +50,25 @@ class FileTarget(Target):
         if self._command:
             self._run(key)
 
-    def _now(self) -> bytes | None:
+    def _read(self) -> bytes | None:
         try:
             return self._path.read_bytes()
         except FileNotFoundError:
             return None
 
     def _replace(self, content: bytes) -> None:
-        aside = self._path.with_name(self._path.name + ".new")
+        temporary = self._path.with_name(self._path.name + ".new")
         try:
-            write_durably(aside, content)
+            write_durably(temporary, content)
         except OSError:
-            aside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
             raise
         previous = self._path.with_name(self._path.name + PREVIOUS)
         if self._path.exists():
             # Link the old file first, so that the path always exists.
             previous.unlink(missing_ok=True)
             os.link(self._path, previous)
-        aside.rename(self._path)
+        temporary.rename(self._path)
 
     def _run(self, key: AgreedKey) -> None:
         environment = os.environ | {"QKMS_KEY_ID": key.key_id, "QKMS_KEY_GRADE": key.grade}

@@ -33,11 +33,11 @@ OLDER_EVERY = 4
 MAX_TTL_S = 86_400.0
 
 
-class GaveUp(Exception):
+class AttemptFailed(Exception):
     """The attempt failed; the message says why. The next attempt follows."""
 
 
-class Passed(Exception):
+class StaleSession(Exception):
     """The session of this turn began before a restart, and this end has lost its state. The next attempt follows.
 
     `closed`: the joining end had installed its key.
@@ -48,7 +48,7 @@ class Passed(Exception):
         self.closed = closed
 
 
-class Side(ABC):
+class KeyAgreement(ABC):
     """One end of the session. `attempt_s`: time limit for the other end's part.
 
     `ready` is called before this end commits itself. `agree` passes on what it raises; no end then gets a key.
@@ -93,7 +93,7 @@ class Side(ABC):
     def _agree(self, turn: Turn) -> EstablishedSession | None: ...
 
 
-class Offering(Side):
+class Initiator(KeyAgreement):
     """The end that offers the session."""
 
     def __init__(
@@ -124,14 +124,14 @@ class Offering(Side):
                 timeout=self._attempt_s,
             )
         except SessionExists as error:
-            raise Passed(closed=False) from error
+            raise StaleSession(closed=False) from error
         except SessionNotEstablished as error:
             if self._client.get_session(session_id(self._tunnel, turn)).state is not SessionState.OFFERED:
-                raise GaveUp(f"{peer} did not confirm the key: {error.message}") from error
+                raise AttemptFailed(f"{peer} did not confirm the key: {error.message}") from error
             self._offer_to_older(turn)
             raise SessionNotEstablished(f"{peer} has not joined yet; is its agent running?") from error
         except SessionRejected as error:
-            raise GaveUp(f"the session with {peer} failed: {error}") from error
+            raise AttemptFailed(f"the session with {peer} failed: {error}") from error
 
     def _offer_to_older(self, turn: Turn) -> None:
         """Detects an agent of an older release: it joins this offer, without getting a key.
@@ -153,7 +153,7 @@ class Offering(Side):
             return
 
 
-class Joining(Side):
+class Responder(KeyAgreement):
     """The end that joins the session."""
 
     def _begin(self) -> None:
@@ -164,10 +164,10 @@ class Joining(Side):
         try:
             state = self._client.get_session(session_id(self._tunnel, turn)).state
         except SessionNotFound:
-            self._look_for_older(turn)
+            self._detect_older_peer(turn)
             return None
         if state is not SessionState.OFFERED and not self._joined:
-            raise Passed(closed=state is SessionState.CLOSED)
+            raise StaleSession(closed=state is SessionState.CLOSED)
         self._ready()
         self._joined = True
         try:
@@ -181,9 +181,9 @@ class Joining(Side):
         except (OutcomeUnknown, Retryable):
             raise
         except QkmsError as error:
-            raise GaveUp(f"the session that {self._tunnel.peer} offered failed: {error}") from error
+            raise AttemptFailed(f"the session that {self._tunnel.peer} offered failed: {error}") from error
 
-    def _look_for_older(self, turn: Turn) -> None:
+    def _detect_older_peer(self, turn: Turn) -> None:
         """Raises SessionNotAuthenticated if the other end has made an offer of an older release."""
         self._missed += 1
         if self._missed % OLDER_EVERY:

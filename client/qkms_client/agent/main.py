@@ -14,7 +14,7 @@ from qkms.cli.parameters import DiskPath, Duration
 from qkms.cli.program import Program
 from qkms.cli.signals import set_on_signals
 from qkms_client.agent.agent import Agent
-from qkms_client.agent.events import Told
+from qkms_client.agent.events import EventSink
 from qkms_client.agent.file import ENCODINGS, FileTarget
 from qkms_client.agent.rotation import Tunnel
 from qkms_client.agent.strongswan import DEFAULT_SOCKET, StrongswanTarget
@@ -54,13 +54,13 @@ COMMON = (
         type=Duration(1, 300),
         default="15s",
         show_default=True,
-        help="Time limit for the other end's part of an attempt.",
+        help="Time limit for the other end's part of an attempt; at most half of --period is used.",
     ),
     click.option("--once", is_flag=True, help="Exit after the first key is installed."),
 )
 
 
-def in_front(command: Callable[..., None], *, expose_value: bool = False) -> Callable[..., None]:
+def global_options(command: Callable[..., None], *, expose_value: bool = False) -> Callable[..., None]:
     """Adds --profile and --json to a command, or to a group for its commands."""
     profile = shared_option(
         "--profile",
@@ -76,7 +76,7 @@ def in_front(command: Callable[..., None], *, expose_value: bool = False) -> Cal
 
 
 def _own_options(command: Callable[..., None]) -> Callable[..., None]:
-    return in_front(command, expose_value=True)
+    return global_options(command, expose_value=True)
 
 
 def common(command: Callable[..., None]) -> Callable[..., None]:
@@ -89,7 +89,7 @@ def common(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.group("qkms-agent", cls=Program, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="qkms")
-@in_front
+@global_options
 def main() -> None:
     """Rotate the pre-shared key of a tunnel at both ends, using sessions of a qkms cluster.
 
@@ -115,7 +115,13 @@ def main() -> None:
 @main.command()
 @click.argument("path", type=DiskPath(dir_okay=False))
 @click.argument("command", nargs=-1)
-@click.option("--encoding", type=click.Choice(sorted(ENCODINGS)), default="base64", show_default=True)
+@click.option(
+    "--encoding",
+    type=click.Choice(sorted(ENCODINGS)),
+    default="base64",
+    show_default=True,
+    help="Encoding of the key in the file.",
+)
 @common
 def file(path: Path, command: tuple[str, ...], encoding: str, **given: Any) -> None:
     """Write the key to a file.
@@ -177,24 +183,24 @@ def strongswan(ppk_id: str, connection: str | None, socket: Path, **given: Any) 
     type=Duration(0, 30 * 86_400),
     default="1h",
     show_default=True,
-    help="How long to go on without contact to the cluster.",
+    help="How long to keep serving without contact to the cluster.",
 )
 @_own_options
 def kubernetes(key: str, socket: Path, offline: float, profile: Path | None, as_json: bool) -> None:
     """Encrypt the secrets of a Kubernetes cluster.
 
     Serves the KMS plugin interface, version 2, to the API server of this machine. While the cluster is
-    unavailable, it answers from memory, so that an API server can still start.
+    unavailable, it responds from memory, so that an API server can still start.
 
     \b
     Example:
       qkms-agent kubernetes --key etcd --socket /run/qkms/kms.sock
     """
-    from qkms_client.agent.kubernetes.plugin import SocketTaken, serve
+    from qkms_client.agent.kubernetes.plugin import SocketUnavailable, serve
     from qkms_client.agent.kubernetes.wrapping_keys import WrappingKeys
 
     def report(event: str, **fields: Any) -> None:
-        _say(event, fields, as_json=as_json)
+        _print_event(event, fields, as_json=as_json)
 
     stop = threading.Event()
     _handle_signals(stop, report)
@@ -202,7 +208,7 @@ def kubernetes(key: str, socket: Path, offline: float, profile: Path | None, as_
         with Client(load_profile(profile)) as client:
             report("started", key=key, socket=str(socket))
             serve(WrappingKeys(client, key, offline, path=Path(f"{socket}.keys"), report=report), socket, stop)
-    except SocketTaken as error:
+    except SocketUnavailable as error:
         raise click.UsageError(str(error)) from None
     except QkmsError as error:
         click.echo(explanation(error), err=True)
@@ -228,9 +234,9 @@ def _run(
             if own is None or own == peer_agent:
                 raise click.UsageError(f"--peer-agent must differ from this end's own principal, {own}")
 
-            def told(event: str, **fields: Any) -> None:
+            def report(event: str, **fields: Any) -> None:
                 nonlocal installed
-                _say(event, fields, as_json=as_json)
+                _print_event(event, fields, as_json=as_json)
                 if event == "installed":
                     installed = True
                     if once:
@@ -243,10 +249,10 @@ def _run(
                 period_s=period,
                 attempt_s=min(attempt, period / 2),
                 required_grade=GRADES[required_grade] if required_grade else None,
-                told=told,
+                report=report,
             )
-            _handle_signals(agent.stop, told)
-            told("started", tunnel=tunnel, offers=agent.offers)
+            _handle_signals(agent.stop, report)
+            report("started", tunnel=tunnel, offers=agent.offers)
             in_step = agent.run()
     except QkmsError as error:
         click.echo(explanation(error), err=True)
@@ -257,7 +263,7 @@ def _run(
         raise SystemExit(UNAVAILABLE)
 
 
-def _handle_signals(stop: threading.Event, report: Told) -> None:
+def _handle_signals(stop: threading.Event, report: EventSink) -> None:
     def explain() -> None:
         report("sighup", note="certificates are reloaded when they change; restart the agent for other settings")
 
@@ -266,7 +272,7 @@ def _handle_signals(stop: threading.Event, report: Told) -> None:
     signal.signal(signal.SIGHUP, lambda *_: threading.Thread(target=explain).start())
 
 
-def _say(event: str, fields: dict[str, Any], *, as_json: bool) -> None:
+def _print_event(event: str, fields: dict[str, Any], *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps({"time": datetime.now(UTC).isoformat(), "event": event, **fields}))
     else:

@@ -77,7 +77,7 @@ def session_id(tunnel: Tunnel, turn: Turn) -> UUID:
 
 
 def older_session_id(tunnel: Tunnel, turn: Turn) -> UUID:
-    """The session id that agents of release c338fb7 and older use; identifies such agents."""
+    """The session id that agents of release 0.1.0-preview use; identifies such agents."""
     return uuid5(_NAMESPACE, _name(labels.AGENT_SESSION_V1, tunnel, turn).hex())
 
 

@@ -23,7 +23,7 @@ AUTHENTICATION_S = 15.0
 """strongSwan retransmits a lost message after 4 s, and again 7 s later."""
 DEFAULT_SOCKET = "/var/run/charon.vici"
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Result")
 
 
 class StrongswanTarget(Target):
@@ -42,7 +42,7 @@ class StrongswanTarget(Target):
 
     def check(self) -> None:
         """See Target."""
-        loaded = self._ask(lambda session: [name for each in session.list_conns() for name in each])
+        loaded = self._call(lambda session: [name for each in session.list_conns() for name in each])
         if self._connection is not None and self._connection not in loaded:
             others = ", ".join(loaded) or "none"
             raise TargetFailed(
@@ -51,7 +51,7 @@ class StrongswanTarget(Target):
 
     def begins(self, *, offers: bool) -> bool:
         """See Target."""
-        initiated = {_is_initiator(sa) for sa in self._ask(self._associations)}
+        initiated = {_is_initiator(sa) for sa in self._call(self._associations)}
         return initiated.pop() if len(initiated) == 1 else offers
 
     def install(self, key: AgreedKey) -> None:
@@ -67,13 +67,13 @@ class StrongswanTarget(Target):
             self._loaded = key.key_id
             self._asked_s = None
 
-        self._ask(load)
+        self._call(load)
 
-    def take_up(self, *, begins: bool) -> bool:
+    def activate(self, *, begins: bool) -> bool:
         """See Target."""
         if not self._outdated:
             return True
-        found = self._ask(self._associations)
+        found = self._call(self._associations)
         new = [sa for sa in found if sa["uniqueid"] not in self._outdated]
         if any(_has_ppk(sa) for sa in new) or (not found and self._asked_s is None):
             self._outdated = frozenset()
@@ -89,7 +89,7 @@ class StrongswanTarget(Target):
             self._asked_s = now
             # Once overdue, the other end has had enough time to install the key, so any initiator may begin.
             if begins or (overdue and any(map(_is_initiator, found))):
-                self._ask(lambda session: _authenticate_anew(session, found))
+                self._call(lambda session: _reauthenticate(session, found))
         if overdue:
             state = "still uses the previous key" if found else "is down"
             raise TargetFailed(
@@ -98,9 +98,9 @@ class StrongswanTarget(Target):
             )
         return False
 
-    def fault(self, key: AgreedKey) -> str:
+    def diagnose(self, key: AgreedKey) -> str:
         """See Target."""
-        loaded = self._ask(lambda session: session.get_shared())
+        loaded = self._call(lambda session: session.get_shared())
         if self._secret_id.encode() in loaded.get("keys", []):
             return ""
         return f"strongSwan had lost PPK {self._ppk_id}: its configuration was reloaded, or it was restarted"
@@ -112,10 +112,10 @@ class StrongswanTarget(Target):
         found = [sa for sas in session.list_sas({"ike": self._connection}) for sa in sas.values()]
         return [sa for sa in found if sa["state"] == b"ESTABLISHED"]
 
-    def _ask(self, question: Callable[[Any], Answer]) -> Answer:
+    def _call(self, request: Callable[[Any], Result]) -> Result:
         try:
             with vici_session(self._socket) as session:
-                return question(session)
+                return request(session)
         except TargetFailed:
             raise
         # The library raises several types of its own; none of them contains the sent data.
@@ -133,7 +133,7 @@ def _has_ppk(sa: dict[str, Any]) -> bool:
     return bool(sa.get("ppk") == b"yes")
 
 
-def _authenticate_anew(session: Any, associations: list[dict[str, Any]]) -> None:
+def _reauthenticate(session: Any, associations: list[dict[str, Any]]) -> None:
     """Starts the reauthentication; success only means that strongSwan has accepted the request."""
     for sa in associations:
         session.rekey({"ike-id": sa["uniqueid"], "reauth": "yes"})

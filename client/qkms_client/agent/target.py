@@ -29,13 +29,13 @@ class Target(ABC):
     def install(self, key: AgreedKey) -> None:
         """Installs the key; idempotent."""
 
-    def take_up(self, *, begins: bool) -> bool:
+    def activate(self, *, begins: bool) -> bool:
         """Whether the tunnel uses the installed key; False while it is switching.
 
         The end that begins triggers the switch. Fails if the switch fails; the next call tries again.
         """
         return True
 
-    def fault(self, key: AgreedKey) -> str:
+    def diagnose(self, key: AgreedKey) -> str:
         """What happened to the installed key; empty while it is present."""
         return ""

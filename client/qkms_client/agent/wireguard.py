@@ -28,23 +28,23 @@ class WireGuardTarget(Target):
 
     def check(self) -> None:
         """See Target."""
-        self._key_in_place()
+        self._read_key()
 
     def install(self, key: AgreedKey) -> None:
         """See Target."""
-        self._key_in_place()
+        self._read_key()
         peer = ("peer", self._public_key, "preshared-key", "/dev/stdin")
         self._run("set", self._interface, *peer, data=base64.b64encode(key.key) + b"\n")
 
-    def fault(self, key: AgreedKey) -> str:
+    def diagnose(self, key: AgreedKey) -> str:
         """See Target."""
-        found = self._key_in_place()
+        found = self._read_key()
         if found == base64.b64encode(key.key).decode():
             return ""
         what = "no pre-shared key" if found == NO_KEY else "another pre-shared key"
         return f"peer {self._public_key} of {self._interface} had {what}: another program has changed it"
 
-    def _key_in_place(self) -> str:
+    def _read_key(self) -> str:
         """The peer's current key, or NO_KEY. Raises TargetFailed if there is no such peer."""
         shown = self._run("show", self._interface, "preshared-keys")
         peers = dict(line.split("\t", 1) for line in shown.splitlines())

@@ -5,7 +5,7 @@ from uuid import UUID
 
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.codec.decode_access import rules_out
+from qkms_client.codec.decode_access import encode_rules
 from qkms_client.codec.validation import validate_principals, validate_rules
 from qkms_client.consistency import Consistency
 from qkms_client.flows import policy as flows
@@ -17,7 +17,7 @@ class AsyncAccessCalls(AsyncRunner):
     """Methods of PolicyService. Name records `billing` or in full, `policies/billing`.
 
     Pass the `etag` of a record to change or delete it only if nobody has changed it since; otherwise EtagMismatch
-    is raised. `request_id` and `timeout` work as in KeyCalls. A pattern that can match nothing raises
+    is raised. `request_id` and `timeout` work as for keys. A pattern that can match nothing raises
     InvalidField, with a suggestion.
     """
 
@@ -35,7 +35,7 @@ class AsyncAccessCalls(AsyncRunner):
             request_id=new_request_id(request_id),
             policy_id=flows.POLICIES.id_of(policy_id),
             description=description,
-            rules=rules_out(validate_rules(rules)),
+            rules=encode_rules(validate_rules(rules)),
         )
         return await self._run(
             flows.change(self._rules, flows.POLICIES, request, pb.CreatePolicyResponse, timeout)
@@ -57,7 +57,7 @@ class AsyncAccessCalls(AsyncRunner):
             name=flows.POLICIES.named(policy),
             etag=etag or "",
             description=description,
-            rules=rules_out(validate_rules(rules)),
+            rules=encode_rules(validate_rules(rules)),
         )
         return await self._run(
             flows.change(self._rules, flows.POLICIES, request, pb.UpdatePolicyResponse, timeout)
@@ -71,7 +71,7 @@ class AsyncAccessCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Deletes a policy; True if this repeated an earlier request. Raises PolicyNotFound, PolicyInUse."""
+        """Deletes a policy; True if the request had already taken effect. Raises PolicyNotFound, PolicyInUse."""
         name = flows.POLICIES.named(policy)
         request = pb.DeletePolicyRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
         return await self._run(flows.delete(self._rules, request, pb.DeletePolicyResponse, timeout))
@@ -148,7 +148,7 @@ class AsyncAccessCalls(AsyncRunner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Deletes a role. Returns True if this repeated an earlier request. Raises RoleNotFound."""
+        """Deletes a role. Returns True if the request had already taken effect. Raises RoleNotFound."""
         name = flows.ROLES.named(role)
         request = pb.DeleteRoleRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
         return await self._run(flows.delete(self._rules, request, pb.DeleteRoleResponse, timeout))

@@ -1,4 +1,4 @@
-"""Streams of an AsyncClient: concurrent calls of CryptoService to a node share one.
+"""Batches the concurrent CryptoService calls of an AsyncClient to a node over shared streams.
 
 A call over a stream ends with the same event as a separate RPC, so retries and results do not change. If a stream
 breaks, each of its calls ends with that error. Separate tasks read and write a stream: gRPC ends the stream if
@@ -19,7 +19,7 @@ from qkms_client.errors import DeadlineExceeded, Unavailable
 from qkms_client.transport.flow import Event, Send
 from qkms_client.transport.status import error_of, event_of
 
-MANY = 8
+STREAM_THRESHOLD = 8
 """Number of concurrent calls to a node above which further calls use a stream."""
 
 STREAM_CALLS = 64
@@ -31,39 +31,39 @@ IDLE_S = 10.0
 """An idle stream is closed after this time."""
 
 
-class NotServed(Exception):
+class StreamsUnsupported(Exception):
     """The node does not support streams; nothing was sent to it."""
 
 
-class Carrier:
+class StreamPool:
     """The streams to one node; none are opened unless `allowed`."""
 
     def __init__(self, allowed: bool) -> None:
         self._streams: list[_Stream] = []
-        self._under_way = 0
-        self._served = allowed
+        self._in_flight = 0
+        self._supported = allowed
 
     def wants(self, step: Send) -> bool:
         """Whether to send this step over a stream."""
         return (
-            self._served
-            and self._under_way >= MANY
+            self._supported
+            and self._in_flight >= STREAM_THRESHOLD
             and step.method.path in BY_PATH
             and step.request.ByteSize() <= MAX_BATCH_BYTES
         )
 
     def __enter__(self) -> None:
-        self._under_way += 1
+        self._in_flight += 1
 
     def __exit__(self, *_: object) -> None:
-        self._under_way -= 1
+        self._in_flight -= 1
 
     async def send(self, channel: grpc.aio.Channel, step: Send) -> Event:
         """Makes the call over a stream of `channel`. Raises NotServed."""
         try:
-            return await self._stream(channel).ask(BY_PATH[step.method.path], step)
-        except NotServed:
-            self._served = False
+            return await self._stream(channel).send(BY_PATH[step.method.path], step)
+        except StreamsUnsupported:
+            self._supported = False
             raise
 
     def close(self) -> None:
@@ -72,7 +72,7 @@ class Carrier:
             stream.close()
 
     def _stream(self, channel: grpc.aio.Channel) -> "_Stream":
-        # One of another channel, or that has ended, takes no more calls; those on it go on.
+        # A stream that has ended, or belongs to another channel, takes no new calls; its current ones continue.
         self._streams = [s for s in self._streams if s.open and s.channel is channel]
         least = min(self._streams, key=lambda s: s.calls, default=None)
         if least is None or (least.calls >= STREAM_CALLS and len(self._streams) < MAX_STREAMS):
@@ -103,23 +103,23 @@ class _Stream:
         """The number of calls in progress."""
         return len(self._waiting)
 
-    async def ask(self, carried: Carried, step: Send) -> Event:
-        """Sends one call and waits for its answer. Raises NotServed."""
+    async def send(self, method: Carried, step: Send) -> Event:
+        """Sends one call and waits for its response. Raises NotServed."""
         number = next(self._ids)
         loop = asyncio.get_running_loop()
-        answer: asyncio.Future[Event] = loop.create_future()
-        self._waiting[number] = answer
+        result: asyncio.Future[Event] = loop.create_future()
+        self._waiting[number] = result
         if self._idle is not None:
             self._idle.cancel()
         timeout_ms = max(1, int(step.timeout * 1000))
         self._outgoing.put_nowait(
-            pb.StreamRequest(id=number, call=carried.call(step.request), timeout_ms=timeout_ms)
+            pb.StreamRequest(id=number, call=method.call(step.request), timeout_ms=timeout_ms)
         )
         try:
             async with asyncio.timeout(step.timeout):
-                return await answer
+                return await result
         except TimeoutError:
-            return Event(time.monotonic(), error=DeadlineExceeded("no answer in time"))
+            return Event(time.monotonic(), error=DeadlineExceeded("no response in time"))
         finally:
             self._waiting.pop(number, None)
             if not self._waiting:
@@ -128,7 +128,7 @@ class _Stream:
     def close(self) -> None:
         """Closes the stream immediately and ends its calls."""
         self._call.cancel()
-        self._ended(None)
+        self._end_calls(None)
 
     async def _write(self) -> None:
         while True:
@@ -137,11 +137,11 @@ class _Stream:
                 if request is None:
                     await self._call.done_writing()
                     return
-                # Whoever gave up before its turn is not sent.
+                # Skip calls that were cancelled while queued.
                 if request.id in self._waiting:
                     await self._call.write(request)
             except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-                # The reader learns why.
+                # The reading task gets the error.
                 return
 
     async def _read(self) -> None:
@@ -151,17 +151,17 @@ class _Stream:
                 if waiting is not None and not waiting.done():
                     waiting.set_result(event_of(message.answer, time.monotonic()))
         except grpc.aio.AioRpcError as error:
-            self._ended(error)
+            self._end_calls(error)
         finally:
-            self._ended(None)
+            self._end_calls(None)
 
-    def _ended(self, error: grpc.aio.AioRpcError | None) -> None:
+    def _end_calls(self, error: grpc.aio.AioRpcError | None) -> None:
         self.open = False
         if self._idle is not None:
             self._idle.cancel()
         for waiting in self._waiting.values():
             if not waiting.done():
-                _break(waiting, error)
+                _fail_call(waiting, error)
         for task in self._tasks:
             if task is not asyncio.current_task():
                 task.cancel()
@@ -172,12 +172,12 @@ class _Stream:
             self._outgoing.put_nowait(None)
 
 
-def _break(waiting: "asyncio.Future[Event]", error: grpc.aio.AioRpcError | None) -> None:
+def _fail_call(waiting: "asyncio.Future[Event]", error: grpc.aio.AioRpcError | None) -> None:
     now = time.monotonic()
     if error is None:
         waiting.set_result(Event(now, error=Unavailable("the stream was ended")))
     elif error.code() is grpc.StatusCode.UNIMPLEMENTED:
-        waiting.set_exception(NotServed())
+        waiting.set_exception(StreamsUnsupported())
     else:
         failure = error_of(error.code(), error.details(), error.trailing_metadata() or ())
         waiting.set_result(Event(now, error=failure))

@@ -45,7 +45,7 @@ class AsyncClient(
 ):
     """A connection to the cluster as one principal, for one event loop at a time.
 
-    The client retries at other nodes until the call's deadline, and repeats a mutation only with the same
+    The client retries at other nodes until the call's deadline, and retries a mutation only with the same
     request_id. Reads are never older than what this client has already seen. Concurrent calls of CryptoService to
     a node share a stream; with `streams=False`, each is a separate RPC.
     """

@@ -14,7 +14,7 @@ class AsyncClusterCalls(AsyncRunner):
 
     async def status(self, node: str | None = None, *, timeout: float | None = None) -> NodeStatus:
         """Returns a node's view of itself and the cluster; also works without a quorum."""
-        return await self._run(flows.status(self._rules, self._known(node), timeout))
+        return await self._run(flows.status(self._rules, self._check_node(node), timeout))
 
     async def status_of_all(self, *, timeout: float | None = None) -> dict[str, NodeStatus | QkmsError]:
         """Returns the status of every node in the profile, or the error of its call.
@@ -23,18 +23,18 @@ class AsyncClusterCalls(AsyncRunner):
         """
         limit = self.profile.attempt_timeout_s if timeout is None else timeout
 
-        async def ask(node: str) -> NodeStatus | QkmsError:
+        async def fetch(node: str) -> NodeStatus | QkmsError:
             try:
                 return await self.status(node, timeout=limit)
             except QkmsError as error:
                 return error
 
-        answers = [answer async for answer in self._in_order(ask, self.endpoints, len(self.endpoints))]
-        return dict(zip(self.endpoints, answers, strict=True))
+        results = [result async for result in self._in_order(fetch, self.endpoints, len(self.endpoints))]
+        return dict(zip(self.endpoints, results, strict=True))
 
     async def list_links(self, node: str | None = None, *, timeout: float | None = None) -> list[Link]:
         """Returns the QKD links of a node."""
-        return await self._run(flows.list_links(self._rules, self._known(node), timeout))
+        return await self._run(flows.list_links(self._rules, self._check_node(node), timeout))
 
     async def list_link_alarms(
         self, node: str | None = None, *, history: bool = False, timeout: float | None = None
@@ -43,7 +43,7 @@ class AsyncClusterCalls(AsyncRunner):
 
         With `history`, returns every recorded change of every alarm instead, oldest first.
         """
-        flow = flows.list_link_alarms(self._rules, self._known(node), history=history, timeout=timeout)
+        flow = flows.list_link_alarms(self._rules, self._check_node(node), history=history, timeout=timeout)
         return await self._run(flow)
 
     async def list_link_samples(self, node: str, peer: str, *, timeout: float | None = None) -> list[LinkSample]:
@@ -52,7 +52,7 @@ class AsyncClusterCalls(AsyncRunner):
 
         Raises LinkNotFound.
         """
-        return await self._run(flows.list_link_samples(self._rules, self._known(node), peer, timeout))
+        return await self._run(flows.list_link_samples(self._rules, self._check_node(node), peer, timeout))
 
     async def rotate_root(
         self,

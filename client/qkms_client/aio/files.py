@@ -13,7 +13,7 @@ from qkms_client.types import Key
 
 
 class AsyncFileCalls(AsyncCryptoCalls):
-    """Encrypts files here; only the file's own key travels to the cluster, which encrypts or decrypts it."""
+    """Encrypts files locally, in the age format. The cluster sees only the file key, which it wraps or unwraps."""
 
     async def seal_file(
         self,
@@ -22,18 +22,17 @@ class AsyncFileCalls(AsyncCryptoCalls):
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
-        done: Callable[[int], None] = files.unwatched,
+        done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
         """Encrypts a file of any size, for `open_file` or `age -d -j qkms`.
 
-        `done` gets the number of bytes after each part. A path in `target` is replaced once the file is complete.
-        Raises the same errors as `encrypt`, and OSError.
+        `done` is called with the size of each chunk in bytes. A path in `target` is replaced once the file is
+        complete. Raises the same errors as `encrypt`, and OSError.
         """
         file_key = secrets.token_bytes(FILE_KEY_BYTES)
         wrapped = await self.encrypt(key, file_key, context=context, aad=files.AAD, timeout=timeout)
-        sealed = wrapped.ciphertext
-        await self._compute(files.seal_file, source, target, file_key, key_name(key), sealed, done)
+        await self._compute(files.encrypt_file, source, target, file_key, key_name(key), wrapped.ciphertext, done)
 
     async def open_file(
         self,
@@ -41,19 +40,17 @@ class AsyncFileCalls(AsyncCryptoCalls):
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
-        done: Callable[[int], None] = files.unwatched,
+        done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
         """Decrypts a file that `seal_file` or `age` encrypted. The file names its key.
 
-        A path in `target` is replaced only if the whole file is intact. What a stream got must be discarded after
-        an error. Raises FileRejected, the same errors as `decrypt`, and OSError.
+        A path in `target` is replaced only if the whole file is intact. After an error, discard what was written
+        to a stream. Raises FileRejected, the same errors as `decrypt`, and OSError.
         """
-        sealed = await self._compute(files.SealedFile, source)
+        file = await self._compute(files.EncryptedFile, source)
         try:
-            opened = await self.decrypt(
-                sealed.name, sealed.wrapped, context=context, aad=files.AAD, timeout=timeout
-            )
-            await self._compute(sealed.write, target, opened.plaintext, done)
+            file_key = await self.decrypt(file.name, file.wrapped, context=context, aad=files.AAD, timeout=timeout)
+            await self._compute(file.write, target, file_key.plaintext, done)
         finally:
-            sealed.close()
+            file.close()

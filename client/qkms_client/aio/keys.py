@@ -19,7 +19,7 @@ class AsyncKeyCalls(AsyncRunner):
     """Methods of KeyService. Name a key `payments` or `keys/payments`, or pass a Key.
 
     Every method raises a subclass of QkmsError. `timeout` is in seconds and includes all attempts. A mutation
-    creates its own `request_id`. To repeat a call after OutcomeUnknown, pass the request_id of that error with the
+    creates its own `request_id`. To retry a call after OutcomeUnknown, pass the request_id of that error with the
     same arguments.
     """
 
@@ -146,11 +146,11 @@ class AsyncKeyCalls(AsyncRunner):
 
         The arguments select keys by labels, algorithm, prefix and state. Deleted keys are omitted by default.
         """
-        passing = flows.key_filter(labels, algorithm, prefix, state)
+        filter_ = flows.key_filter(labels, algorithm, prefix, state)
         token = ""
         while True:
             keys, token = await self._run(
-                flows.key_page(self._rules, token, page_size, consistency, timeout, passing)
+                flows.key_page(self._rules, token, page_size, consistency, timeout, filter_)
             )
             for key in keys:
                 yield key
@@ -181,7 +181,7 @@ class AsyncKeyCalls(AsyncRunner):
         Without `expected_primary_version`, the client reads it first, and again after a VersionConflict, so that
         there is one more version even if others rotate too. With it, a conflict is raised. Raises KeyNotFound,
         VersionConflict, RotationPending, GradeTooLow, RelaysRefused, QberTooHigh, OutcomeUnknown. After
-        OutcomeUnknown, repeat the call with the request_id and expected_primary_version in its metadata.
+        OutcomeUnknown, retry the call with the request_id and expected_primary_version in its metadata.
         """
         return await self._run(
             flows.rotate_key(self._rules, key, new_request_id(request_id), expected_primary_version, timeout)

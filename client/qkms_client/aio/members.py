@@ -11,7 +11,7 @@ from qkms_client.types.invitation import Invitation
 
 
 class AsyncMemberCalls(AsyncRunner):
-    """Membership changes. Each is recorded once per request_id; the leader then carries it out: see
+    """Membership changes. Each is recorded once per request_id; the leader then applies it: see
     `list_members`.
     """
 
@@ -19,7 +19,7 @@ class AsyncMemberCalls(AsyncRunner):
         """Returns the members as `node` sees them, by default the leader. Only the leader knows how far each one
         lags.
         """
-        return await self._run(flows.list_members(self._rules, self._known(node), timeout))
+        return await self._run(flows.list_members(self._rules, self._check_node(node), timeout))
 
     async def add_member(
         self,
@@ -46,7 +46,7 @@ class AsyncMemberCalls(AsyncRunner):
                 raft_address,
                 rpc_address,
                 sae_id or "",
-                invitation.draw(),
+                invitation.generate_token(),
                 token_ttl,
                 self.profile.ca_fingerprint(),
                 timeout,

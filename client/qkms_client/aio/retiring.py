@@ -10,7 +10,7 @@ from qkms_client.types import Key, KeyVersion
 
 
 class AsyncRetiringCalls(AsyncRunner):
-    """Retirement of versions, with calls that are a day or more apart."""
+    """Retires a version in two steps, by default at least a day apart."""
 
     async def retire_version(
         self,

@@ -12,14 +12,14 @@ from typing import Any, ParamSpec, TypeVar
 import grpc
 import grpc.aio
 
-from qkms_client.aio.carrier import Carrier, NotServed
+from qkms_client.aio.carrier import StreamPool, StreamsUnsupported
 from qkms_client.errors import ClientClosed, DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.profile import Profile
 from qkms_client.transport.channel_options import options
 from qkms_client.transport.client_state import ClientState
 from qkms_client.transport.credentials import Credentials
-from qkms_client.transport.crypto_channels import LOOK_S, CryptoChannels, broke
-from qkms_client.transport.flow import LEAST_CONNECT_S, Event, Flow, OpenStream, Pause, Receive, Send, Step, Tell
+from qkms_client.transport.crypto_channels import PROBE_S, CryptoChannels, is_connection_error
+from qkms_client.transport.flow import MIN_CONNECT_S, Callback, Event, Flow, OpenStream, Pause, Receive, Send, Step
 from qkms_client.transport.status import NotSent, error_of
 
 T = TypeVar("T")
@@ -37,7 +37,7 @@ class AsyncRunner(ClientState):
         self._streams = streams
         self._credentials = Credentials(profile)
         self._closing: set[asyncio.Future[None]] = set()
-        self._beside: set[asyncio.Future[None]] = set()
+        self._background: set[asyncio.Future[None]] = set()
         self._closed = False
         self._begin(None)
 
@@ -45,30 +45,30 @@ class AsyncRunner(ClientState):
         """Channels belong to the event loop in which they were created."""
         self._loop = loop
         self._channels: dict[str, grpc.aio.Channel] = {}
-        self._carriers: dict[str, Carrier] = {}
+        self._carriers: dict[str, StreamPool] = {}
         self._crypto: CryptoChannels[grpc.aio.Channel] = CryptoChannels(self.profile.endpoints)
-        # Made with a certificate that has been renewed since: kept for the calls that they carry.
+        # Channels with a certificate that has since been renewed; kept until their calls have ended.
         self._retired: list[tuple[float, grpc.aio.Channel]] = []
-        self._looking = {endpoint: asyncio.Lock() for endpoint in self.profile.endpoints}
+        self._probe_locks = {endpoint: asyncio.Lock() for endpoint in self.profile.endpoints}
 
-    def _aside(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Runs `work` while the caller goes on."""
+    def _run_in_background(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Runs `work` in the background."""
         task = asyncio.ensure_future(work())
-        self._beside.add(task)
-        task.add_done_callback(self._beside.discard)
+        self._background.add(task)
+        task.add_done_callback(self._background.discard)
 
-    async def _settled(self, timeout_s: float) -> None:
-        """Waits for all work beside the callers."""
-        if self._beside:
-            await asyncio.wait(self._beside, timeout=timeout_s)
+    async def _wait_for_background(self, timeout_s: float) -> None:
+        """Waits for all background work."""
+        if self._background:
+            await asyncio.wait(self._background, timeout=timeout_s)
 
     async def close(self) -> None:
         """Ends all calls and watches and closes all connections."""
         self._closed = True
-        for carrier in self._carriers.values():
-            carrier.close()
+        for pool in self._carriers.values():
+            pool.close()
         channels = [*self._channels.values(), *(channel for _, channel in self._retired)]
-        channels += self._crypto.taken(self.profile.endpoints)
+        channels += self._crypto.remove(self.profile.endpoints)
         self._channels, self._retired = {}, []
         for channel in channels:
             await channel.close()
@@ -117,7 +117,7 @@ class AsyncRunner(ClientState):
                 if seconds > 0:
                     await asyncio.sleep(seconds)
                 return Event(time.monotonic())
-            case Tell(function):
+            case Callback(function):
                 function()
                 return Event(time.monotonic())
             case Send():
@@ -131,7 +131,7 @@ class AsyncRunner(ClientState):
                 return Event(time.monotonic())
             case Receive(timeout):
                 assert stream is not None
-                return self._noted(stream.endpoint, await stream.receive(timeout))
+                return self._record(stream.endpoint, await stream.receive(timeout))
 
     async def _send(self, step: Send) -> Event:
         begun = time.monotonic()
@@ -139,7 +139,7 @@ class AsyncRunner(ClientState):
         crypto = self._crypto.get(step)
         if crypto is not None:
             event, _ = await self._send_alone(crypto, step)
-            if broke(event):
+            if is_connection_error(event):
                 self._retire_crypto([step.endpoint])
             if not isinstance(event.error, NotSent):
                 return event
@@ -148,20 +148,20 @@ class AsyncRunner(ClientState):
         except NotSent as error:
             return Event(time.monotonic(), error=error)
         step = replace(step, timeout=step.timeout - (time.monotonic() - begun))
-        carrier = self._carriers.setdefault(step.endpoint, Carrier(self._streams))
-        streamed = carrier.wants(step)
-        with carrier:
+        pool = self._carriers.setdefault(step.endpoint, StreamPool(self._streams))
+        streamed = pool.wants(step)
+        with pool:
             if streamed:
-                with suppress(NotServed):
-                    return self._noted(step.endpoint, await carrier.send(channel, step))
+                with suppress(StreamsUnsupported):
+                    return self._record(step.endpoint, await pool.send(channel, step))
             event, metadata = await self._send_alone(channel, step)
         if event.error is None and (address := self._crypto.wanted(step, metadata)):
             await self._open_crypto(step.endpoint, address)
-        return self._noted(step.endpoint, event)
+        return self._record(step.endpoint, event)
 
     async def _open_crypto(self, endpoint: str, address: str) -> None:
         try:
-            await self._look(address, LOOK_S)
+            await self._probe(address, PROBE_S)
         except NotSent:
             return
         if not self._closed:
@@ -188,21 +188,21 @@ class AsyncRunner(ClientState):
         return Event(time.monotonic(), response=response), metadata or ()
 
     async def _channel(self, endpoint: str, timeout: float) -> grpc.aio.Channel:
-        """Raises NotSent if no node serves at the address, or none answers in time."""
+        """Raises NotSent if no node serves at the address, or none responds in time."""
         begun = time.monotonic()
         self._renew(begun)
         if endpoint in self._channels:
             return self._channels[endpoint]
-        address, looking = self.profile.endpoints[endpoint], self._looking[endpoint]
+        address, lock = self.profile.endpoints[endpoint], self._probe_locks[endpoint]
         try:
             async with asyncio.timeout(timeout):
-                await looking.acquire()
+                await lock.acquire()
         except TimeoutError:
             raise NotSent(f"{address} accepted no connection in time") from None
         try:
             if endpoint not in self._channels:
-                left = max(timeout - (time.monotonic() - begun), LEAST_CONNECT_S)
-                await self._look(address, left)
+                left = max(timeout - (time.monotonic() - begun), MIN_CONNECT_S)
+                await self._probe(address, left)
                 if self._closed:
                     raise ClientClosed("the client was closed during the call")
                 self._channels[endpoint] = grpc.aio.secure_channel(
@@ -210,17 +210,17 @@ class AsyncRunner(ClientState):
                 )
             return self._channels[endpoint]
         finally:
-            looking.release()
+            lock.release()
 
-    async def _look(self, address: str, timeout: float) -> None:
+    async def _probe(self, address: str, timeout: float) -> None:
         """Uses a thread of its own: those of the event loop may be busy for long, for example with files."""
-        thread = ThreadPoolExecutor(1, "qkms-look")
+        thread = ThreadPoolExecutor(1, "qkms-probe")
         try:
-            await asyncio.get_running_loop().run_in_executor(thread, self._credentials.look, address, timeout)
+            await asyncio.get_running_loop().run_in_executor(thread, self._credentials.probe, address, timeout)
         finally:
             thread.shutdown(wait=False)
 
-    def _noted(self, endpoint: str, event: Event) -> Event:
+    def _record(self, endpoint: str, event: Event) -> Event:
         """After a failed connection, checks the node's certificate again before the next one: it may have a new
         one.
         """
@@ -246,7 +246,7 @@ class AsyncRunner(ClientState):
 
     def _retire_crypto(self, endpoints: Iterable[str]) -> None:
         until = time.monotonic() + self.profile.timeout_s
-        self._retired += [(until, channel) for channel in self._crypto.taken(endpoints)]
+        self._retired += [(until, channel) for channel in self._crypto.remove(endpoints)]
 
 
 class AsyncStream:
@@ -303,10 +303,10 @@ class AsyncStream:
                 self._reading.cancel()
 
     def _read(self) -> "asyncio.Task[Any]":
-        """Reads in a task that goes on if the caller is cancelled: gRPC would otherwise end the stream."""
+        """Reads in a task that continues if the caller is cancelled: gRPC would otherwise end the stream."""
         if self._reading is None:
             self._reading = asyncio.create_task(self._call.read())
-            self._reading.add_done_callback(_noticed)
+            self._reading.add_done_callback(_retrieve_error)
             self._reading_since = time.monotonic()
         return self._reading
 
@@ -316,7 +316,7 @@ class AsyncStream:
             self._call.cancel()
 
 
-def _noticed(reading: "asyncio.Task[Any]") -> None:
+def _retrieve_error(reading: "asyncio.Task[Any]") -> None:
     """Keeps asyncio from reporting an error that nobody waits for any more."""
     if not reading.cancelled():
         reading.exception()

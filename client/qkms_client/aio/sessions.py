@@ -30,13 +30,13 @@ class AsyncSessionCalls(AsyncRunner):
         """Offers a session to the principal `responder`, and waits until both ends have confirmed their keys.
 
         `announce` receives the session id once the offer is recorded: send it to the peer. Pass a PendingSession
-        as `session` to be able to repeat the call after SessionNotEstablished or OutcomeUnknown. `ttl`: 1 s to 24
+        as `session` to be able to retry the call after SessionNotEstablished or OutcomeUnknown. `ttl`: 1 s to 24
         h, by default 1 h.
 
         Each end signs the session with the key of its certificate. With `require_authentication`, the call fails
         with SessionNotAuthenticated unless the responder's signature is valid. Otherwise check `authenticated` of
-        the result: peers and nodes of older releases cannot sign. Raises SessionRejected if the answer does not
-        match the request, SessionExists, GradeTooLow.
+        the result: peers and nodes of older releases cannot sign. Raises SessionRejected if the peer's message
+        does not match the request, SessionExists, GradeTooLow.
         """
         pending = session if isinstance(session, PendingSession) else PendingSession(session)
         return await self._run(

@@ -35,8 +35,8 @@ class AsyncSigningCalls(AsyncRunner):
         SLH-DSA. `p1363`: returns ECDSA signatures as r || s instead of DER. Raises KeyNotFound,
         AlgorithmUnsuitable, VersionDisabled, InvalidField.
         """
-        manner = signing.Manner(digested, context, p1363)
-        return await self._run(signing.sign(self._rules, key, message, version, manner, consistency, timeout))
+        options = signing.SignatureOptions(digested, context, p1363)
+        return await self._run(signing.sign(self._rules, key, message, version, options, consistency, timeout))
 
     async def verify(
         self,
@@ -55,9 +55,9 @@ class AsyncSigningCalls(AsyncRunner):
 
         Raises ValueError without a version, VersionNotFound, VersionDisabled, AlgorithmUnsuitable.
         """
-        manner = signing.Manner(digested, context, p1363)
+        options = signing.SignatureOptions(digested, context, p1363)
         return await self._run(
-            signing.verify(self._rules, key, message, signature, version, manner, consistency, timeout)
+            signing.verify(self._rules, key, message, signature, version, options, consistency, timeout)
         )
 
     async def mac(

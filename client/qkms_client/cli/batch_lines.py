@@ -44,7 +44,7 @@ class LineItem:
 
 
 @dataclass(frozen=True)
-class Form:
+class LineFormat:
     """Fields of a line: the one with the `data`, others that are accepted, and those repeated in the output."""
 
     data: str
@@ -52,11 +52,11 @@ class Form:
     echoed: tuple[str, ...]
 
 
-ENCRYPT = Form(
+ENCRYPT = LineFormat(
     "plaintext", frozenset({"text", "id", "context", "aad", "aad_text"}), ("id", "context", "aad", "aad_text")
 )
 """Context and aad are repeated, so that decrypt can read the output."""
-DECRYPT = Form("ciphertext", frozenset({"id", "context", "aad", "aad_text", "version", "grade"}), ("id",))
+DECRYPT = LineFormat("ciphertext", frozenset({"id", "context", "aad", "aad_text", "version", "grade"}), ("id",))
 
 
 def read_lines(file: BinaryIO) -> Iterator[list[bytes | None]]:
@@ -103,7 +103,7 @@ _DAMAGED = "qkms.damaged"
 codecs.register_error(_DAMAGED, _mark_damage)
 
 
-def parsed(line: bytes | None, form: Form, context: Mapping[str, str], aad: bytes) -> LineItem:
+def parse_line(line: bytes | None, form: LineFormat, context: Mapping[str, str], aad: bytes) -> LineItem:
     """Parses a line; `context` and `aad` are defaults for lines without their own. Raises LineInvalid."""
     if line is None:
         raise LineInvalid(f"the line is longer than {MAX_LINE_BYTES} bytes")
@@ -134,17 +134,19 @@ def line_id(line: bytes | None) -> dict[str, Any]:
     return {"id": found} if isinstance(found, str | int) else {}
 
 
-def failed(code: str, message: str, echo: Mapping[str, Any]) -> bytes:
+def format_failure(code: str, message: str, echo: Mapping[str, Any]) -> bytes:
     """The output line of an item that failed."""
-    return written({**{k: v for k, v in echo.items() if k == "id"}, "error": {"code": code, "message": message}})
+    return format_line(
+        {**{k: v for k, v in echo.items() if k == "id"}, "error": {"code": code, "message": message}}
+    )
 
 
-def failed_by(error: QkmsError, echo: Mapping[str, Any]) -> bytes:
+def format_error(error: QkmsError, echo: Mapping[str, Any]) -> bytes:
     """The output line of an item that a node refused."""
-    return failed(error.reason, error.message, echo)
+    return format_failure(error.reason, error.message, echo)
 
 
-def written(members: Mapping[str, Any]) -> bytes:
+def format_line(members: Mapping[str, Any]) -> bytes:
     """Formats one line of output. In ASCII, because some readers also break lines at other characters."""
     return json.dumps(members).encode("ascii") + b"\n"
 

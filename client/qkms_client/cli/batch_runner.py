@@ -18,15 +18,15 @@ from qkms_client.cli.batch_lines import (
     DECRYPT,
     ENCRYPT,
     INPUT_INVALID,
-    Form,
+    LineFormat,
     LineInvalid,
     LineItem,
-    failed,
-    failed_by,
+    format_error,
+    format_failure,
+    format_line,
     line_id,
-    parsed,
+    parse_line,
     read_lines,
-    written,
 )
 from qkms_client.cli.data import open_input, text
 from qkms_client.cli.failure import SOME_FAILED
@@ -39,32 +39,38 @@ from qkms_client.sync.client import Client
 from qkms_client.types import Encrypted
 from qkms_client.types.secret import Decrypted
 
-TOLD_EVERY_S = 2.0
+PROGRESS_INTERVAL_S = 2.0
 BLANK = b"\n"
-"""The answer to a blank line, which is no item."""
+"""The response to a blank line, which is no item."""
 
 
 @dataclass(frozen=True)
-class Work:
+class BatchOperation:
     """Turns items into calls and results into lines. `context`, `aad`: defaults for items without them."""
 
-    form: Form
+    form: LineFormat
     item: Callable[[LineItem], Item[Any]]
     result: Callable[[Any], Mapping[str, Any]]
     context: Mapping[str, str]
     aad: bytes
 
 
-def encryption(key: str, context: Mapping[str, str], aad: bytes, consistency: Consistency | None) -> Work:
+def encryption(
+    key: str, context: Mapping[str, str], aad: bytes, consistency: Consistency | None
+) -> BatchOperation:
     """The work of `qkms encrypt --batch`."""
 
     def item(line: LineItem) -> Item[Encrypted]:
         return batch.encrypt(key, line.data, context=line.context, aad=line.aad, consistency=consistency)
 
-    def result(made: Encrypted) -> dict[str, str | int]:
-        return {"ciphertext": text(made.ciphertext), "version": made.version, "grade": made.grade.name}
+    def result(encrypted: Encrypted) -> dict[str, str | int]:
+        return {
+            "ciphertext": text(encrypted.ciphertext),
+            "version": encrypted.version,
+            "grade": encrypted.grade.name,
+        }
 
-    return Work(ENCRYPT, item, result, context, aad)
+    return BatchOperation(ENCRYPT, item, result, context, aad)
 
 
 def decryption(
@@ -75,7 +81,7 @@ def decryption(
     consistency: Consistency | None,
     *,
     as_text: bool,
-) -> Work:
+) -> BatchOperation:
     """The work of `qkms decrypt --batch`. `version`: default for items without one.
 
     `as_text`: return plaintexts in UTF-8 as `text`, and others as `plaintext` in base64.
@@ -87,33 +93,33 @@ def decryption(
             key, line.data, version=number, context=line.context, aad=line.aad, consistency=consistency
         )
 
-    def result(opened: Decrypted) -> dict[str, str | int]:
+    def result(decrypted: Decrypted) -> dict[str, str | int]:
         if as_text:
             with suppress(UnicodeDecodeError):
-                return {"text": opened.plaintext.decode(), "version": opened.version}
-        return {"plaintext": text(opened.plaintext), "version": opened.version}
+                return {"text": decrypted.plaintext.decode(), "version": decrypted.version}
+        return {"plaintext": text(decrypted.plaintext), "version": decrypted.version}
 
-    return Work(DECRYPT, item, result, context, aad)
+    return BatchOperation(DECRYPT, item, result, context, aad)
 
 
 class _Progress:
     def __init__(self) -> None:
         self.lines = self.items = self.failed = 0
-        self._begun = self._told = time.monotonic()
+        self._begun = self._reported_at = time.monotonic()
         self._shown = sys.stderr.isatty()
 
-    def add(self, answers: Sequence[bytes], failures: int) -> None:
-        self.lines += len(answers)
-        self.items += len(answers) - answers.count(BLANK)
+    def add(self, responses: Sequence[bytes], failures: int) -> None:
+        self.lines += len(responses)
+        self.items += len(responses) - responses.count(BLANK)
         self.failed += failures
         now = time.monotonic()
-        if self._shown and now - self._told >= TOLD_EVERY_S:
-            self._told = now
+        if self._shown and now - self._reported_at >= PROGRESS_INTERVAL_S:
+            self._reported_at = now
             rate = self.items / (now - self._begun)
             click.echo(f"{self.items} items, {self.failed} failed, {rate:.0f} per second", err=True)
 
 
-def run(settings: Settings, source: str, target: str, work: Work, *, encoded: bool) -> None:
+def run(settings: Settings, source: str, target: str, operation: BatchOperation, *, encoded: bool) -> None:
     """Processes all lines. `encoded`: --base64 was given.
 
     Raises QkmsError if the cluster cannot serve, SystemExit if items failed, click.UsageError.
@@ -121,16 +127,16 @@ def run(settings: Settings, source: str, target: str, work: Work, *, encoded: bo
     if encoded:
         raise click.UsageError("omit --base64: --batch always uses base64")
     progress = _Progress()
-    with open_input(source) as lines, _created(target) as write, settings.client() as client:
+    with open_input(source) as lines, _open_output(target) as write, settings.client() as client:
         for some in read_lines(lines):
             for chunk in chunks(some):
-                answers, failures = _answered(client, chunk, work, progress.lines)
+                responses, failures = _process(client, chunk, operation, progress.lines)
                 try:
-                    write(b"".join(answers))
+                    write(b"".join(responses))
                 except OSError:
-                    _tell_done(progress.lines)
+                    _report_position(progress.lines)
                     raise
-                progress.add(answers, failures)
+                progress.add(responses, failures)
     if settings.json:
         print_json({"items": progress.items, "failed": progress.failed}, err=target == STREAM)
     elif progress.failed:
@@ -153,40 +159,42 @@ def chunks(lines: Sequence[bytes | None]) -> Iterator[Sequence[bytes | None]]:
     yield lines[begin:]
 
 
-def _answered(client: Client, lines: Sequence[bytes | None], work: Work, done: int) -> tuple[list[bytes], int]:
+def _process(
+    client: Client, lines: Sequence[bytes | None], operation: BatchOperation, done: int
+) -> tuple[list[bytes], int]:
     """Returns the output lines and the number of failures. Raises Retryable if every call ended with one."""
     failures = 0
     items: dict[int, LineItem] = {}
-    answers: dict[int, bytes] = {}
+    responses: dict[int, bytes] = {}
     for number, line in enumerate(lines):
         if line is not None and not line.strip():
-            answers[number] = BLANK
+            responses[number] = BLANK
             continue
         try:
-            items[number] = parsed(line, work.form, work.context, work.aad)
+            items[number] = parse_line(line, operation.form, operation.context, operation.aad)
         except LineInvalid as problem:
             failures += 1
-            answers[number] = failed(INPUT_INVALID, str(problem), line_id(line))
-    results = client.batch([work.item(item) for item in items.values()]) if items else []
+            responses[number] = format_failure(INPUT_INVALID, str(problem), line_id(line))
+    results = client.batch([operation.item(item) for item in items.values()]) if items else []
     unserved = [result for result in results if isinstance(result, Retryable)]
     if unserved and len(unserved) == len(results):
-        _tell_done(done)
+        _report_position(done)
         raise unserved[0]
     for (number, item), result in zip(items.items(), results, strict=True):
         if isinstance(result, QkmsError):
             failures += 1
-            answers[number] = failed_by(result, item.echo)
+            responses[number] = format_error(result, item.echo)
         else:
-            answers[number] = written({**item.echo, **work.result(result)})
-    return [answers[number] for number in range(len(lines))], failures
+            responses[number] = format_line({**item.echo, **operation.result(result)})
+    return [responses[number] for number in range(len(lines))], failures
 
 
-def _tell_done(lines: int) -> None:
+def _report_position(lines: int) -> None:
     click.echo(f"qkms: {lines} lines are done; continue with the input after line {lines}", err=True)
 
 
 @contextmanager
-def _created(target: str) -> Iterator[Callable[[bytes], None]]:
+def _open_output(target: str) -> Iterator[Callable[[bytes], None]]:
     """Yields a function that writes output lines. If a write to a file fails, no partial line remains."""
     if target == STREAM:
         yield Output(encoded=False).write

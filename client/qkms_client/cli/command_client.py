@@ -1,9 +1,9 @@
-"""The client of a command, which notes what it changes in the cluster."""
+"""The client of a command, which records what it changes in the cluster."""
 
 from typing import Any, TypeVar
 
 from qkms_client.cli.effects import Effect, Effects
-from qkms_client.cli.failure import REPEATED
+from qkms_client.cli.failure import RETRY_FIELDS
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
 from qkms_client.sync.runner import Stream
@@ -17,9 +17,9 @@ _WITHOUT_ID = ("Seal", "Unseal", "OpenRecovery", "RestoreBackup")
 class CommandClient(Client):
     """A client that records the effects of its command."""
 
-    def __init__(self, profile: Profile, noted: Effects) -> None:
+    def __init__(self, profile: Profile, recorded: Effects) -> None:
         super().__init__(profile)
-        self._effects = noted
+        self._effects = recorded
 
     def _run(self, flow: Flow[T], stream: Stream | None = None) -> T:
         before = self._effects.last
@@ -33,9 +33,9 @@ class CommandClient(Client):
         if not isinstance(step, Send) or not (step.method.mutation or step.method.name in _WITHOUT_ID):
             return super()._perform(step, stream)
         request: Any = step.request
-        expected = {name: str(getattr(request, name)) for name in REPEATED if hasattr(request, name)}
+        expected = {name: str(getattr(request, name)) for name in RETRY_FIELDS if hasattr(request, name)}
         effect = Effect(step.method.name, getattr(request, "request_id", ""), expected)
         self._effects.last = effect
         event = super()._perform(step, stream)
-        effect.answered = event.error is None
+        effect.responded = event.error is None
         return event

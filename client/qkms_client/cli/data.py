@@ -53,7 +53,7 @@ def read_data(source: str, *, encoded: bool) -> bytes:
         raise click.UsageError(f"{describe_input(source)} is not base64; omit --base64 for raw bytes") from None
 
 
-def give(out: Output, data: bytes, shown: Mapping[str, object], *, as_json: bool) -> None:
+def write_result(out: Output, data: bytes, shown: Mapping[str, object], *, as_json: bool) -> None:
     """Writes a result to its output. With `as_json`, stdout gets `shown` as an object instead."""
     if as_json:
         print_json(shown)
@@ -61,7 +61,7 @@ def give(out: Output, data: bytes, shown: Mapping[str, object], *, as_json: bool
         out.write(data)
 
 
-def give_each(
+def write_results(
     files: Mapping[str, Output], results: Mapping[str, bytes], shown: dict[str, str | int], *, as_json: bool
 ) -> None:
     """Writes results to their files, and prints `shown` followed by the results without a file, in base64.
@@ -77,12 +77,12 @@ def give_each(
 
 
 def keep_secret_off_stderr(ciphertext_out: str | None, secret_out: str | None, option: str) -> None:
-    """Raises click.UsageError if `give_each` would print a secret on stderr, which often ends up in logs."""
+    """Raises click.UsageError if `write_results` would print a secret on stderr, which often ends up in logs."""
     if ciphertext_out == STREAM and secret_out is None:
         raise click.UsageError(f"--ciphertext-out - leaves no room for the secret on stdout; add {option} FILE")
 
 
-def raw_to_terminal(target: str, *, encoded: bool, json: bool) -> None:
+def refuse_binary_on_terminal(target: str, *, encoded: bool, json: bool) -> None:
     """Raises click.UsageError if raw bytes would go to a terminal."""
     if target == STREAM and not encoded and not json and sys.stdout.isatty():
         raise click.UsageError("raw bytes would garble the terminal; add --base64, or --out FILE")

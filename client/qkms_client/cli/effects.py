@@ -1,4 +1,4 @@
-"""Tracks the changes that a command has made to the cluster, to report them if it is cut short."""
+"""Tracks the changes that a command has made to the cluster, to report them if it is interrupted."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -6,25 +6,25 @@ from dataclasses import dataclass
 import click
 
 from qkms.cli.program import status_of, told
-from qkms_client.cli.failure import DONE_UNSEEN, NOT_WRITTEN, UNKNOWN, repetition
+from qkms_client.cli.failure import DONE_UNSEEN, NOT_WRITTEN, UNKNOWN, describe_retry
 
 
 @dataclass
 class Effect:
-    """A call that changes the cluster; one without a `request_id` is safe to repeat unchanged."""
+    """A call that changes the cluster; one without a `request_id` is safe to retry unchanged."""
 
     method: str
     request_id: str
     expected: Mapping[str, str]
-    answered: bool = False
+    responded: bool = False
 
 
 @dataclass
 class Effects:
-    """The last effect of a command, and how to repeat the command; empty: with its --request-id."""
+    """The last effect of a command, and how to retry the command; empty: with its --request-id."""
 
     last: Effect | None = None
-    again: str = ""
+    retry_advice: str = ""
 
 
 def effects() -> Effects:
@@ -34,15 +34,15 @@ def effects() -> Effects:
     return found
 
 
-def cut_short(error: BaseException, noted: Effects) -> tuple[str, int]:
-    """Returns the message and the exit code of a command that was cut short."""
+def explain_interruption(error: BaseException, recorded: Effects) -> tuple[str, int]:
+    """Returns the message and the exit code of a command that was interrupted."""
     why = told(error)
-    effect = noted.last
+    effect = recorded.last
     if effect is None:
         return f"qkms: {why}" if why else "", NOT_WRITTEN if isinstance(error, OSError) else status_of(error)
-    became = "has taken effect" if effect.answered else "may or may not have taken effect"
+    became = "has taken effect" if effect.responded else "may or may not have taken effect"
     advice = "run the same command again; it has no second effect"
     if effect.request_id:
-        advice = noted.again or repetition(effect.request_id, effect.expected)
+        advice = recorded.retry_advice or describe_retry(effect.request_id, effect.expected)
     lines = (f"qkms: {why or 'the output was closed'}; {effect.method} {became}", f"  what to do: {advice}")
-    return "\n".join(lines), DONE_UNSEEN if effect.answered else UNKNOWN
+    return "\n".join(lines), DONE_UNSEEN if effect.responded else UNKNOWN

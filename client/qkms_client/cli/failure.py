@@ -11,7 +11,7 @@ from qkms_client import errors as e
 
 DONE = 0
 FAILED = 1
-"""Internal error in the node or in this program, or an invalid answer: see the message."""
+"""Internal error in the node or in this program, or an invalid response: see the message."""
 USAGE = 2
 """The command line, the profile or the input is invalid; nothing was sent. Also click's own code."""
 REFUSED = 3
@@ -30,8 +30,8 @@ DONE_UNSEEN = 9
 """The change took effect, but the command was interrupted or its result could not be written."""
 
 _UNTRUSTED = (e.CiphertextMalformed, e.CiphertextRejected, e.SessionRejected, e.BackupInvalid)
-REPEATED = ("expected_primary_version", "expected_epoch")
-"""Request fields that the command filled from an earlier read; a repetition must send the same values."""
+RETRY_FIELDS = ("expected_primary_version", "expected_epoch")
+"""Request fields that the command filled from an earlier read; a retry must send the same values."""
 _FAILED = (e.InternalError, e.AnswerNotUnderstood)
 
 EXIT_CODES = """\
@@ -65,27 +65,27 @@ def exit_code(error: e.QkmsError) -> int:
     return REFUSED
 
 
-def repetition(request_id: str, expected: Mapping[str, str]) -> str:
+def describe_retry(request_id: str, expected: Mapping[str, str]) -> str:
     """Explains how to run a command again without a second effect."""
     options = [f"--request-id {request_id}"]
-    options += [f"--{name.replace('_', '-')} {expected[name]}" for name in REPEATED if name in expected]
+    options += [f"--{name.replace('_', '-')} {expected[name]}" for name in RETRY_FIELDS if name in expected]
     return f"run the same command with {' '.join(options)}"
 
 
-def explanation(error: e.QkmsError, again: str = "") -> str:
+def explanation(error: e.QkmsError, retry_advice: str = "") -> str:
     """Explains what happened and what to do next, in a few lines without a stack trace.
 
-    `again`: how to repeat a command for which --request-id does not help.
+    `retry_advice`: how to retry a command for which --request-id does not help.
     """
     lines = [f"qkms: {error}"]
     lines += [f"  field {v.field}: {v.description}" for v in error.fields if v.description not in error.message]
     if error.endpoint:
-        lines.append(f"  answered by: {error.endpoint}")
+        lines.append(f"  node: {error.endpoint}")
     incident = error.metadata.get("incident")
     if incident:
         lines.append(f"  incident: {incident}")
     if isinstance(error, e.OutcomeUnknown) and error.request_id:
-        lines.append(f"  what to do: {again or repetition(error.request_id, error.metadata)}")
+        lines.append(f"  what to do: {retry_advice or describe_retry(error.request_id, error.metadata)}")
     elif error.advice:
         lines.append(f"  what to do: {error.advice}")
     return "\n".join(map(escape_controls, lines))

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
-MOST = 2**32 - 1
+MAX_UINT32 = 2**32 - 1
 """Largest number that a request can hold, as a version or in seconds (over a century)."""
 
 GRADES = {"pqc": Grade.PQC, "qkd": Grade.QKD, "qkd+pqc": Grade.QKD_PQC}
@@ -87,7 +87,7 @@ def rotation_period(command: Command) -> Command:
     )
     return click.option(
         "--rotation-period",
-        type=Period(0, MOST),
+        type=Period(0, MAX_UINT32),
         help="Rotate the key automatically at this interval: 90d, 12h, 1h30m or P90D. 0 with `update`: never.",
     )(command)
 
@@ -105,7 +105,7 @@ def _nearest(ctx: click.Context, param: click.Parameter, value: Any) -> Any:
     return ctx.meta.get(given, value)
 
 
-def in_front(command: Command, *, expose_value: bool = False) -> Command:
+def global_options(command: Command, *, expose_value: bool = False) -> Command:
     """Adds --profile, --timeout and --json to a group, for its commands."""
     for option in (
         shared_option(
@@ -153,8 +153,8 @@ def _check_values(ctx: click.Context) -> None:
                 except UnicodeEncodeError:
                     raise click.BadParameter(f"{each!r} is not UTF-8", ctx, param) from None
             # "not <=" so that a NaN is refused.
-            if isinstance(each, int | float) and not each <= MOST:
-                raise click.BadParameter(f"{each} is not a number up to {MOST}", ctx, param)
+            if isinstance(each, int | float) and not each <= MAX_UINT32:
+                raise click.BadParameter(f"{each} is not a number up to {MAX_UINT32}", ctx, param)
 
 
 def common(command: Command) -> Command:
@@ -162,14 +162,14 @@ def common(command: Command) -> Command:
 
     def combined(profile: Path | None, timeout: float | None, as_json: bool, **rest: Any) -> Any:
         if "request_id" not in rest:
-            effects().again = "check what has changed in the cluster before you run the command again"
+            effects().retry_advice = "check what has changed in the cluster before you run the command again"
         _check_values(click.get_current_context())
         return command(settings=Settings(profile, timeout, as_json), **rest)
 
     combined.__doc__ = command.__doc__
     combined.__name__ = command.__name__
     combined.__click_params__ = getattr(command, "__click_params__", [])  # type: ignore[attr-defined]
-    return in_front(combined, expose_value=True)  # type: ignore[return-value]
+    return global_options(combined, expose_value=True)  # type: ignore[return-value]
 
 
 def consistency(command: Command) -> Command:
@@ -177,7 +177,8 @@ def consistency(command: Command) -> Command:
     return click.option(
         "--consistency",
         type=ConsistencyType(),
-        help="linearizable, stale-ok, at-least:REVISION or bounded:DURATION. Default: depends on the command.",
+        help="Consistency of the read: linearizable, stale-ok, at-least:REVISION or bounded:DURATION. "
+        "Default: depends on the command.",
     )(command)
 
 
@@ -226,7 +227,7 @@ def context(command: Command) -> Command:
         "--context",
         multiple=True,
         metavar="NAME=VALUE",
-        help="Context: not secret, and required again to decrypt or derive; may be repeated.",
+        help="Encryption context: not secret, and required again to decrypt or derive; may be repeated.",
     )(command)
 
 

@@ -17,7 +17,7 @@ from qkms.printable import escape_controls
 
 Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
 
-_LEFT_OUT = frozenset({"header"})
+_OMITTED = frozenset({"header"})
 
 
 def plain(value: Any) -> Json:
@@ -25,9 +25,7 @@ def plain(value: Any) -> Json:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         if not value.__dataclass_params__.repr:  # type: ignore[attr-defined]
             raise TypeError(f"a {type(value).__name__} holds a secret and is not printed")
-        return {
-            f.name: plain(getattr(value, f.name)) for f in dataclasses.fields(value) if f.name not in _LEFT_OUT
-        }
+        return {f.name: plain(getattr(value, f.name)) for f in dataclasses.fields(value) if f.name not in _OMITTED}
     match value:
         case None | bool() | str():
             return value

@@ -31,9 +31,9 @@ class Output:
 
     def write(self, data: bytes) -> None:
         """Writes a part of the result, or all of it if it is encoded. Raises OSError."""
-        self._take(base64.b64encode(data) + b"\n" if self._encoded else data)
+        self._write(base64.b64encode(data) + b"\n" if self._encoded else data)
 
-    def _take(self, data: bytes) -> None:
+    def _write(self, data: bytes) -> None:
         if stdout_is_closed():
             raise OSError(errno.EBADF, "stdout is closed")
         sys.stdout.buffer.write(data)
@@ -48,11 +48,11 @@ class FileOutput(Output):
         self.target = target
         self._size = 0
         try:
-            self._aside = target.with_name(f".qkms-{os.urandom(8).hex()}")
+            self._temporary = target.with_name(f".qkms-{os.urandom(8).hex()}")
             if os.path.lexists(target):
                 raise click.UsageError(f"{target} already exists; choose another file")
             # Created with its final mode: with a later chmod, others could read the file until then.
-            self._descriptor = os.open(self._aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            self._descriptor = os.open(self._temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         except (OSError, ValueError) as error:
             raise click.UsageError(f"cannot write {target}: {_why(error)}") from None
         try:
@@ -61,12 +61,12 @@ class FileOutput(Output):
             self.discard()
             raise click.UsageError(f"cannot write {target}: {_why(error)}") from None
 
-    def _take(self, data: bytes) -> None:
+    def _write(self, data: bytes) -> None:
         view = memoryview(data)
         try:
             while view:
-                written = os.write(self._descriptor, view)
-                self._size, view = self._size + written, view[written:]
+                format_line = os.write(self._descriptor, view)
+                self._size, view = self._size + format_line, view[format_line:]
         except OSError as error:
             raise OSError(error.errno, error.strerror, str(self.target)) from None
 
@@ -78,15 +78,15 @@ class FileOutput(Output):
         except OSError as error:
             raise OSError(error.errno, error.strerror, str(self.target)) from None
 
-    def appear(self) -> None:
+    def publish(self) -> None:
         """Gives the file its final name. Raises OSError, FileExistsError if the name is taken."""
         try:
-            os.link(self._aside, self.target)
+            os.link(self._temporary, self.target)
         except FileExistsError:
             raise FileExistsError(errno.EEXIST, "already exists", str(self.target)) from None
         except OSError:  # file systems without hard links, such as FAT
             os.close(os.open(self.target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
-            self._aside.replace(self.target)
+            self._temporary.replace(self.target)
         _sync(self.target.parent)
 
     def discard(self) -> None:
@@ -94,7 +94,7 @@ class FileOutput(Output):
         with suppress(OSError):
             os.close(self._descriptor)
         with suppress(OSError):
-            self._aside.unlink(missing_ok=True)
+            self._temporary.unlink(missing_ok=True)
 
 
 class Outputs:
@@ -130,16 +130,16 @@ class Outputs:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        appeared: list[FileOutput] = []
+        published: list[FileOutput] = []
         try:
             if kind is None:
                 for file in self._files:
                     file.finish()
                 for file in self._files:
-                    file.appear()
-                    appeared.append(file)
+                    file.publish()
+                    published.append(file)
         except BaseException:
-            for file in appeared:
+            for file in published:
                 file.target.unlink(missing_ok=True)
             raise
         finally:
@@ -153,27 +153,27 @@ def new_folder(target: Path) -> Iterator[Path]:
     try:
         if os.path.lexists(target):
             raise FileExistsError(errno.EEXIST, "File exists")
-        aside = target.with_name(f".qkms-{os.urandom(8).hex()}")
-        aside.mkdir(mode=0o700, parents=True)
+        temporary = target.with_name(f".qkms-{os.urandom(8).hex()}")
+        temporary.mkdir(mode=0o700, parents=True)
     except OSError as error:
         raise click.UsageError(f"cannot create {target}: {error.strerror}; choose a new folder") from None
     try:
-        yield aside
-        aside.rename(target)
+        yield temporary
+        temporary.rename(target)
         _sync(target.parent)
     except BaseException:
-        shutil.rmtree(aside, ignore_errors=True)
+        shutil.rmtree(temporary, ignore_errors=True)
         raise
 
 
 def replace_file(target: Path, text: str) -> None:
     """Replaces the content of a file atomically. Raises OSError."""
-    aside = target.with_name(f".qkms-{os.urandom(8).hex()}")
+    temporary = target.with_name(f".qkms-{os.urandom(8).hex()}")
     try:
-        aside.write_text(text)
-        aside.replace(target)
+        temporary.write_text(text)
+        temporary.replace(target)
     except OSError as error:
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise OSError(error.errno, error.strerror, str(target)) from None
 
 

@@ -28,7 +28,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 class SecretCommand(click.Command):
-    """A command that reads a secret. It does not repeat an extra argument, which is probably that secret."""
+    """A command that reads a secret. It does not echo an extra argument, which is probably that secret."""
 
     allow_extra_args = True
 

@@ -40,29 +40,29 @@ def event(message: key_pb2.KeyEvent) -> t.KeyEvent:
 
 
 def encrypted(message: crypto_pb2.EncryptResponse) -> t.Encrypted:
-    """The answer of Encrypt."""
+    """The response of Encrypt."""
     return t.Encrypted(message.ciphertext, message.version, t.Grade(message.grade), header(message.header))
 
 
 def decrypted(message: crypto_pb2.DecryptResponse) -> Decrypted:
-    """The answer of Decrypt."""
+    """The response of Decrypt."""
     return Decrypted(message.plaintext, message.version, header(message.header))
 
 
 def data_key(message: crypto_pb2.GenerateDataKeyResponse) -> DataKey:
-    """The answer of GenerateDataKey."""
+    """The response of GenerateDataKey."""
     return DataKey(
         message.plaintext, message.ciphertext, message.version, t.Grade(message.grade), header(message.header)
     )
 
 
 def derived_key(message: crypto_pb2.DeriveKeyResponse) -> DerivedKey:
-    """The answer of DeriveKey."""
+    """The response of DeriveKey."""
     return DerivedKey(message.derived_key, message.version, t.Grade(message.grade), header(message.header))
 
 
 def rewrapped(message: crypto_pb2.RewrapResponse) -> t.Rewrapped:
-    """The answer of Rewrap."""
+    """The response of Rewrap."""
     return t.Rewrapped(
         message.ciphertext,
         message.version,
@@ -73,22 +73,22 @@ def rewrapped(message: crypto_pb2.RewrapResponse) -> t.Rewrapped:
 
 
 def signature(message: crypto_pb2.SignResponse) -> t.Signature:
-    """The answer of Sign."""
+    """The response of Sign."""
     return t.Signature(message.signature, message.version, t.Grade(message.grade), header(message.header))
 
 
 def mac(message: crypto_pb2.MacResponse) -> t.Mac:
-    """The answer of Mac."""
+    """The response of Mac."""
     return t.Mac(message.mac, message.version, t.Grade(message.grade), header(message.header))
 
 
 def verification(message: crypto_pb2.VerifyResponse | crypto_pb2.VerifyMacResponse) -> t.Verification:
-    """The answer of Verify or VerifyMac."""
+    """The response of Verify or VerifyMac."""
     return t.Verification(message.valid, message.version, header(message.header))
 
 
 def public_key(message: crypto_pb2.GetPublicKeyResponse, key_name: str) -> t.PublicKey:
-    """The answer of GetPublicKey about a key."""
+    """The response of GetPublicKey about a key."""
     return t.PublicKey(
         public_key=message.public_key,
         format=t.PublicKeyFormat(message.format),
@@ -101,14 +101,14 @@ def public_key(message: crypto_pb2.GetPublicKeyResponse, key_name: str) -> t.Pub
 
 
 def encapsulated(message: crypto_pb2.EncapsulateResponse) -> Encapsulated:
-    """The answer of Encapsulate."""
+    """The response of Encapsulate."""
     return Encapsulated(
         message.shared_secret, message.ciphertext, message.version, t.Grade(message.grade), header(message.header)
     )
 
 
 def decapsulated(message: crypto_pb2.DecapsulateResponse) -> Decapsulated:
-    """The answer of Decapsulate."""
+    """The response of Decapsulate."""
     return Decapsulated(message.shared_secret, message.version, header(message.header))
 
 
@@ -144,7 +144,7 @@ def seal_status(message: cluster_pb2.SealStatus) -> t.SealStatus:
 
 
 def member(message: cluster_pb2.Member) -> t.Member:
-    """A member as the answering node sees it."""
+    """A member as the responding node sees it."""
     return record(t.Member, message)
 
 

@@ -1,4 +1,4 @@
-"""Converts messages of PolicyService and AuditService to the records of `access_types`, and back."""
+"""Converts messages of PolicyService and AuditService to the records of `types.access`, and back."""
 
 from collections.abc import Iterable
 
@@ -48,7 +48,7 @@ def explanation(message: policy_pb2.ExplainPolicyResponse) -> t.Explanation:
     )
 
 
-def rules_out(rules: Iterable[t.Rule]) -> list[policy_pb2.Rule]:
+def encode_rules(rules: Iterable[t.Rule]) -> list[policy_pb2.Rule]:
     """Converts rules to messages."""
     return [
         policy_pb2.Rule(

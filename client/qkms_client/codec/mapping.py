@@ -52,7 +52,7 @@ def time(message: Timestamp) -> datetime | None:
     try:
         return datetime.fromtimestamp(message.seconds, UTC) + timedelta(microseconds=message.nanos // 1000)
     except (ValueError, OverflowError, OSError):
-        raise AnswerNotUnderstood(f"the answer has a time that no calendar has: {message.seconds} s") from None
+        raise AnswerNotUnderstood(f"the response has a timestamp out of range: {message.seconds} s") from None
 
 
 def length(message: Duration) -> timedelta:
@@ -60,7 +60,7 @@ def length(message: Duration) -> timedelta:
     try:
         return message.ToTimedelta()
     except (ValueError, OverflowError):
-        raise AnswerNotUnderstood(f"the answer has a duration out of bounds: {message.seconds} s") from None
+        raise AnswerNotUnderstood(f"the response has a duration out of range: {message.seconds} s") from None
 
 
 @cache

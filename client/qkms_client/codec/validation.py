@@ -63,8 +63,8 @@ def check_size(request: Message) -> None:
 
 
 def _too_large(field: str, size: int, limit: int) -> QkmsError:
-    told = f"is {size} bytes, the limit is {limit}"
+    problem = f"is {size} bytes, the limit is {limit}"
     kind: type[QkmsError] = InvalidField
     if field == "plaintext":
-        kind, told = PlaintextTooLarge, f"{told}; encrypt large data with a data key"
-    return kind(f"{field}: {told}", metadata={"limit": str(limit)}, fields=(FieldViolation(field, told),))
+        kind, problem = PlaintextTooLarge, f"{problem}; encrypt large data with a data key"
+    return kind(f"{field}: {problem}", metadata={"limit": str(limit)}, fields=(FieldViolation(field, problem),))

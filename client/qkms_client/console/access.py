@@ -2,19 +2,19 @@
 
 from nicegui import ui
 
-from qkms_client.console.layout import MOST, first, frame, heading, listing, problem, refusals
-from qkms_client.console.monitor import Watch
+from qkms_client.console.layout import MAX_ROWS, first, heading, listing, page_layout, problem, show_errors
+from qkms_client.console.monitor import Monitor
 from qkms_client.errors import QkmsError
 from qkms_client.types.access import AuditChain, Rule, Tenant
 
 
-def add_pages(watch: Watch) -> None:
+def add_pages(monitor: Monitor) -> None:
     """Registers the pages."""
-    client = watch.client
+    client = monitor.client
 
     @ui.page("/access")
     async def access_page() -> None:
-        with frame("/access"):
+        with page_layout("/access"):
             heading("Who may do this?")
             with ui.row().classes("items-end w-full"):
                 who = ui.input("Principal", placeholder="spiffe://qkms.dev/service/payments").props(
@@ -26,8 +26,8 @@ def add_pages(watch: Watch) -> None:
                 context = ui.input("Names in the context").props("outlined dense")
 
                 async def explain() -> None:
-                    answer.clear()
-                    with answer:
+                    result.clear()
+                    with result:
                         try:
                             names = [name.strip() for name in (context.value or "").split(",") if name.strip()]
                             found = await client.explain_policy(
@@ -50,8 +50,8 @@ def add_pages(watch: Watch) -> None:
                         listing(("rule", "effect", ""), rows, "No rule names this principal.")
 
                 ui.button("Explain", on_click=explain).props("no-caps")
-            answer = ui.column().classes("w-full")
-            with refusals():
+            result = ui.column().classes("w-full")
+            with show_errors():
                 roles = await first(client.list_roles())
                 heading("Roles")
                 listing(
@@ -61,7 +61,8 @@ def add_pages(watch: Watch) -> None:
                 policies = await first(client.list_policies())
                 heading("Policies")
                 listing(
-                    ("policy", "rules"), [(one.policy_id, "; ".join(map(_told, one.rules))) for one in policies]
+                    ("policy", "rules"),
+                    [(one.policy_id, "; ".join(map(_describe_rule, one.rules))) for one in policies],
                 )
                 heading("Grants")
                 grants = await first(client.list_grants())
@@ -73,11 +74,11 @@ def add_pages(watch: Watch) -> None:
 
     @ui.page("/audit")
     async def audit_page() -> None:
-        with frame("/audit"):
+        with page_layout("/audit"):
             with ui.row().classes("items-end w-full"):
                 chains = {AuditChain.CALLS: "calls to a node", AuditChain.MUTATIONS: "changes of the cluster"}
                 chain = ui.select(chains, value=AuditChain.CALLS, label="Log").props("outlined dense")
-                names = sorted(watch.nodes)
+                names = sorted(monitor.nodes)
                 node = ui.select(names, value=names[0] if names else None, label="Node").props("outlined dense")
                 who = ui.input("Principal").props("outlined dense")
                 resource = ui.input("Resource", placeholder="keys/payments").props("outlined dense")
@@ -97,7 +98,7 @@ def add_pages(watch: Watch) -> None:
                             principal=who.value or "",
                             resource=resource.value or "",
                             code=code.value or "",
-                            page_size=MOST,
+                            page_size=MAX_ROWS,
                         )
                     )
                 except QkmsError as error:
@@ -136,7 +137,7 @@ def add_pages(watch: Watch) -> None:
         await search()
 
 
-def _told(rule: Rule) -> str:
+def _describe_rule(rule: Rule) -> str:
     conditions = [f"context {', '.join(rule.context_keys)}"] if rule.context_keys else []
     conditions += [f"grade {', '.join(map(str, rule.grades))}"] if rule.grades else []
     conditions += [f"{rule.rate_limit.per_minute} per minute"] if rule.rate_limit else []
@@ -151,4 +152,4 @@ def _quotas(tenant: Tenant) -> tuple[str, ...]:
         (tenant.versions, tenant.max_versions),
         (tenant.sessions, tenant.max_sessions),
     )
-    return tenant.tenant_id, *(f"{number:,} of {most:,}" if most else f"{number:,}" for number, most in used)
+    return tenant.tenant_id, *(f"{number:,} of {limit:,}" if limit else f"{number:,}" for number, limit in used)

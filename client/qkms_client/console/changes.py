@@ -14,7 +14,7 @@ from qkms_client.types import Key, KeyState, KeyVersion, VersionState
 
 @dataclass(frozen=True)
 class Change:
-    """A change that an operator may choose. `run` takes the request id, so a repetition has no second effect."""
+    """A change that an operator may choose. `run` takes the request id, so a retry has no second effect."""
 
     label: str
     effect: str
@@ -45,8 +45,8 @@ def of_key(client: AsyncClient, key: Key) -> list[Change]:
         ),
     ]
     if not key.staged_version:
-        told = f"Version {following} is created. It protects nothing before it is validated and activated."
-        found.insert(1, Change("Stage", told, partial(client.stage_version, key)))
+        text = f"Version {following} is created. It protects nothing before it is validated and activated."
+        found.insert(1, Change("Stage", text, partial(client.stage_version, key)))
     return found
 
 
@@ -55,35 +55,35 @@ def of_version(client: AsyncClient, key: Key, version: KeyVersion) -> list[Chang
     number = version.version
     match version.state:
         case VersionState.PRE_ACTIVATION if version.staging is not None and version.staging.validate_time is None:
-            told = f"The cluster checks that a quorum of nodes can open version {number}."
-            return [Change("Validate", told, partial(client.validate_version, version))]
+            text = f"The cluster checks that a quorum of nodes can unwrap version {number}."
+            return [Change("Validate", text, partial(client.validate_version, version))]
         case VersionState.PRE_ACTIVATION:
-            told = f"Version {number} protects new data from now on, in place of version {key.primary_version}."
+            text = f"Version {number} protects new data from now on, in place of version {key.primary_version}."
             call = partial(client.activate_version, version, expected_primary_version=key.primary_version)
-            return [Change("Activate", told, call)]
+            return [Change("Activate", text, call)]
         case VersionState.ACTIVE | VersionState.DEACTIVATED:
-            told = f"Data under version {number} cannot be read until the version is enabled again."
-            return [Change("Disable", told, partial(client.disable_version, version), True)]
+            text = f"Data under version {number} cannot be read until the version is enabled again."
+            return [Change("Disable", text, partial(client.disable_version, version), True)]
         case VersionState.SUSPENDED:
-            told = f"Data under version {number} can be read again."
+            text = f"Data under version {number} can be read again."
             ended = (
-                f"Version {number} is erased after the grace period. Data under it is then lost for ever; until "
-                "then you can restore it."
+                f"Version {number} is erased after the grace period. Data under it is then lost permanently; "
+                "until then you can restore it."
             )
             return [
-                Change("Enable", told, partial(client.enable_version, version)),
+                Change("Enable", text, partial(client.enable_version, version)),
                 Change("Destroy", ended, partial(client.destroy_version, version), True),
             ]
         case VersionState.DESTROY_SCHEDULED:
-            told = f"Version {number} is not erased. It stays disabled."
-            return [Change("Restore", told, partial(client.restore_version, version))]
+            text = f"Version {number} is not erased. It stays disabled."
+            return [Change("Restore", text, partial(client.restore_version, version))]
     return []
 
 
 def buttons(changes: Sequence[Change], what: str, done: Callable[[], object]) -> None:
     """A button for every change, each with its dialog. `done` is called after a change."""
     for change in changes:
-        button = ui.button(change.label, on_click=partial(_ask, change, what, done)).props(
+        button = ui.button(change.label, on_click=partial(_confirm, change, what, done)).props(
             "outline no-caps padding='4px 12px'"
         )
         button.props(f'aria-label="{change.label} {what}"')
@@ -91,13 +91,13 @@ def buttons(changes: Sequence[Change], what: str, done: Callable[[], object]) ->
             button.props("color=negative")
 
 
-def _ask(change: Change, what: str, done: Callable[[], object]) -> None:
+def _confirm(change: Change, what: str, done: Callable[[], object]) -> None:
     request_id = uuid4()  # one for all attempts of this dialog
     with ui.dialog(value=True).props("persistent") as dialog, ui.card().classes("max-w-lg"):
         ui.label(f"{change.label} {what}?").classes("text-h6")
         ui.label(change.effect)
         ui.label(f"Request {request_id}").classes("text-caption opacity-70")
-        told = ui.label().classes("text-negative").props('role="alert"')
+        error_label = ui.label().classes("text-negative").props('role="alert"')
 
         async def run() -> None:
             confirm.disable()
@@ -105,7 +105,7 @@ def _ask(change: Change, what: str, done: Callable[[], object]) -> None:
                 await change.run(request_id=request_id)
             except QkmsError as error:
                 again = error.category in (Category.UNAVAILABLE, Category.UNANSWERED)
-                told.set_text(f"{error} Try again: the change happens only once." if again else str(error))
+                error_label.set_text(f"{error} Try again: the change happens only once." if again else str(error))
                 confirm.set_enabled(again)
             else:
                 dialog.close()

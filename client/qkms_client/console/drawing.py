@@ -32,7 +32,7 @@ def cluster(
     nodes: Mapping[str, NodeStatus | QkmsError], links: Mapping[tuple[str, str], Link], lag: Mapping[str, int]
 ) -> str:
     """The nodes in a circle with their quantum links. Colour shows QBER, width the key rate."""
-    places = {
+    positions = {
         name: (
             WIDTH / 2 + 290 * math.cos(2 * math.pi * number / len(nodes) - math.pi / 2),
             HEIGHT / 2 + 165 * math.sin(2 * math.pi * number / len(nodes) - math.pi / 2),
@@ -44,21 +44,21 @@ def cluster(
     crowd = min(1.0, 15 / max(1, len(links)))
     # Links in trouble are drawn last, so that no other covers them.
     for pair, link in sorted(links.items(), key=lambda item: (link_colour(item[1]) != GOOD, item[0])):
-        if not set(pair) <= set(places):
+        if not set(pair) <= set(positions):
             continue
-        (x, y), (u, v) = (places[name] for name in pair)
+        (x, y), (u, v) = (positions[name] for name in pair)
         width = 1 + crowd * (1 + 7 * math.sqrt((link.skr or 0.0) / fastest)) if link_colour(link) == GOOD else 5
         dashes = "" if link.state is LinkState.UP else ' stroke-dasharray="7 7"'
-        told = f"{pair[0]} - {pair[1]}: {link_text(link)}"
+        text = f"{pair[0]} - {pair[1]}: {link_text(link)}"
         parts.append(
             f'<line x1="{x:.0f}" y1="{y:.0f}" x2="{u:.0f}" y2="{v:.0f}" stroke="{link_colour(link)}" '
-            f'stroke-width="{width:.1f}"{dashes}><title>{escape(told)}</title></line>'
+            f'stroke-width="{width:.1f}"{dashes}><title>{escape(text)}</title></line>'
         )
         if len(links) <= 15:
             labels.append(_label((x + u) / 2, (y + v) / 2, link_text(link, short=True)))
     kmes = {pair[0]: link.source_kme_id for pair, link in links.items()}
     kmes |= {pair[1]: link.target_kme_id for pair, link in links.items()}
-    for name, (x, y) in places.items():
+    for name, (x, y) in positions.items():
         labels.append(_node(x, y, name, nodes[name], lag.get(name, 0), kmes.get(name, "")))
     drawn = "".join((*parts, *labels))
     return f'<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="nodes and quantum links">{drawn}</svg>'
@@ -123,12 +123,12 @@ def versions(found: Sequence[KeyVersion], now: datetime) -> str:
 
 
 def _node(x: float, y: float, name: str, status: NodeStatus | QkmsError, behind: int, kme: str) -> str:
-    told = str(status)
+    text = str(status)
     if isinstance(status, QkmsError):
-        colour, notes = BAD, ["no answer"]
+        colour, notes = BAD, ["no response"]
     else:
-        told = f"{name}: release {status.version}, revision {status.revision}, term {status.term}"
-        told = "; ".join((told, *status.warnings))
+        text = f"{name}: release {status.version}, revision {status.revision}, term {status.term}"
+        text = "; ".join((text, *status.warnings))
         sealed = status.seal is not None and status.seal.sealed
         colour = WARN if sealed or status.warnings else "var(--qk-node)"
         notes = [status.role.name.lower(), *(["sealed"] if sealed else [])]
@@ -141,7 +141,7 @@ def _node(x: float, y: float, name: str, status: NodeStatus | QkmsError, behind:
         (
             ring if leads else "",
             f'<circle cx="{x:.0f}" cy="{y:.0f}" r="{RADIUS}" fill="{colour}">',
-            f"<title>{escape(told)}</title></circle>",
+            f"<title>{escape(text)}</title></circle>",
             _text(at, y - 2, name, anchor, "font-weight: 600"),
             _text(at, y + 15, ", ".join(notes), anchor),
             _text(at, y + 31, kme, anchor, "opacity: .7") if kme else "",
@@ -149,13 +149,13 @@ def _node(x: float, y: float, name: str, status: NodeStatus | QkmsError, behind:
     )
 
 
-def _text(x: float, y: float, told: str, anchor: str, style: str = "") -> str:
+def _text(x: float, y: float, text: str, anchor: str, style: str = "") -> str:
     styled = f' style="{style}"' if style else ""
-    return f'<text class="halo" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}"{styled}>{escape(told)}</text>'
+    return f'<text class="halo" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}"{styled}>{escape(text)}</text>'
 
 
-def _label(x: float, y: float, told: str) -> str:
+def _label(x: float, y: float, text: str) -> str:
     """Text on a line, with room around it."""
-    width = 7 * len(told) + 10
+    width = 7 * len(text) + 10
     box = f'<rect x="{x - width / 2:.0f}" y="{y - 11:.0f}" width="{width}" height="21" fill="var(--qk-paper)"/>'
-    return box + f'<text x="{x:.0f}" y="{y + 4:.0f}" text-anchor="middle">{escape(told)}</text>'
+    return box + f'<text x="{x:.0f}" y="{y + 4:.0f}" text-anchor="middle">{escape(text)}</text>'

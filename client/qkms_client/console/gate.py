@@ -1,8 +1,8 @@
-"""Lets only the browser in that opened the console's one-time link.
+"""Admits only the browser that opened the console's one-time link.
 
 Other programs of this machine can reach the port, and so can every web page that its user visits. So each request
-needs the cookie that the link brings, and the right Host, which a name that was rebound to loopback does not have.
-WebSockets also need the console's own Origin.
+needs the cookie that the link brings, and the correct Host, which a name that was rebound to loopback does not
+have. WebSockets also need the console's own Origin.
 """
 
 import hmac
@@ -48,22 +48,22 @@ class Gate:
                 await receive()
                 await send({"type": "websocket.close", "code": 1008})
         elif headers.get("host") not in self._hosts:
-            await _answer(send, 421, "This address does not belong to the console.")
+            await _respond(send, 421, "This address does not belong to the console.")
         elif scope["path"] == ENTRANCE:
             await self._enter(scope, send)
         elif self._is_known(headers):
             await self._app(scope, receive, _guarded(send))
         else:
-            await _answer(send, 403, "Open the console with the link that `qkms console` printed.")
+            await _respond(send, 403, "Open the console with the link that `qkms console` printed.")
 
     async def _enter(self, scope: Scope, send: Send) -> None:
         given = parse_qs(scope["query_string"].decode("latin-1")).get("key", [""])[0]
         if self._key is None or not hmac.compare_digest(given.encode(), self._key.encode()):
-            await _answer(send, 403, "This link was already used or is wrong. Start `qkms console` again.")
+            await _respond(send, 403, "This link was already used or is wrong. Start `qkms console` again.")
             return
         self._key = None
         cookie = f"{self._cookie_name}={self._cookie}; HttpOnly; SameSite=Strict; Path=/"
-        await _answer(send, 303, "", ("location", "/"), ("set-cookie", cookie))
+        await _respond(send, 303, "", ("location", "/"), ("set-cookie", cookie))
 
     def _is_known(self, headers: MutableMapping[str, str]) -> bool:
         try:
@@ -83,8 +83,8 @@ def _guarded(send: Send) -> Send:
     return with_policy
 
 
-async def _answer(send: Send, status: int, text: str, *headers: tuple[str, str]) -> None:
-    told = [("content-type", "text/plain; charset=utf-8"), ("cache-control", "no-store"), *headers]
-    encoded = [(name.encode(), value.encode()) for name, value in told]
+async def _respond(send: Send, status: int, text: str, *headers: tuple[str, str]) -> None:
+    pairs = [("content-type", "text/plain; charset=utf-8"), ("cache-control", "no-store"), *headers]
+    encoded = [(name.encode(), value.encode()) for name, value in pairs]
     await send({"type": "http.response.start", "status": status, "headers": encoded})
     await send({"type": "http.response.body", "body": text.encode()})

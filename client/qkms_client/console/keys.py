@@ -7,8 +7,8 @@ from nicegui import ui
 
 from qkms_client.console import drawing
 from qkms_client.console.changes import buttons, of_key, of_version
-from qkms_client.console.layout import MOST, PAGE, first, frame, heading, problem, shown
-from qkms_client.console.monitor import EVERY_S, Watch
+from qkms_client.console.layout import MAX_ROWS, PAGE, first, heading, page_layout, problem, shown
+from qkms_client.console.monitor import POLL_INTERVAL_S, Monitor
 from qkms_client.errors import QkmsError
 from qkms_client.types import Key, KeyState, KeyVersion
 
@@ -18,13 +18,13 @@ _LINK = """<q-td :props="props">
 _COLUMNS = ("key", "algorithm", "state", "version", "next rotation", "labels")
 
 
-def add_pages(watch: Watch) -> None:
+def add_pages(monitor: Monitor) -> None:
     """Registers the pages."""
-    client = watch.client
+    client = monitor.client
 
     @ui.page("/keys")
     def keys_page() -> None:
-        with frame("/keys"):
+        with page_layout("/keys"):
             with ui.row().classes("items-center w-full"):
                 search = ui.input("Name begins with").props("outlined dense autofocus clearable")
                 states = {None: "any state"} | {state: state.name.lower() for state in KeyState if state}
@@ -35,32 +35,34 @@ def add_pages(watch: Watch) -> None:
                 ui.table(rows=[], columns=titles, row_key="key", pagination=PAGE).props("flat").classes("w-full")
             )
             table.add_slot("body-cell-key", _LINK)
-            told = ui.label().classes("text-negative").props('role="alert"')
+            error_label = ui.label().classes("text-negative").props('role="alert"')
             seen: list[object] = []
 
-            async def look(*, again: bool = True) -> None:
-                asked = (search.value or "", state.value, watch.leader.revision if watch.leader else 0)
+            async def poll(*, again: bool = True) -> None:
+                asked = (search.value or "", state.value, monitor.leader.revision if monitor.leader else 0)
                 if seen == [asked] and not again:
                     return
                 seen[:] = [asked]
                 try:
-                    found = await first(client.list_keys(prefix=asked[0], state=asked[1], page_size=MOST))
+                    found = await first(client.list_keys(prefix=asked[0], state=asked[1], page_size=MAX_ROWS))
                 except QkmsError as error:
-                    told.set_text(str(error))
+                    error_label.set_text(str(error))
                     return
-                told.set_text("")
+                error_label.set_text("")
                 count.set_text(
-                    f"the first {MOST} keys; search for the others" if len(found) == MOST else f"{len(found)} keys"
+                    f"the first {MAX_ROWS} keys; search for the others"
+                    if len(found) == MAX_ROWS
+                    else f"{len(found)} keys"
                 )
                 table.rows = [_row(key) for key in found]
 
-            search.on_value_change(lambda: look())
-            state.on_value_change(lambda: look())
-            ui.timer(EVERY_S, lambda: look(again=False))
+            search.on_value_change(lambda: poll())
+            state.on_value_change(lambda: poll())
+            ui.timer(POLL_INTERVAL_S, lambda: poll(again=False))
 
     @ui.page("/keys/{key_id}")
     async def key_page(key_id: str) -> None:
-        with frame("/keys"):
+        with page_layout("/keys"):
             ui.label(key_id).classes("text-h5").props('role="heading" aria-level="1"')
             seen: list[object] = []
 
@@ -73,7 +75,7 @@ def add_pages(watch: Watch) -> None:
                     problem(error)
                     return
                 seen[:] = [key.revision]
-                _show(watch, key, versions, content.refresh)
+                _show(monitor, key, versions, content.refresh)
 
             await content()
 
@@ -85,7 +87,7 @@ def add_pages(watch: Watch) -> None:
                 except QkmsError:
                     pass  # the content says so
 
-            ui.timer(EVERY_S, follow)
+            ui.timer(POLL_INTERVAL_S, follow)
 
 
 def _row(key: Key) -> dict[str, object]:
@@ -100,7 +102,7 @@ def _row(key: Key) -> dict[str, object]:
     return dict(zip(_COLUMNS, cells, strict=True))
 
 
-def _show(watch: Watch, key: Key, versions: list[KeyVersion], refresh: Callable[[], object]) -> None:
+def _show(monitor: Monitor, key: Key, versions: list[KeyVersion], refresh: Callable[[], object]) -> None:
     facts = [
         key.algorithm,
         key.state.name.lower(),
@@ -111,7 +113,7 @@ def _show(watch: Watch, key: Key, versions: list[KeyVersion], refresh: Callable[
     ]
     ui.label(", ".join(facts))
     with ui.row():
-        buttons(of_key(watch.client, key), key.key_id, refresh)
+        buttons(of_key(monitor.client, key), key.key_id, refresh)
     heading("Versions")
     ui.html(drawing.versions(versions, datetime.now(UTC)), sanitize=False).classes("w-full")
     for version in reversed(versions):
@@ -119,4 +121,4 @@ def _show(watch: Watch, key: Key, versions: list[KeyVersion], refresh: Callable[
             state = version.state.name.lower().replace("_", " ")
             grade = f"grade {version.grade}, root epoch {version.root_epoch}"
             ui.label(f"Version {version.version}: {state}, {grade}, created {shown(version.create_time)}")
-            buttons(of_version(watch.client, key, version), f"version {version.version}", refresh)
+            buttons(of_version(monitor.client, key, version), f"version {version.version}", refresh)

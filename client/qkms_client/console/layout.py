@@ -1,4 +1,4 @@
-"""What all pages share: colours, navigation, tables, and how errors are shown."""
+"""The layout of all pages: colours, navigation, tables, and how errors are shown."""
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
@@ -30,13 +30,13 @@ nav a[aria-current] { background: rgba(255, 255, 255, .25); font-weight: 600 }
 .q-table a { color: var(--qk-node); font-weight: 600 }
 a:focus-visible, button:focus-visible { outline: 3px solid var(--qk-warn); outline-offset: 2px }
 """
-PAGE, MOST = 25, 200
+PAGE, MAX_ROWS = 25, 200
 """Rows on one page of a table, and in all of it; a search finds the others."""
 _Record = TypeVar("_Record")
 
 
 @contextmanager
-def frame(path: str) -> Iterator[None]:
+def page_layout(path: str) -> Iterator[None]:
     """A page with the navigation; the block adds its content."""
     ui.colors(primary="#1f5f99")
     ui.add_css(STYLE)
@@ -83,18 +83,18 @@ def shown(value: object) -> str:
     return "" if value is None else str(value)
 
 
-async def first(found: AsyncIterator[_Record], most: int = MOST) -> list[_Record]:
+async def first(found: AsyncIterator[_Record], limit: int = MAX_ROWS) -> list[_Record]:
     """The first records of a listing."""
     records = []
     async for record in found:
         records.append(record)
-        if len(records) == most:
+        if len(records) == limit:
             break
     return records
 
 
 @contextmanager
-def refusals() -> Iterator[None]:
+def show_errors() -> Iterator[None]:
     """Shows an error of the cluster in place of what the block would have added."""
     try:
         yield

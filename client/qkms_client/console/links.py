@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 from nicegui import ui
 
 from qkms_client.console import drawing
-from qkms_client.console.layout import PAGE, frame, heading, listing
-from qkms_client.console.monitor import EVERY_S, Pair, Point, Watch
+from qkms_client.console.layout import PAGE, heading, listing, page_layout
+from qkms_client.console.monitor import POLL_INTERVAL_S, Monitor, Pair, Point
 from qkms_client.types import AlarmSeverity, Link
 
 LIMIT = 0.11
@@ -25,37 +25,37 @@ _LINK = """<q-td :props="props">
 </q-td>"""
 
 
-def add_page(watch: Watch) -> None:
+def add_page(monitor: Monitor) -> None:
     """Registers the page."""
 
     @ui.page("/links")
     def links_page(link: str = "") -> None:
-        with frame("/links"):
-            if not watch.links:
-                ui.label("No node has a quantum link, or none answers.")
+        with page_layout("/links"):
+            if not monitor.links:
+                ui.label("No node has a quantum link, or none responds.")
                 return
             titles = [{"name": name, "label": name, "field": name, "align": "left"} for name in _COLUMNS]
             table = ui.table(rows=[], columns=titles, row_key="link", pagination=PAGE)
             table.props("flat").classes("w-full").add_slot("body-cell-link", _LINK)
-            pair = next((pair for pair in watch.links if _name(pair) == link), _worst(watch))
-            update = _chart(watch, pair)
+            pair = next((pair for pair in monitor.links if _name(pair) == link), _worst(monitor))
+            update = _chart(monitor, pair)
 
             def draw() -> None:
-                table.rows = [_row(pair, found) for pair, found in sorted(watch.links.items())]
-                if pair in watch.links:
+                table.rows = [_row(pair, found) for pair, found in sorted(monitor.links.items())]
+                if pair in monitor.links:
                     update()
 
             draw()
-            ui.timer(EVERY_S, draw)
+            ui.timer(POLL_INTERVAL_S, draw)
 
 
 def _name(pair: Pair) -> str:
     return " - ".join(pair)
 
 
-def _worst(watch: Watch) -> Pair:
+def _worst(monitor: Monitor) -> Pair:
     """The link to show first: the one with the highest alarm, then QBER."""
-    return max(watch.links, key=lambda pair: (_severity(watch.links[pair]), watch.links[pair].qber or 0.0))
+    return max(monitor.links, key=lambda pair: (_severity(monitor.links[pair]), monitor.links[pair].qber or 0.0))
 
 
 def _severity(link: Link) -> AlarmSeverity:
@@ -84,10 +84,10 @@ def _left(link: Link) -> str:
     return f"{minutes:.0f} min" if minutes < 180 else f"{minutes / 60:.0f} h"
 
 
-def _chart(watch: Watch, pair: Pair) -> Callable[[], None]:
+def _chart(monitor: Monitor, pair: Pair) -> Callable[[], None]:
     """Adds the curves of a link; returns the function that updates them."""
     heading(_name(pair))
-    link = watch.links[pair]
+    link = monitor.links[pair]
     marks = [{"yAxis": 100 * LIMIT, "name": "no secret key"}]
     marks += [{"yAxis": 100 * link.qber_baseline, "name": "baseline"}] if link.qber_baseline is not None else []
     line = {"type": "line", "showSymbol": False}
@@ -101,8 +101,8 @@ def _chart(watch: Watch, pair: Pair) -> Callable[[], None]:
             "tooltip": {"trigger": "axis"},
             "xAxis": [{"type": "time", "gridIndex": row, "axisLabel": {"show": row == 2}} for row in range(3)],
             "yAxis": [
-                {"name": name, "gridIndex": row, "min": 0, "max": most, "splitNumber": 2}
-                for row, (name, most) in enumerate(axes)
+                {"name": name, "gridIndex": row, "min": 0, "max": limit, "splitNumber": 2}
+                for row, (name, limit) in enumerate(axes)
             ],
             "series": [{**line, "xAxisIndex": row, "yAxisIndex": row, "name": name} for name, row, *_ in CURVES],
         }
@@ -114,7 +114,7 @@ def _chart(watch: Watch, pair: Pair) -> Callable[[], None]:
     listing(("alarm", "cause", "since"), alarms, "no alarms")
 
     def update() -> None:
-        points = thinned(list(watch.curves[pair]))
+        points = downsample(list(monitor.curves[pair]))
         for series, (_, _, value, scale) in zip(chart.options["series"], CURVES, strict=True):
             seen = ((point.time, value(point)) for point in points)
             series["data"] = [
@@ -125,7 +125,7 @@ def _chart(watch: Watch, pair: Pair) -> Callable[[], None]:
     return update
 
 
-def thinned(points: list[Point], most: int = 300) -> list[Point]:
+def downsample(points: list[Point], limit: int = 300) -> list[Point]:
     """As many points as a chart can show, with the newest."""
-    every = -(-len(points) // most)
+    every = -(-len(points) // limit)
     return points[::-1][::every][::-1] if every > 1 else points

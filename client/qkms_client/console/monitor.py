@@ -1,4 +1,4 @@
-"""What the console knows of the cluster: asked once in a while, for all pages together."""
+"""Polls the cluster's state periodically, once for all pages."""
 
 import asyncio
 from collections import deque
@@ -11,7 +11,7 @@ from qkms_client.aio.client import AsyncClient
 from qkms_client.errors import QkmsError
 from qkms_client.types import Link, NodeStatus, Role
 
-EVERY_S, TIMEOUT_S = 2.0, 2.0
+POLL_INTERVAL_S, TIMEOUT_S = 2.0, 2.0
 POINTS = 900
 """Points of a curve: half an hour."""
 Pair = tuple[str, str]
@@ -29,8 +29,8 @@ class Point:
 
 
 @dataclass
-class Watch:
-    """The latest view. `nodes` has the reason for each one that does not answer."""
+class Monitor:
+    """The latest view. `nodes` has the reason for each one that does not respond."""
 
     client: AsyncClient
     nodes: Mapping[str, NodeStatus | QkmsError] = field(default_factory=dict)
@@ -38,16 +38,16 @@ class Watch:
     curves: dict[Pair, deque[Point]] = field(default_factory=dict)
 
     async def run(self) -> None:
-        """Looks until cancelled."""
+        """Polls until cancelled."""
         while True:
             with suppress(QkmsError):  # the pages show the last view, and each its own errors
-                await self.look()
-            await asyncio.sleep(EVERY_S)
+                await self.poll()
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def look(self) -> None:
-        """Asks every node once."""
+    async def poll(self) -> None:
+        """Polls every node once."""
         self.nodes = await self.client.status_of_all(timeout=TIMEOUT_S)
-        seen = await asyncio.gather(*map(self._links, self.answering))
+        seen = await asyncio.gather(*map(self._links, self.responding))
         found: dict[Pair, Link] = {}
         for links in seen:
             for link in links:
@@ -64,14 +64,14 @@ class Watch:
             )
 
     @property
-    def answering(self) -> dict[str, NodeStatus]:
-        """The nodes that answer."""
+    def responding(self) -> dict[str, NodeStatus]:
+        """The nodes that respond."""
         return {name: status for name, status in self.nodes.items() if isinstance(status, NodeStatus)}
 
     @property
     def leader(self) -> NodeStatus | None:
         """The leader's view, or that of the newest node."""
-        views = sorted(self.answering.values(), key=lambda one: (one.role is Role.LEADER, one.term, one.revision))
+        views = sorted(self.responding.values(), key=lambda one: (one.role is Role.LEADER, one.term, one.revision))
         return views[-1] if views else None
 
     async def _links(self, node: str) -> list[Link]:

@@ -3,18 +3,18 @@
 from nicegui import ui
 
 from qkms_client.console import drawing
-from qkms_client.console.layout import frame, heading, listing, refusals, shown
-from qkms_client.console.monitor import EVERY_S, Watch
+from qkms_client.console.layout import heading, listing, page_layout, show_errors, shown
+from qkms_client.console.monitor import POLL_INTERVAL_S, Monitor
 from qkms_client.errors import QkmsError
 from qkms_client.types import AlarmSeverity, Member
 
 
-def add_pages(watch: Watch) -> None:
+def add_pages(monitor: Monitor) -> None:
     """Registers the pages."""
 
     @ui.page("/")
     def map_page() -> None:
-        with frame("/"):
+        with page_layout("/"):
             picture = ui.html(sanitize=False).classes("w-full")
             root = ui.label()
 
@@ -22,43 +22,43 @@ def add_pages(watch: Watch) -> None:
             def alarms() -> None:
                 rows = [
                     (alarm.severity.name.lower(), " - ".join(pair), alarm.cause, alarm.raise_time)
-                    for pair, link in watch.links.items()
+                    for pair, link in monitor.links.items()
                     for alarm in link.alarms
                     if alarm.severity is not AlarmSeverity.CLEARED
                 ]
                 rows += [
                     ("warning", name, warning, None)
-                    for name, status in watch.answering.items()
+                    for name, status in monitor.responding.items()
                     for warning in status.warnings
                 ]
-                rows += [("down", name, str(error), None) for name, error in _silent(watch).items()]
+                rows += [("down", name, str(error), None) for name, error in _unresponsive(monitor).items()]
                 heading("Alarms and warnings")
                 listing(("severity", "where", "what", "since"), rows, "none: all is well")
 
             alarms()
 
             def draw() -> None:
-                newest = max((status.applied_index for status in watch.answering.values()), default=0)
-                lag = {name: newest - status.applied_index for name, status in watch.answering.items()}
-                picture.set_content(drawing.cluster(watch.nodes, watch.links, lag) if watch.nodes else "")
-                root.set_text(root_text(watch))
+                newest = max((status.applied_index for status in monitor.responding.values()), default=0)
+                lag = {name: newest - status.applied_index for name, status in monitor.responding.items()}
+                picture.set_content(drawing.cluster(monitor.nodes, monitor.links, lag) if monitor.nodes else "")
+                root.set_text(root_text(monitor))
                 alarms.refresh()
 
             draw()
-            ui.timer(EVERY_S, draw)
+            ui.timer(POLL_INTERVAL_S, draw)
 
     @ui.page("/cluster")
     async def cluster_page() -> None:
-        with frame("/cluster"):
+        with page_layout("/cluster"):
             heading("Members")
-            with refusals():
-                leader = watch.leader
-                members = await watch.client.list_members(leader.node_id if leader is not None else None)
-                rows = [_member(watch, member) for member in members]
+            with show_errors():
+                leader = monitor.leader
+                members = await monitor.client.list_members(leader.node_id if leader is not None else None)
+                rows = [_member(monitor, member) for member in members]
                 listing(("member", "role", "state", "behind", "release", "certificate until", "next step"), rows)
             heading("Recovery and backups")
-            with refusals():
-                recovery = await watch.client.get_recovery()
+            with show_errors():
+                recovery = await monitor.client.get_recovery()
                 if recovery.set_id:
                     epochs = ", ".join(map(str, recovery.epochs)) or "none yet"
                     ui.label(
@@ -69,11 +69,11 @@ def add_pages(watch: Watch) -> None:
                     ui.label("There is no recovery key. Create one with: qkms recovery init --help")
 
 
-def root_text(watch: Watch) -> str:
-    """What the active root epoch rests on."""
-    leader = watch.leader
+def root_text(monitor: Monitor) -> str:
+    """Describes how the active root epoch was seeded."""
+    leader = monitor.leader
     if leader is None:
-        return "No node answers."
+        return "No node responds."
     root = leader.root
     if root is None:
         return f"There is no root epoch yet. {leader.seeding}"
@@ -90,14 +90,14 @@ def root_text(watch: Watch) -> str:
     return f"Root epoch {root.epoch} has grade {root.grade} and rests on {basis}{relays}.{waiting}"
 
 
-def _silent(watch: Watch) -> dict[str, QkmsError]:
-    return {name: seen for name, seen in watch.nodes.items() if isinstance(seen, QkmsError)}
+def _unresponsive(monitor: Monitor) -> dict[str, QkmsError]:
+    return {name: seen for name, seen in monitor.nodes.items() if isinstance(seen, QkmsError)}
 
 
-def _member(watch: Watch, member: Member) -> tuple[object, ...]:
-    status = watch.answering.get(member.id)
+def _member(monitor: Monitor, member: Member) -> tuple[object, ...]:
+    status = monitor.responding.get(member.id)
     sealed = status is not None and status.seal is not None and status.seal.sealed
-    state = "no answer" if status is None else "sealed" if sealed else "runs"
+    state = "no response" if status is None else "sealed" if sealed else "running"
     step = member.trouble
     if not step and status is None:
         step = "start it, or see its log"

@@ -12,34 +12,35 @@ from nicegui import ui
 from qkms_client.aio.client import AsyncClient
 from qkms_client.console import access, keys, links, overview
 from qkms_client.console.gate import Gate
-from qkms_client.console.monitor import Watch
+from qkms_client.console.monitor import Monitor
 from qkms_client.profile import Profile
 
 HOST = "127.0.0.1"
 
 
-async def serve(profile: Profile, port: int, opened: bool, told: Callable[[str], None]) -> None:
-    """Serves until cancelled or interrupted. `told` receives the link; `opened`: open it in a browser, too.
+async def serve(profile: Profile, port: int, open_browser: bool, announce: Callable[[str], None]) -> None:
+    """Serves until cancelled or interrupted. `announce` receives the link; `open_browser`: open it in a browser,
+    too.
 
     Port 0 selects a free one. Raises OSError.
     """
     with socket.create_server((HOST, port)) as listener:
         async with AsyncClient(profile) as client:
-            watch = Watch(client)
-            await watch.look()
+            monitor = Monitor(client)
+            await monitor.poll()
             app = FastAPI(docs_url=None, redoc_url=None, openapi_url=None)
-            links.add_page(watch)
+            links.add_page(monitor)
             for pages in (overview, keys, access):
-                pages.add_pages(watch)
+                pages.add_pages(monitor)
             ui.run_with(app, title="qkms console", dark=None, show_welcome_message=False, tailwind=True)
             gate = Gate(app, f"{HOST}:{listener.getsockname()[1]}")
             settings = uvicorn.Config(gate, log_level="warning", server_header=False, lifespan="on")
             server = uvicorn.Server(settings)
-            looking = asyncio.create_task(watch.run())
-            told(gate.link)
-            if opened:
+            polling = asyncio.create_task(monitor.run())
+            announce(gate.link)
+            if open_browser:
                 webbrowser.open(gate.link)
             try:
                 await server.serve(sockets=[listener])
             finally:
-                looking.cancel()
+                polling.cancel()

@@ -7,7 +7,7 @@ from typing import ClassVar
 
 
 class Category(Enum):
-    """Meaning of an error for a web service; the value is the HTTP status to answer with."""
+    """Meaning of an error for a web service; the value is the HTTP status to respond with."""
 
     INVALID = 400
     """The input is invalid; a retry does not help."""
@@ -20,11 +20,11 @@ class Category(Enum):
     LIMITED = 429
     """A rate limit, quota or capacity is exhausted."""
     FAULTY = 500
-    """The service, its configuration or a node is at fault; an operator has to look."""
+    """The service, its configuration or a node is at fault; an operator must investigate."""
     UNAVAILABLE = 503
     """The cluster cannot serve the call now; nothing has changed."""
     UNANSWERED = 504
-    """No answer in time; a change may have taken effect."""
+    """No response in time; a change may have taken effect."""
 
 
 @dataclass(frozen=True)
@@ -39,8 +39,8 @@ class QkmsError(Exception):
     """Base class of all errors. `reason` is the stable code; `message` says what happened.
 
     `retry_after`: seconds after which a retry helps, if the server named a time.
-    `request_id`: set for mutations. Repeat the call with the same one, never with a new one,
-    so that it takes effect only once. `endpoint`: the node that answered last.
+    `request_id`: set for mutations. Retry the call with the same one, never with a new one,
+    so that it takes effect only once. `endpoint`: the node that responded last.
     `category`: what the error means for a web service.
     """
 
@@ -68,7 +68,7 @@ class QkmsError(Exception):
 
     @property
     def http_status(self) -> int:
-        """The HTTP status for a web service to answer with; put `retry_after` into the Retry-After header."""
+        """The HTTP status for a web service to respond with; put `retry_after` into the Retry-After header."""
         return self.category.value
 
     def __str__(self) -> str:

@@ -11,7 +11,7 @@ class ProfileInvalid(QkmsError):
 
 
 class SessionNotEstablished(QkmsError):
-    """The peer did not respond in time; repeat with the same PendingSession to keep waiting."""
+    """The peer did not respond in time; retry with the same PendingSession to keep waiting."""
 
     default_reason = "SESSION_NOT_ESTABLISHED"
     category = Category.UNANSWERED
@@ -33,7 +33,7 @@ class SessionNotAuthenticated(SessionRejected):
 
 
 class AnswerNotUnderstood(QkmsError):
-    """The server's answer violates the protocol."""
+    """The server's response violates the protocol."""
 
     default_reason = "ANSWER_NOT_UNDERSTOOD"
     advice = "use compatible versions of client and server"

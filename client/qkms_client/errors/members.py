@@ -44,7 +44,7 @@ class LastVoter(QkmsError):
 
 
 class NotFounded(Retryable):
-    """The cluster has just been founded and has not recorded its members yet; nothing was changed."""
+    """The cluster has just been bootstrapped and has not recorded its members yet; nothing was changed."""
 
     default_reason = "NOT_FOUNDED"
     advice = "try again in a moment"

@@ -16,7 +16,7 @@ class RequestIdReused(QkmsError):
 
     default_reason = "REQUEST_ID_REUSED"
     category = Category.INVALID
-    advice = "repeat the original request unchanged, or use a new request_id for a new request"
+    advice = "retry the original request unchanged, or use a new request_id for a new request"
 
 
 class CiphertextMalformed(QkmsError):
@@ -355,7 +355,7 @@ class HistoryCompacted(QkmsError):
 
 
 class InternalError(QkmsError):
-    """The node had an internal error. A mutation may have taken effect: repeat it with its request_id."""
+    """The node had an internal error. A mutation may have taken effect: retry it with its request_id."""
 
     default_reason = "INTERNAL"
     advice = "give the incident number to the operator of the node"
@@ -466,7 +466,7 @@ class LedgerFull(QkmsError):
 
 
 class AuditKeyUnknown(QkmsError):
-    """The node's audit key cannot be opened, or is not registered."""
+    """The node's audit key cannot be unwrapped, or is not registered."""
 
     default_reason = "AUDIT_KEY_UNKNOWN"
     advice = "see the node's status; restore its key file"

@@ -1,4 +1,4 @@
-"""Retryable errors: the cluster could not serve the call now."""
+"""Errors for which a retry may help: the cluster could not serve the call now."""
 
 from qkms_client.errors.base import Category, Retryable
 
@@ -14,26 +14,26 @@ class NotCommitted(Retryable):
     """The change was definitely not written."""
 
     default_reason = "NOT_COMMITTED"
-    advice = "repeat the call"
+    advice = "retry the call"
 
 
 class OutcomeUnknown(Retryable):
     """A mutation may or may not have taken effect.
 
-    Repeat it with this error's `request_id` and the same arguments to find out:
-    it takes effect once, however often it is repeated.
+    Retry it with this error's `request_id` and the same arguments to find out:
+    it takes effect once, however often it is retried.
     """
 
     default_reason = "OUTCOME_UNKNOWN"
     category = Category.UNANSWERED
-    advice = "repeat the call with the same request_id and the same arguments"
+    advice = "retry the call with the same request_id and the same arguments"
 
 
 class RootNotReady(Retryable):
-    """No root epoch is active yet, or this node has not opened it."""
+    """No root epoch is active yet, or this node has not unwrapped it."""
 
     default_reason = "ROOT_NOT_READY"
-    advice = "see in qkms status what the seeding of the root waits for"
+    advice = "qkms status shows what the seeding of the root is waiting for"
 
 
 class TooStale(Retryable):
@@ -58,7 +58,7 @@ class RevisionNotReached(Retryable):
 
 
 class Unavailable(Retryable):
-    """No answer from the node: it is unreachable, or the connection broke."""
+    """No response from the node: it is unreachable, or the connection broke."""
 
     default_reason = "UNAVAILABLE"
     advice = "check the endpoints and the certificates, and that the nodes are running"
@@ -72,14 +72,14 @@ class Overloaded(Retryable):
 
 
 class BatchFull(Retryable):
-    """The other answers of the batch left no room for this one."""
+    """The other responses of the batch left no room for this one."""
 
     default_reason = "BATCH_FULL"
     advice = "send the call in another batch"
 
 
 class DeadlineExceeded(Retryable):
-    """No answer in time."""
+    """No response in time."""
 
     default_reason = "DEADLINE_EXCEEDED"
     category = Category.UNANSWERED

@@ -33,7 +33,7 @@ class EpochNotFound(QkmsError):
 
 
 class UnsealRejected(QkmsError):
-    """The passphrase or PIN does not open the node's root store; the node stays sealed."""
+    """The passphrase or PIN does not unseal the node's root store; the node stays sealed."""
 
     default_reason = "UNSEAL_REJECTED"
     category = Category.INVALID
@@ -60,7 +60,7 @@ class RecoveryRejected(QkmsError):
 
     default_reason = "RECOVERY_REJECTED"
     category = Category.INVALID
-    advice = "open the recovery key again, with shares of the current set"
+    advice = "run the recovery again, with shares of the current set"
 
 
 class BackupNotAccepted(QkmsError):
@@ -80,7 +80,7 @@ class ClusterNotEmpty(QkmsError):
 
 
 class RecoveryFailed(QkmsError):
-    """Recovery shares are unreadable, do not belong together, or are from another set. Nothing was opened."""
+    """Recovery shares are unreadable, do not belong together, or are from another set. Nothing was recovered."""
 
     default_reason = "RECOVERY_FAILED"
     category = Category.INVALID

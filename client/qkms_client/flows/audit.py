@@ -43,7 +43,7 @@ def audit_page(
     timeout: float | None,
 ) -> Flow[tuple[list[t.AuditRecord], str, str]]:
     """Returns one page of QueryAudit, the token of the next page (empty after the last), and the node that
-    answered.
+    responded.
 
     Each node numbers its own calls, so the next page must come from the same node.
     """

@@ -14,14 +14,14 @@ from qkms_client.transport.flow import Event, Flow, Pause, Send
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.status import event_of
 
-ANSWER_SHARE = 0.9
+CALL_TIMEOUT_SHARE = 0.9
 """Share of a message's time limit that each of its calls gets, so that a slow call does not delay the others too
 long.
 """
 
 
 def run(flows: Sequence[Flow[Any]]) -> Flow[list[Any]]:
-    """Runs flows of carried methods to completion. Returns each result or QkmsError, in order.
+    """Runs flows of batchable methods to completion. Returns each result or QkmsError, in order.
 
     Raises errors that a flow raises before it sends anything, such as ValueError for invalid arguments.
     """
@@ -30,7 +30,7 @@ def run(flows: Sequence[Flow[Any]]) -> Flow[list[Any]]:
         sending = [call for call in calls if isinstance(call.step, Send)]
         pausing = [call for call in calls if isinstance(call.step, Pause)]
         if sending:
-            message = _one_message(sending)
+            message = _select_batch(sending)
             chosen, node = set(message), message[0].step.endpoint
             others = [call for call in sending if call not in chosen and call.step.endpoint == node]
             event = yield from _send(message)
@@ -63,7 +63,7 @@ class _Call:
             self.step, self.result = None, error
 
 
-def _one_message(sending: list[_Call]) -> list[_Call]:
+def _select_batch(sending: list[_Call]) -> list[_Call]:
     endpoint, room, chosen = sending[0].step.endpoint, MAX_BATCH_BYTES, []
     for call in sending:
         # 16 bytes: the tags and lengths around a request.
@@ -79,7 +79,7 @@ def _one_message(sending: list[_Call]) -> list[_Call]:
 
 
 def _send(calls: list[_Call]) -> Flow[Event]:
-    """Sends the calls in one message, passes each its answer, and returns that to the message."""
+    """Sends the calls in one message, passes each its response, and returns the event of the message."""
     first: Send = calls[0].step
     if len(calls) == 1:
         event = yield first
@@ -88,11 +88,11 @@ def _send(calls: list[_Call]) -> Flow[Event]:
     timeout = max(call.step.timeout for call in calls)
     request = pb.BatchRequest(
         calls=[BY_PATH[call.step.method.path].call(call.step.request) for call in calls],
-        timeout_ms=max(1, int(timeout * ANSWER_SHARE * 1000)),
+        timeout_ms=max(1, int(timeout * CALL_TIMEOUT_SHARE * 1000)),
     )
     event = yield Send(first.endpoint, method_of(request, pb.BatchResponse), request, timeout)
     for call, one in zip(calls, _events(event, len(calls)), strict=True):
-        # What found no room is sent with the next message; the first answer always finds it.
+        # A call whose response did not fit goes into the next message; the first response always fits.
         if not isinstance(one.error, BatchFull):
             call.advance(one)
     return event
@@ -100,13 +100,13 @@ def _send(calls: list[_Call]) -> Flow[Event]:
 
 def _events(event: Event, count: int) -> list[Event]:
     if event.error is not None:
-        # An error of its own for each: flows write on theirs which node and request it was.
+        # One copy for each call: a flow records the node and the request id on its error.
         return [Event(event.time, error=_copy(event.error)) for _ in range(count)]
     response = event.response
     if isinstance(response, pb.BatchResponse) and len(response.answers) == count:
         return [event_of(answer, event.time) for answer in response.answers]
     return [
-        Event(event.time, error=AnswerNotUnderstood("a batch was answered with another number of answers"))
+        Event(event.time, error=AnswerNotUnderstood("the response to a batch has the wrong number of results"))
         for _ in range(count)
     ]
 

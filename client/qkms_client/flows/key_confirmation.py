@@ -1,7 +1,7 @@
 """Confirms a session: both ends exchange key confirmation tags and proofs of identity, within a time limit.
 
 A session that was closed after both ends had sent their tags is established: the peer was just faster. The state
-of the agreement stays in the PendingSession, so that a repeated call also recognises this.
+of the agreement stays in the PendingSession, so that a retried call also recognises this.
 """
 
 from dataclasses import dataclass
@@ -29,7 +29,7 @@ MAX_POLL_S = 0.5
 
 @dataclass
 class Clock:
-    """The remaining time of a flow; `poll` and `spend` update `now`."""
+    """The remaining time of a flow; `poll` and `_update_clock` update `now`."""
 
     deadline: float
     now: float
@@ -51,7 +51,7 @@ def read(rules: Rules, pending: PendingSession, clock: Clock) -> Flow[pb.JoinSes
     """Returns the session and this end's psk. Raises SessionNotEstablished if the session ended too early."""
     request = pb.JoinSessionRequest(name=f"sessions/{pending.session_id}")
     response = yield from call(rules, request, pb.JoinSessionResponse, timeout=clock.left)
-    yield from _spend(clock)
+    yield from _update_clock(clock)
     session = response.session
     closed = session.state == SessionState.CLOSED.value
     if closed and pending.agreed is not None and session.initiator_tag and session.responder_tag:
@@ -72,11 +72,11 @@ def poll(clock: Clock, pending: PendingSession, why: str) -> Flow[None]:
         raise SessionNotEstablished(f"session {pending.session_id} was not established in time: {why}")
 
 
-def tell(
+def send_tag(
     rules: Rules, clock: Clock, pending: PendingSession, agreed: Agreed, authenticator: Authenticator
 ) -> Flow[pb.Session]:
     """Records this end's tag, followed by its proof of identity if the peer supports that."""
-    yield from _spend(clock)
+    yield from _update_clock(clock)
     tag = schedule.confirm_tag(agreed.keys, agreed.party, agreed.th)
     if agreed.peer_signs:
         try:
@@ -85,10 +85,12 @@ def tell(
         except SessionNotAuthenticated:
             if authenticator.required:
                 raise
-    return (yield from call(rules, _tagged(pending, tag), pb.ConfirmSessionResponse, timeout=clock.left)).session
+    return (
+        yield from call(rules, _build_request(pending, tag), pb.ConfirmSessionResponse, timeout=clock.left)
+    ).session
 
 
-def hear(
+def receive_tag(
     rules: Rules,
     clock: Clock,
     pending: PendingSession,
@@ -124,35 +126,33 @@ def hear(
 
 def _record_proof(rules: Rules, clock: Clock, pending: PendingSession, tag: bytes) -> Flow[pb.Session]:
     """Records a tag with a proof at a node that supports proofs; nodes of older releases accept only the tag."""
-    request = _tagged(pending, tag)
+    request = _build_request(pending, tag)
     try:
         return (yield from call(rules, request, pb.ConfirmSessionResponse, timeout=clock.left)).session
     except InvalidField as refused:
         others = [node for node in rules.router.endpoints if node != refused.endpoint]
     for node in others:
-        yield from _spend(clock)
-        patience = min(clock.left, rules.attempt_timeout)
+        yield from _update_clock(clock)
+        limit = min(clock.left, rules.attempt_timeout)
         try:
-            return (
-                yield from call(rules, request, pb.ConfirmSessionResponse, timeout=patience, only=node)
-            ).session
+            return (yield from call(rules, request, pb.ConfirmSessionResponse, timeout=limit, only=node)).session
         except OutcomeUnknown:
             raise
         except (InvalidField, Retryable):
             continue
     raise SessionNotAuthenticated(
         f"session {pending.session_id}: no node of the profile takes this end's signature: "
-        f"{', '.join(rules.router.endpoints)} run an older release, or do not answer; upgrade one of them"
+        f"{', '.join(rules.router.endpoints)} run an older release, or do not respond; upgrade one of them"
     )
 
 
-def _tagged(pending: PendingSession, tag: bytes) -> pb.ConfirmSessionRequest:
+def _build_request(pending: PendingSession, tag: bytes) -> pb.ConfirmSessionRequest:
     return pb.ConfirmSessionRequest(
         request_id=pending.confirm_request_id, name=f"sessions/{pending.session_id}", tag=tag
     )
 
 
-def _spend(clock: Clock) -> Flow[None]:
+def _update_clock(clock: Clock) -> Flow[None]:
     clock.now = (yield Pause(0)).time
     if clock.left <= 0:
         raise SessionNotEstablished("the session was not established in time")

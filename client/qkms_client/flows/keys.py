@@ -143,7 +143,7 @@ def rotate_key(
     """RotateKey. Without an expected version, reads it first, and again after a conflict.
 
     The request_id stays the same after a conflict. That is safe: a conflict changes nothing, and the ledger
-    answers a request that has taken effect before it checks for conflicts.
+    replays a request that has taken effect before it checks for conflicts.
     """
     start = (yield Pause(0)).time
     budget, now = rules.timeout if timeout is None else timeout, start
@@ -212,11 +212,11 @@ def change_version(
     rules: Rules, request: Message, response: type[Message], timeout: float | None
 ) -> Flow[KeyVersion]:
     """A mutation that returns the changed version."""
-    answer: Any = yield from call(rules, request, response, timeout=timeout)
-    return decode.version(answer.version, decode.header(answer.header), answer.replayed)
+    result: Any = yield from call(rules, request, response, timeout=timeout)
+    return decode.version(result.version, decode.header(result.header), result.replayed)
 
 
 def change_key(rules: Rules, request: Message, response: type[Message], timeout: float | None) -> Flow[Key]:
     """A mutation that returns the changed key."""
-    answer: Any = yield from call(rules, request, response, timeout=timeout)
-    return decode.key(answer.key, decode.header(answer.header), answer.replayed)
+    result: Any = yield from call(rules, request, response, timeout=timeout)
+    return decode.key(result.key, decode.header(result.header), result.replayed)

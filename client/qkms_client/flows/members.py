@@ -14,12 +14,12 @@ from qkms_client.types import Member, MemberChange, invitation
 
 
 def list_members(rules: Rules, node: str | None, timeout: float | None) -> Flow[list[Member]]:
-    """ListMembers of one node; by default of the leader, which knows most, if it answers."""
-    found = yield from _ask(rules, node, timeout)
+    """ListMembers of one node; by default of the leader, which knows the most, if it responds."""
+    found = yield from _fetch_members(rules, node, timeout)
     leader = found.header.leader_id
     if node is None and leader != found.header.node_id and leader in rules.router.endpoints:
-        with suppress(QkmsError):  # what the first one sees is an answer too
-            found = yield from _ask(rules, leader, timeout)
+        with suppress(QkmsError):  # fall back to the first node's view
+            found = yield from _fetch_members(rules, leader, timeout)
     return [decode.member(m) for m in found.members]
 
 
@@ -36,21 +36,21 @@ def add_member(
     timeout: float | None,
 ) -> Flow[invitation.Invitation]:
     """AddMember, with the hash of `token`."""
-    lasting = Duration()
-    lasting.FromTimedelta(ttl)
+    token_ttl = Duration()
+    token_ttl.FromTimedelta(ttl)
     request = pb.AddMemberRequest(
         request_id=request_id,
         node_id=node_id,
         raft_address=raft_address,
         rpc_address=rpc_address,
         sae_id=sae_id,
-        token_hash=invitation.hashed(token),
-        token_ttl=lasting,
+        token_hash=invitation.hash_token(token),
+        token_ttl=token_ttl,
     )
     response = yield from call(rules, request, pb.AddMemberResponse, timeout=timeout)
     return invitation.Invitation(
         member=decode.member(response.member),
-        token=invitation.text(node_id, token),
+        token=invitation.format_token(node_id, token),
         ttl=ttl,
         ca_fingerprint=ca_fingerprint,
         replayed=response.replayed,
@@ -82,6 +82,6 @@ def transfer_leadership(
     return MemberChange(target or "", response.replayed, request_id, decode.header(response.header))
 
 
-def _ask(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.ListMembersResponse]:
+def _fetch_members(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.ListMembersResponse]:
     response = yield from call(rules, pb.ListMembersRequest(), pb.ListMembersResponse, timeout=timeout, only=node)
     return response

@@ -49,14 +49,14 @@ def change(
     rules: Rules, of: Collection[R], request: Message, response: type[Message], timeout: float | None
 ) -> Flow[R]:
     """Creates or updates a record."""
-    answer: Any = yield from call(rules, request, response, timeout=timeout)
-    return of.decode(getattr(answer, of.field), header(answer.header), answer.replayed)
+    result: Any = yield from call(rules, request, response, timeout=timeout)
+    return of.decode(getattr(result, of.field), header(result.header), result.replayed)
 
 
 def delete(rules: Rules, request: Message, response: type[Message], timeout: float | None) -> Flow[bool]:
-    """Deletes a record. Returns whether this repeated an earlier request."""
-    answer: Any = yield from call(rules, request, response, timeout=timeout)
-    return bool(answer.replayed)
+    """Deletes a record. Returns whether the request had already taken effect."""
+    result: Any = yield from call(rules, request, response, timeout=timeout)
+    return bool(result.replayed)
 
 
 def get(
@@ -68,8 +68,8 @@ def get(
     timeout: float | None,
 ) -> Flow[R]:
     """Reads a record."""
-    answer: Any = yield from call(rules, request, response, consistency=consistency, timeout=timeout)
-    return of.decode(getattr(answer, of.field), header(answer.header))
+    result: Any = yield from call(rules, request, response, consistency=consistency, timeout=timeout)
+    return of.decode(getattr(result, of.field), header(result.header))
 
 
 def page(
@@ -81,9 +81,9 @@ def page(
     timeout: float | None,
 ) -> Flow[tuple[list[R], str]]:
     """One page of a list, and the token of the next page; empty after the last."""
-    answer: Any = yield from call(rules, request, response, consistency=consistency, timeout=timeout)
-    head = header(answer.header)
-    return [of.decode(each, head) for each in getattr(answer, of.name)], answer.next_page_token
+    result: Any = yield from call(rules, request, response, consistency=consistency, timeout=timeout)
+    head = header(result.header)
+    return [of.decode(each, head) for each in getattr(result, of.name)], result.next_page_token
 
 
 def explain_policy(

@@ -17,7 +17,7 @@ from qkms_client.types import Key, KeyVersion, VersionState
 from qkms_client.types.access import AuditChain, AuditRecord
 
 _PAGE = 1000
-_ON_ITS_WAY = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
+_DESTROYING = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
 
 
 def retire_version(
@@ -36,33 +36,33 @@ def retire_version(
     if known.primary_version == int(number):
         raise VersionIsPrimary(f"{name} is the primary version: rotate the key, and rewrap what is under this one")
     found = yield from list_versions(rules, parent, None, timeout)
-    present = next((each for each in found if each.version == int(number)), None)
-    if present is None:
+    current = next((each for each in found if each.version == int(number)), None)
+    if current is None:
         raise VersionNotFound(f"there is no {name}")
-    if present.state in _ON_ITS_WAY:
-        return Retirement(present)
-    if present.state is not VersionState.SUSPENDED:
-        disable = pb.DisableVersionRequest(request_id=request_ids[0], name=present.name)
+    if current.state in _DESTROYING:
+        return Retirement(current)
+    if current.state is not VersionState.SUSPENDED:
+        disable = pb.DisableVersionRequest(request_id=request_ids[0], name=current.name)
         disabled = yield from change_version(rules, disable, pb.DisableVersionResponse, timeout)
         return Retirement(disabled, now, now + quiet)
-    since = yield from _disabled(rules, name, timeout)
-    wanted = yield from _wanted(rules, parent, since, timeout)
+    since = yield from _find_disable_time(rules, name, timeout)
+    wanted = yield from _list_refused_calls(rules, parent, since, timeout)
     nodes = rules.router.endpoints
     if wanted or now < since + quiet:
-        return Retirement(present, since, since + quiet, wanted, nodes)
+        return Retirement(current, since, since + quiet, wanted, nodes)
     yield from _require_all_calls(rules, name, since, timeout)
-    destroy = pb.DestroyVersionRequest(request_id=request_ids[1], name=present.name)
+    destroy = pb.DestroyVersionRequest(request_id=request_ids[1], name=current.name)
     scheduled = yield from change_version(rules, destroy, pb.DestroyVersionResponse, timeout)
     return Retirement(scheduled, since, since + quiet, (), nodes)
 
 
-def _disabled(rules: Rules, name: str, timeout: float | None) -> Flow[datetime]:
+def _find_disable_time(rules: Rules, name: str, timeout: float | None) -> Flow[datetime]:
     """Returns when the version was last disabled. Asks several nodes, because one that joined later has no record
     of it.
     """
     times = []
     for node in rules.router.endpoints:
-        records = yield from _records(
+        records = yield from _query_records(
             rules, node, AuditChain.MUTATIONS, name, "disable_version", "", None, timeout
         )
         times += [record.time for record in records if record.time is not None]
@@ -71,11 +71,13 @@ def _disabled(rules: Rules, name: str, timeout: float | None) -> Flow[datetime]:
     return max(times)
 
 
-def _wanted(rules: Rules, parent: str, since: datetime, timeout: float | None) -> Flow[tuple[AuditRecord, ...]]:
-    """Requires an answer from every node in the profile: each records only the calls that it refused itself."""
+def _list_refused_calls(
+    rules: Rules, parent: str, since: datetime, timeout: float | None
+) -> Flow[tuple[AuditRecord, ...]]:
+    """Requires a response from every node in the profile: each records only the calls that it refused itself."""
     found: list[AuditRecord] = []
     for node in rules.router.endpoints:
-        records = yield from _records(
+        records = yield from _query_records(
             rules, node, AuditChain.CALLS, parent, "", "VERSION_DISABLED", since, timeout
         )
         found += [record for record in records if not record.damage]
@@ -91,11 +93,11 @@ def _require_all_calls(rules: Rules, name: str, since: datetime, timeout: float 
             if record.number > 1 and record.time is not None and record.time > since:
                 raise AuditUnavailable(
                     f"{node} has archived its calls before {record.time:%Y-%m-%d %H:%M} UTC, and some of them may "
-                    f"have needed {name}: enable it, retire it again, and repeat that before calls are archived"
+                    f"have needed {name}: enable it, retire it again, and finish that before calls are archived"
                 )
 
 
-def _records(
+def _query_records(
     rules: Rules,
     node: str,
     chain: AuditChain,

@@ -1,8 +1,8 @@
 """Seals, recovery and backups.
 
 The recovery key exists in this process only during a call: when it is created and split, or when it is recovered
-from shares to open roots and pass them on, sealed to one node each. The passphrase of a backup never leaves this
-process.
+from shares to unwrap roots and pass them on, encrypted for one node each. The passphrase of a backup never leaves
+this process.
 """
 
 import secrets
@@ -30,7 +30,7 @@ from qkms.errors import SealedRejected
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode, mapping
 from qkms_client.errors import AnswerNotUnderstood, RecoveryFailed, Sealed
-from qkms_client.formats.backup_file import OpenedBackup, joined
+from qkms_client.formats.backup_file import OpenedBackup, join_share_texts
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow, OpenStream, Pause, Receive
 from qkms_client.transport.methods import method_of
@@ -58,7 +58,7 @@ def unseal(rules: Rules, node: str, secret: bytes, timeout: float | None) -> Flo
 
 def get_recovery(rules: Rules, node: str | None, timeout: float | None) -> Flow[RecoveryInfo]:
     """GetRecovery, without the ciphertext."""
-    response = yield from _recovery(rules, node, timeout)
+    response = yield from _fetch_recovery(rules, node, timeout)
     known = response.recovery
     epochs = tuple(root.epoch for root in response.roots)
     return RecoveryInfo(known.set_id, known.threshold, known.share_count, mapping.time(known.create_time), epochs)
@@ -88,16 +88,16 @@ def init_recovery(
 
 
 def open_recovery(rules: Rules, node: str, texts: Sequence[str], timeout: float | None) -> Flow[tuple[int, ...]]:
-    """Opens every root that the recovery key can open and passes it to one node. Returns the epochs that the node
-    then has.
+    """Unwraps every root that the recovery key protects and passes it to one node. Returns the epochs that the
+    node then has.
     """
-    known = yield from _recovery(rules, node, timeout)
-    key = _matching(known, texts)
+    known = yield from _fetch_recovery(rules, node, timeout)
+    key = _join_current_shares(known, texts)
     if not known.HasField("node_key"):
-        raise Sealed(f"{node} is sealed; unseal it first, then hand it the roots")
+        raise Sealed(f"{node} is sealed; unseal it first, then run the recovery again")
     node_key = HybridPublicKey(known.node_key.mlkem, known.node_key.x25519)
     request = pb.OpenRecoveryRequest(set_id=key.set_id)
-    for epoch, root in _opened(known, key).items():
+    for epoch, root in _unwrap_roots(known, key).items():
         sealed = seal_to(node_key, root, handover(known.cluster_id, key.set_id, epoch, known.header.node_id))
         request.roots.add(epoch=epoch, sealed=sealed)
     response = yield from call(rules, request, pb.OpenRecoveryResponse, timeout=timeout, only=node)
@@ -107,24 +107,24 @@ def open_recovery(rules: Rules, node: str, texts: Sequence[str], timeout: float 
 def verify_recovery(
     rules: Rules, node: str | None, texts: Sequence[str], timeout: float | None
 ) -> Flow[tuple[int, ...]]:
-    """Returns the epochs that the shares would open. Passes nothing on."""
-    known = yield from _recovery(rules, node, timeout)
-    return tuple(_opened(known, _matching(known, texts)))
+    """Returns the epochs that the shares would recover. Passes nothing on."""
+    known = yield from _fetch_recovery(rules, node, timeout)
+    return tuple(_unwrap_roots(known, _join_current_shares(known, texts)))
 
 
-def _recovery(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.GetRecoveryResponse]:
+def _fetch_recovery(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.GetRecoveryResponse]:
     return (yield from call(rules, pb.GetRecoveryRequest(), pb.GetRecoveryResponse, timeout=timeout, only=node))
 
 
-def _matching(known: pb.GetRecoveryResponse, texts: Sequence[str]) -> RecoveryKey:
-    key = joined(texts)
-    present = known.recovery.set_id or "none"
-    if key.set_id != present:
-        raise RecoveryFailed(f"the shares are of set {key.set_id}, the cluster's present set is {present}")
+def _join_current_shares(known: pb.GetRecoveryResponse, texts: Sequence[str]) -> RecoveryKey:
+    key = join_share_texts(texts)
+    current = known.recovery.set_id or "none"
+    if key.set_id != current:
+        raise RecoveryFailed(f"the shares are of set {key.set_id}, the cluster's present set is {current}")
     return key
 
 
-def _opened(known: pb.GetRecoveryResponse, key: RecoveryKey) -> dict[int, bytes]:
+def _unwrap_roots(known: pb.GetRecoveryResponse, key: RecoveryKey) -> dict[int, bytes]:
     try:
         return {
             root.epoch: open_sealed_to(
@@ -134,13 +134,13 @@ def _opened(known: pb.GetRecoveryResponse, key: RecoveryKey) -> dict[int, bytes]
         }
     except SealedRejected as error:
         raise RecoveryFailed(
-            f"a root does not open although the shares are right: the ledger of this node was altered ({error})"
+            f"the shares are valid, but do not unwrap a root: the ledger of this node was altered ({error})"
         ) from error
 
 
 @dataclass
 class BackupStream:
-    """A backup from a node: call `begin`, then `piece` until it returns None."""
+    """A backup from a node: call `begin`, then `read` until it returns None."""
 
     rules: Rules
     node: str | None
@@ -156,7 +156,7 @@ class BackupStream:
         if self.passphrase is not None:
             request.passphrase.CopyFrom(_passphrase_key(self.passphrase, self.argon2_memory_kib))
         else:
-            known = yield from _recovery(self.rules, self.node, timeout)
+            known = yield from _fetch_recovery(self.rules, self.node, timeout)
             if not known.recovery.set_id:
                 raise RecoveryFailed(
                     "the cluster has no recovery key: make one (qkms recovery init), or give a passphrase"
@@ -178,7 +178,7 @@ class BackupStream:
             if not left:
                 raise opened.error
 
-    def piece(self) -> Flow[bytes | None]:
+    def read(self) -> Flow[bytes | None]:
         """Returns the next bytes of the file; None at its end. Raises if the stream breaks; the data is then no
         usable backup.
         """
@@ -188,7 +188,7 @@ class BackupStream:
         if event.error is not None:
             raise event.error
         if not isinstance(event.response, pb.BackupResponse):
-            raise AnswerNotUnderstood("Backup was answered with another message")
+            raise AnswerNotUnderstood("the response to Backup has the wrong message type")
         self.ended = event.response.last
         return event.response.data
 
@@ -197,20 +197,20 @@ def restore_backup(
     rules: Rules, node: str, opened: OpenedBackup, file: BinaryIO, timeout: float | None
 ) -> Flow[RestoreResult]:
     """Sends a backup to one node of a new cluster in parts. It takes effect with the last part."""
-    known = yield from _recovery(rules, node, timeout)
+    known = yield from _fetch_recovery(rules, node, timeout)
     if not known.HasField("node_key"):
         raise Sealed(f"{node} is sealed; unseal it first")
     restore_id = str(uuid4())
     node_key = HybridPublicKey(known.node_key.mlkem, known.node_key.x25519)
-    bound = restore_handover(known.cluster_id, known.header.node_id, restore_id)
-    sealed_key = seal_to(node_key, opened.file_key, bound)
+    binding = restore_handover(known.cluster_id, known.header.node_id, restore_id)
+    wrapped_key = seal_to(node_key, opened.file_key, binding)
     file.seek(0)
     offset, data = 0, file.read(PART_BYTES)
     while True:
         following = file.read(PART_BYTES)
         request = pb.RestoreBackupRequest(
             restore_id=restore_id,
-            sealed_file_key=sealed_key if offset == 0 else b"",
+            sealed_file_key=wrapped_key if offset == 0 else b"",
             offset=offset,
             data=data,
             last=not following,

@@ -24,7 +24,7 @@ from qkms_client.flows import key_confirmation
 from qkms_client.sessions import relayed
 from qkms_client.sessions.authentication import Authenticator, runs_older_release
 from qkms_client.transport.call import Rules, call
-from qkms_client.transport.flow import Flow, Tell
+from qkms_client.transport.flow import Callback, Flow
 from qkms_client.types import Grade, Session
 from qkms_client.types.pending import Agreed, PendingSession
 from qkms_client.types.secret import EstablishedSession
@@ -55,7 +55,7 @@ def open_session(
     request.required_grade = (required_grade or Grade.UNSPECIFIED).value  # type: ignore[assignment]
     yield from call(rules, request, pb.OpenSessionResponse, timeout=clock.left)
     if announce is not None:
-        yield Tell(partial(announce, pending.session_id))
+        yield Callback(partial(announce, pending.session_id))
     while True:
         response = yield from key_confirmation.read(rules, pending, clock)
         session = response.session
@@ -77,8 +77,10 @@ def open_session(
         pending.agreed = Agreed(
             Party.INITIATOR, parameters.epoch, keys, th, responder, schedule.signs(answer.nonce)
         )
-    problem = yield from key_confirmation.hear(rules, clock, pending, pending.agreed, authenticator, session)
-    yield from key_confirmation.tell(rules, clock, pending, pending.agreed, authenticator)
+    problem = yield from key_confirmation.receive_tag(
+        rules, clock, pending, pending.agreed, authenticator, session
+    )
+    yield from key_confirmation.send_tag(rules, clock, pending, pending.agreed, authenticator)
     return _established(pending, pending.agreed, session, problem)
 
 
@@ -125,8 +127,10 @@ def join_session(
         except ValueError as error:
             raise SessionRejected(f"session {pending.session_id}: {error}") from error
         pending.agreed = Agreed(Party.RESPONDER, parameters.epoch, keys, th, session.initiator, signs)
-    confirmed = yield from key_confirmation.tell(rules, clock, pending, pending.agreed, authenticator)
-    problem = yield from key_confirmation.hear(rules, clock, pending, pending.agreed, authenticator, confirmed)
+    confirmed = yield from key_confirmation.send_tag(rules, clock, pending, pending.agreed, authenticator)
+    problem = yield from key_confirmation.receive_tag(
+        rules, clock, pending, pending.agreed, authenticator, confirmed
+    )
     return _established(pending, pending.agreed, session, problem)
 
 

@@ -19,7 +19,7 @@ from qkms_client.types.secret import Decapsulated, Encapsulated
 
 
 @dataclass(frozen=True)
-class Manner:
+class SignatureOptions:
     """Options of a signature. `digested`: the message is already a digest; `p1363`: ECDSA as r || s."""
 
     digested: bool
@@ -37,15 +37,15 @@ def sign(
     key: str | Key,
     message: Octets,
     version: int | None,
-    manner: Manner,
+    options: SignatureOptions,
     consistency: Consistency | None,
     timeout: float | None,
 ) -> Flow[Signature]:
     """Sign. Raises VersionConflict if another version than the given one signed."""
     request = pb.SignRequest(
-        name=key_name(key), version=version or 0, context=bytes(manner.context), encoding=manner.encoding
+        name=key_name(key), version=version or 0, context=bytes(options.context), encoding=options.encoding
     )
-    _set_input(request, message, manner)
+    _set_input(request, message, options)
     response = yield from call(rules, request, pb.SignResponse, consistency=consistency, timeout=timeout)
     _require_version(request, response)
     return decode.signature(response)
@@ -57,7 +57,7 @@ def verify(
     message: Octets,
     signature: Octets | Signature,
     version: int | None,
-    manner: Manner,
+    options: SignatureOptions,
     consistency: Consistency | None,
     timeout: float | None,
 ) -> Flow[Verification]:
@@ -66,11 +66,11 @@ def verify(
     request = pb.VerifyRequest(
         name=key_name(key),
         version=needed_version(version, known, "signature"),
-        context=bytes(manner.context),
-        encoding=manner.encoding,
+        context=bytes(options.context),
+        encoding=options.encoding,
         signature=signature.signature if isinstance(signature, Signature) else bytes(signature),
     )
-    _set_input(request, message, manner)
+    _set_input(request, message, options)
     return decode.verification(
         (yield from call(rules, request, pb.VerifyResponse, consistency=consistency, timeout=timeout))
     )
@@ -123,7 +123,7 @@ def get_public_key(
 
 
 def _require_version(request: pb.SignRequest | pb.MacRequest, response: pb.SignResponse | pb.MacResponse) -> None:
-    """Raises VersionConflict if a node of c338fb7, which ignores the requested version, used its primary one."""
+    """Raises VersionConflict if another version was used: nodes of 0.1.0-preview always use the primary one."""
     if request.version and response.version != request.version:
         raise VersionConflict(
             f"{response.header.node_id or 'the node'} used version {response.version} of {request.name}, "
@@ -132,8 +132,8 @@ def _require_version(request: pb.SignRequest | pb.MacRequest, response: pb.SignR
         )
 
 
-def _set_input(request: pb.SignRequest | pb.VerifyRequest, message: Octets, manner: Manner) -> None:
-    if manner.digested:
+def _set_input(request: pb.SignRequest | pb.VerifyRequest, message: Octets, options: SignatureOptions) -> None:
+    if options.digested:
         request.digest = bytes(message)
     else:
         request.message = bytes(message)

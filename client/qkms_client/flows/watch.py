@@ -58,8 +58,10 @@ class WatchState:
             event = yield Receive(MAX_SILENCE_S)
             response = event.response
             if event.error is None and isinstance(response, pb.WatchKeysResponse):
-                return self._took(event, response, self._endpoint)
-            self._failed(event, event.error or AnswerNotUnderstood("a watch was answered with another message"))
+                return self._accept(event, response, self._endpoint)
+            self._failed(
+                event, event.error or AnswerNotUnderstood("the response to a watch has the wrong message type")
+            )
 
     def delivered(self) -> None:
         """Records that all events of the current batch have been delivered."""
@@ -76,15 +78,15 @@ class WatchState:
         self._endpoint, self._opened_at = choice.endpoint, now
         return opened
 
-    def _took(self, event: Event, response: pb.WatchKeysResponse, endpoint: str) -> list[KeyEvent]:
+    def _accept(self, event: Event, response: pb.WatchKeysResponse, endpoint: str) -> list[KeyEvent]:
         self._lost_at = None
         self._rules.served(endpoint, response.header, self._opened_at, event.time)
         self._next_token = response.resume_token or self._next_token
         if _is_cut_off(response.header):
             self._leave(event.time, TooStale(f"{endpoint} has lost contact with the quorum"))
-        return self._new([decode.event(e) for e in response.events])
+        return self._deduplicate([decode.event(e) for e in response.events])
 
-    def _new(self, events: list[KeyEvent]) -> list[KeyEvent]:
+    def _deduplicate(self, events: list[KeyEvent]) -> list[KeyEvent]:
         fresh = []
         for event in events:
             if event.revision < self._revision or event in self._delivered:

@@ -83,8 +83,8 @@ def write_anchors(
             }
             for key in keys
         ],
-        "anchors": [_anchor_out(anchor) for anchor in anchors],
-        "heads": [_anchor_out(each.calls) for each in heads if each.calls.key_id],
+        "anchors": [_encode_anchor(anchor) for anchor in anchors],
+        "heads": [_encode_anchor(each.calls) for each in heads if each.calls.key_id],
         "ends": [{"length": h.mutations_length, "head": h.mutations_head.hex()} for h in heads],
         "first_records": {path.name: _first_of(path) for path in sorted(folder.glob("*.jsonl"))},
     }
@@ -125,23 +125,23 @@ def _check_mutations(folder: Path, anchors: Anchors) -> AuditVerdict:
     path = folder / f"{MUTATIONS}.jsonl"
     ends = [SignedHead("", "", end, b"", b"") for end in anchors.ends]
     wanted = {f"auditAnchors/{a.node_id}/{a.head.length}/{a.head.digest.hex()}" for a in anchors.committed}
-    counter = _Counter(path)
+    reader = _ChainReader(path)
     try:
-        start = counter.start(Head(0, MUTATIONS_GENESIS), anchors.firsts)
+        start = reader.start(Head(0, MUTATIONS_GENESIS), anchors.firsts)
         _check_start(start, ends)
-        check_chain(start, counter.lines(wanted), ends)
+        check_chain(start, reader.lines(wanted), ends)
         if wanted and not start.length:
-            raise AuditBroken(counter.count + 1, f"is missing: no record of the anchor {min(wanted)}")
+            raise AuditBroken(reader.count + 1, f"is missing: no record of the anchor {min(wanted)}")
     except AuditBroken as broken:
-        return counter.broken(MUTATIONS, 0, broken)
-    return AuditVerdict(MUTATIONS, True, counter.count, len(anchors.committed), 0, "", counter.first)
+        return reader.broken(MUTATIONS, 0, broken)
+    return AuditVerdict(MUTATIONS, True, reader.count, len(anchors.committed), 0, "", reader.first)
 
 
 def _check_calls(path: Path, node_id: str, anchors: Anchors, trusted: Collection[str]) -> AuditVerdict:
-    name, counter = f"{CALLS} of {node_id}", _Counter(path)
+    name, reader = f"{CALLS} of {node_id}", _ChainReader(path)
     mine = [each for each in (*anchors.committed, *anchors.heads) if each.node_id == node_id]
     try:
-        start = counter.start(Head(0, calls_genesis(anchors.cluster_id, node_id)), anchors.firsts)
+        start = reader.start(Head(0, calls_genesis(anchors.cluster_id, node_id)), anchors.firsts)
         for each in mine:
             if trusted and each.key_id not in trusted:
                 raise AuditBroken(each.head.length, f"is anchored with key {each.key_id}, which is not trusted")
@@ -152,10 +152,10 @@ def _check_calls(path: Path, node_id: str, anchors: Anchors, trusted: Collection
         current = {each.key_id for each in anchors.heads if each.node_id == node_id}
         anchored = [each for each in mine if each.key_id in current]
         _check_start(start, anchored)
-        check_chain(start, counter.lines(), [each for each in anchored if each.head.length > start.length])
+        check_chain(start, reader.lines(), [each for each in anchored if each.head.length > start.length])
     except AuditBroken as broken:
-        return counter.broken(name, len(mine), broken)
-    return AuditVerdict(name, True, counter.count, len(mine), 0, "", counter.first)
+        return reader.broken(name, len(mine), broken)
+    return AuditVerdict(name, True, reader.count, len(mine), 0, "", reader.first)
 
 
 def _check_start(start: Head, anchored: Sequence[SignedHead]) -> None:
@@ -168,13 +168,13 @@ def _check_start(start: Head, anchored: Sequence[SignedHead]) -> None:
         raise AuditBroken(start.length, "differs from the anchored one: the chain was rewritten")
 
 
-class _Counter:
+class _ChainReader:
     """Reads the lines of a chain's file and counts them."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._skip = 0
-        self._place = 0
+        self._line = 0
         self.count = self.first = 0
 
     def start(self, genesis: Head, firsts: Mapping[str, int]) -> Head:
@@ -191,7 +191,7 @@ class _Counter:
             raise AuditBroken(stated, f"is missing: it was the first one exported, but {found}")
         if not first or self.first <= 1:
             return genesis
-        self._skip = self._place = 1
+        self._skip = self._line = 1
         return head_of(first)
 
     def lines(self, seen: set[str] | None = None) -> Iterator[bytes]:
@@ -199,17 +199,17 @@ class _Counter:
         with self._open() as file:
             for position, line in enumerate(file):
                 text = line.removesuffix(b"\n")
-                self._place = position + 1
+                self._line = position + 1
                 if position >= self._skip:
                     yield text
                 self.count += 1
                 if seen:
                     seen.discard(_resource(text))
-        self._place = 0
+        self._line = 0
 
     def broken(self, chain: str, anchors: int, broken: AuditBroken) -> AuditVerdict:
         """The verdict for a chain that is broken at the current line, or after the last one."""
-        where = f" ({self._path.name}, line {self._place})" if self._place else f" ({self._path.name})"
+        where = f" ({self._path.name}, line {self._line})" if self._line else f" ({self._path.name})"
         number = max(broken.number, 1)
         return AuditVerdict(chain, False, self.count, anchors, number, broken.problem + where, self.first)
 
@@ -227,7 +227,7 @@ def _resource(line: bytes) -> str:
         return ""
 
 
-def _anchor_out(anchor: AuditAnchor) -> dict[str, Any]:
+def _encode_anchor(anchor: AuditAnchor) -> dict[str, Any]:
     return {
         "node_id": anchor.node_id,
         "key_id": anchor.key_id,
@@ -248,9 +248,9 @@ def _read_anchors(folder: Path) -> Anchors:
                 str(key["key_id"]): AuditPublicKey(bytes.fromhex(key["ed25519"]), bytes.fromhex(key["mldsa65"]))
                 for key in content["keys"]
             },
-            committed=[_anchor_in(each) for each in content["anchors"]],
-            heads=[_anchor_in(each) for each in content["heads"]],
-            ends=[_head_in(end) for end in content["ends"]],
+            committed=[_decode_anchor(each) for each in content["anchors"]],
+            heads=[_decode_anchor(each) for each in content["heads"]],
+            ends=[_decode_head(end) for end in content["ends"]],
             firsts={str(name): int(number) for name, number in content.get("first_records", {}).items()},
         )
     except OSError as error:
@@ -259,17 +259,17 @@ def _read_anchors(folder: Path) -> Anchors:
         raise ExportInvalid(f"{path}: not a valid export: {type(error).__name__} {error}") from None
 
 
-def _anchor_in(content: Mapping[str, Any]) -> SignedHead:
+def _decode_anchor(content: Mapping[str, Any]) -> SignedHead:
     return SignedHead(
         str(content["node_id"]),
         str(content["key_id"]),
-        _head_in(content),
+        _decode_head(content),
         bytes.fromhex(content["ed25519"]),
         bytes.fromhex(content["mldsa65"]),
     )
 
 
-def _head_in(content: Mapping[str, Any]) -> Head:
+def _decode_head(content: Mapping[str, Any]) -> Head:
     length, digest = content["length"], bytes.fromhex(content["head"])
     if not isinstance(length, int) or not 0 <= length <= MAX_NUMBER or len(digest) != HEAD_BYTES:
         raise ValueError(f"a head needs a length of at most {MAX_NUMBER} and {HEAD_BYTES} bytes")

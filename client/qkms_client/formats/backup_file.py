@@ -1,6 +1,6 @@
-"""Reads, opens and verifies backup files offline.
+"""Reads, decrypts and verifies backup files offline, and joins recovery shares.
 
-The header says what opens the backup: recovery shares or a passphrase. The
+The header says what decrypts the backup: recovery shares or a passphrase. The
 content of the header is authenticated only after `verify` has read the whole
 file with the key.
 """
@@ -63,7 +63,7 @@ def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str])
     """Reads the header and decrypts the file key with a passphrase or recovery shares.
 
     `passphrase` may be the content of its file.
-    Raises BackupInvalid; RecoveryFailed if the shares do not open this backup.
+    Raises BackupInvalid; RecoveryFailed if the shares do not decrypt this backup.
     """
     header, before = _header(file)
     candidates: Iterable[bytes | None] = [passphrase]
@@ -88,7 +88,7 @@ def verify(file: BinaryIO, opened: OpenedBackup) -> BackupCheck:
     opener, frames = ChunkOpener(opened.file_key, opened.before), FrameReader()
     records = 0
     try:
-        for data in pieces(file, CHUNK_BYTES):
+        for data in _read_chunks(file, CHUNK_BYTES):
             records += len(frames.feed(opener.feed(data)))
         records += len(frames.feed(opener.finish()))
         frames.finish()
@@ -98,7 +98,7 @@ def verify(file: BinaryIO, opened: OpenedBackup) -> BackupCheck:
     return BackupCheck(opened.info, max(0, records - 2), file.tell())
 
 
-def pieces(file: BinaryIO, size: int) -> Iterator[bytes]:
+def _read_chunks(file: BinaryIO, size: int) -> Iterator[bytes]:
     """Yields the rest of a file in pieces of `size` bytes."""
     while data := file.read(size):
         yield data
@@ -128,10 +128,8 @@ def _backup_key(header: pb.BackupHeader, passphrase: bytes | None, shares: Seque
         except CryptoError as error:
             raise BackupInvalid(f"the passphrase or its parameters cannot be used: {error}") from error
     if not shares:
-        raise RecoveryFailed(
-            f"this backup opens with shares of recovery set {header.recovery_set_id}; none were given"
-        )
-    key = joined(shares)
+        raise RecoveryFailed(f"this backup needs shares of recovery set {header.recovery_set_id}; none were given")
+    key = join_share_texts(shares)
     if key.set_id != header.recovery_set_id:
         raise RecoveryFailed(
             f"the shares belong to set {key.set_id}, but this backup needs set {header.recovery_set_id}"
@@ -155,14 +153,14 @@ def _info(header: pb.BackupHeader) -> BackupInfo:
     )
 
 
-def joined(texts: Sequence[str]) -> RecoveryKey:
+def join_share_texts(texts: Sequence[str]) -> RecoveryKey:
     """Joins the texts of recovery shares to the recovery key. Raises RecoveryFailed, which names a bad share."""
     shares = []
-    for place, text in enumerate(texts, start=1):
+    for number, text in enumerate(texts, start=1):
         try:
             shares.append(read_share(text))
         except SharesRejected as error:
-            raise RecoveryFailed(f"share number {place} of the given ones: {error}") from None
+            raise RecoveryFailed(f"share number {number} of the given ones: {error}") from None
     try:
         return join_shares(shares)
     except SharesRejected as error:

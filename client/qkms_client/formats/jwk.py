@@ -44,7 +44,7 @@ def _numbers(spki: bytes) -> dict[str, str]:
     try:
         public = load_der_public_key(spki)
     except UNREADABLE:
-        raise AnswerNotUnderstood("the answer has a public key that cannot be read") from None
+        raise AnswerNotUnderstood("the response has a public key that cannot be read") from None
     match public:
         case EllipticCurvePublicKey() as key:
             point, size = key.public_numbers(), key.key_size // 8
@@ -57,7 +57,7 @@ def _numbers(spki: bytes) -> dict[str, str]:
         case MLDSA44PublicKey() | MLDSA65PublicKey() | MLDSA87PublicKey() as key:
             return {"pub": _text(key.public_bytes_raw())}
         case _:
-            raise AnswerNotUnderstood("the public key in the answer does not match its algorithm")
+            raise AnswerNotUnderstood("the public key in the response does not match its algorithm")
 
 
 def _shortest(number: int) -> bytes:

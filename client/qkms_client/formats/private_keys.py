@@ -92,13 +92,13 @@ def _convert(data: bytes, secret: bytes | None) -> bytes:
         return _from_der(data, secret)
     label, body = _block(data)
     if label in (*_OF_OPENSSL, _OF_OPENSSH):
-        return _loaded(_BEGIN + label + b"-----" + body + b"-----END " + label + b"-----\n", secret)
+        return _load(_BEGIN + label + b"-----" + body + b"-----END " + label + b"-----\n", secret)
     if label not in (b"PRIVATE KEY", b"ENCRYPTED PRIVATE KEY"):
         raise PrivateKeyInvalid(f"the cluster supports no algorithm of the PEM type {label.decode()}")
-    return _from_der(_decoded(body), secret)
+    return _from_der(_decode_base64(body), secret)
 
 
-def _decoded(body: bytes) -> bytes:
+def _decode_base64(body: bytes) -> bytes:
     try:
         return base64.b64decode(b"".join(body.split()), validate=True)
     except binascii.Error:
@@ -106,7 +106,7 @@ def _decoded(body: bytes) -> bytes:
 
 
 def _is_encrypted_by_openssh(body: bytes) -> bool:
-    encrypted = not _decoded(body).startswith(_OPENSSH_IN_CLEAR)
+    encrypted = not _decode_base64(body).startswith(_OPENSSH_IN_CLEAR)
     if encrypted and find_spec("bcrypt") is None:
         raise PrivateKeyInvalid(
             "an OpenSSH key with a passphrase needs the package bcrypt; install it, "
@@ -133,10 +133,10 @@ def _from_pkcs12(data: bytes, passphrase: bytes | None) -> bytes:
 def _from_der(data: bytes, passphrase: bytes | None) -> bytes:
     if passphrase is None and not _is_of_openssl(data):
         return data
-    return _loaded(data, passphrase)
+    return _load(data, passphrase)
 
 
-def _loaded(data: bytes, passphrase: bytes | None) -> bytes:
+def _load(data: bytes, passphrase: bytes | None) -> bytes:
     load = load_pem_private_key if is_pem(data) else load_der_private_key
     if _OF_OPENSSH in data[:64]:
         load = load_ssh_private_key

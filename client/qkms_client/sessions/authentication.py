@@ -114,7 +114,7 @@ class Authenticator(Redacted):
 def runs_older_release(peer: str) -> str:
     """The problem message for a peer that does not sign."""
     return (
-        f"{peer} does not sign sessions: it runs an older release (c338fb7 or older); upgrade it. "
+        f"{peer} does not sign sessions: it runs an older release (0.1.0-preview); upgrade it. "
         "If it does not, there is a man in the middle"
     )
 
@@ -172,7 +172,7 @@ def _parts(joined: bytes) -> list[bytes]:
     while joined:
         end = 2 + int.from_bytes(joined[:2], "big")
         if not 2 <= end <= len(joined):
-            raise ValueError("cut off")
+            raise ValueError("truncated proof")
         parts.append(joined[2:end])
         joined = joined[end:]
     return parts

@@ -35,26 +35,26 @@ class AuditCalls(Runner):
         """Returns audit records in order of number, fetched page by page from one node. Filters are patterns with
         `*`.
         """
-        wanted = flows.audit_filter(principal, method, resource, code, request_id, start_time, end_time)
-        where, token = self._known(node), ""
+        filter_ = flows.audit_filter(principal, method, resource, code, request_id, start_time, end_time)
+        where, token = self._check_node(node), ""
         while True:
-            page = flows.audit_page(self._rules, chain, wanted, where, token, page_size, timeout)
-            found, token, answered = self._run(page)
+            page = flows.audit_page(self._rules, chain, filter_, where, token, page_size, timeout)
+            found, token, responder = self._run(page)
             yield from found
             if not token:
                 return
             if where is None and len(self.endpoints) > 1:
-                where = self._known(answered)
+                where = self._check_node(responder)
 
     def verify_audit(self, node: str | None = None, *, timeout: float | None = None) -> list[AuditVerdict]:
         """Makes a node verify its own audit files against the ledger. To verify an export, see
         `audit_export.check`.
         """
-        return self._run(flows.verify_audit(self._rules, self._known(node), timeout))
+        return self._run(flows.verify_audit(self._rules, self._check_node(node), timeout))
 
     def audit_heads(self, node: str | None = None, *, timeout: float | None = None) -> AuditHeads:
         """Returns the length and head of both chains at a node; the node signs the head of its calls."""
-        return self._run(flows.audit_heads(self._rules, self._known(node), timeout))
+        return self._run(flows.audit_heads(self._rules, self._check_node(node), timeout))
 
     def list_anchors(
         self, node_id: str = "", *, consistency: Consistency | None = None, timeout: float | None = None
@@ -73,5 +73,5 @@ class AuditCalls(Runner):
         self, node: str, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> AuditAnchor:
         """Makes a node anchor its call log in the ledger now. Raises AuditBroken."""
-        known = self._known(node) or node
+        known = self._check_node(node) or node
         return self._run(flows.anchor_audit(self._rules, known, new_request_id(request_id), timeout))

@@ -45,13 +45,13 @@ class Client(
 ):
     """A connection to the cluster as one principal. Safe for use by several threads, and after a fork.
 
-    Retries at other nodes by itself until the call's deadline; a mutation is only ever
-    repeated with its own request_id. Reads see at least what this client has seen before.
+    The client retries at other nodes until the call's deadline, and retries a mutation only with the same
+    request_id. Reads are never older than what this client has already seen.
     """
 
     @classmethod
     def from_profile(cls, path: str | Path | None = None) -> Self:
-        """A client from a profile file: `path`, else $QKMS_PROFILE, else ~/.config/qkms/profile.toml.
+        """Creates a client from a profile file: `path`, else $QKMS_PROFILE, else ~/.config/qkms/profile.toml.
 
         Raises ProfileInvalid.
         """

@@ -15,7 +15,7 @@ class ClusterCalls(Runner):
 
     def status(self, node: str | None = None, *, timeout: float | None = None) -> NodeStatus:
         """Returns a node's view of itself and the cluster; also works without a quorum."""
-        return self._run(flows.status(self._rules, self._known(node), timeout))
+        return self._run(flows.status(self._rules, self._check_node(node), timeout))
 
     def status_of_all(self, *, timeout: float | None = None) -> dict[str, NodeStatus | QkmsError]:
         """Returns the status of every node in the profile, or the error of its call.
@@ -24,18 +24,18 @@ class ClusterCalls(Runner):
         """
         limit = self.profile.attempt_timeout_s if timeout is None else timeout
 
-        def ask(node: str) -> NodeStatus | QkmsError:
+        def fetch(node: str) -> NodeStatus | QkmsError:
             try:
                 return self.status(node, timeout=limit)
             except QkmsError as error:
                 return error
 
-        answers = list(self._in_order(ask, self.endpoints, len(self.endpoints)))
-        return dict(zip(self.endpoints, answers, strict=True))
+        results = list(self._in_order(fetch, self.endpoints, len(self.endpoints)))
+        return dict(zip(self.endpoints, results, strict=True))
 
     def list_links(self, node: str | None = None, *, timeout: float | None = None) -> list[Link]:
         """Returns the QKD links of a node."""
-        return self._run(flows.list_links(self._rules, self._known(node), timeout))
+        return self._run(flows.list_links(self._rules, self._check_node(node), timeout))
 
     def list_link_alarms(
         self, node: str | None = None, *, history: bool = False, timeout: float | None = None
@@ -44,7 +44,7 @@ class ClusterCalls(Runner):
 
         With `history`, returns every recorded change of every alarm instead, oldest first.
         """
-        flow = flows.list_link_alarms(self._rules, self._known(node), history=history, timeout=timeout)
+        flow = flows.list_link_alarms(self._rules, self._check_node(node), history=history, timeout=timeout)
         return self._run(flow)
 
     def list_link_samples(self, node: str, peer: str, *, timeout: float | None = None) -> list[LinkSample]:
@@ -53,7 +53,7 @@ class ClusterCalls(Runner):
 
         Raises LinkNotFound.
         """
-        return self._run(flows.list_link_samples(self._rules, self._known(node), peer, timeout))
+        return self._run(flows.list_link_samples(self._rules, self._check_node(node), peer, timeout))
 
     def rotate_root(
         self,

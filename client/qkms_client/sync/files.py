@@ -14,7 +14,7 @@ from qkms_client.types import Key
 
 
 class FileCalls(CryptoCalls):
-    """Encrypts files here; only the file's own key travels to the cluster, which encrypts or decrypts it."""
+    """Encrypts files locally, in the age format. The cluster sees only the file key, which it wraps or unwraps."""
 
     def seal_file(
         self,
@@ -23,18 +23,17 @@ class FileCalls(CryptoCalls):
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
-        done: Callable[[int], None] = files.unwatched,
+        done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
         """Encrypts a file of any size, for `open_file` or `age -d -j qkms`.
 
-        `done` gets the number of bytes after each part. A path in `target` is replaced once the file is complete.
-        Raises the same errors as `encrypt`, and OSError.
+        `done` is called with the size of each chunk in bytes. A path in `target` is replaced once the file is
+        complete. Raises the same errors as `encrypt`, and OSError.
         """
         file_key = secrets.token_bytes(FILE_KEY_BYTES)
         wrapped = self.encrypt(key, file_key, context=context, aad=files.AAD, timeout=timeout)
-        sealed = wrapped.ciphertext
-        self._compute(files.seal_file, source, target, file_key, key_name(key), sealed, done)
+        self._compute(files.encrypt_file, source, target, file_key, key_name(key), wrapped.ciphertext, done)
 
     def open_file(
         self,
@@ -42,17 +41,17 @@ class FileCalls(CryptoCalls):
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
-        done: Callable[[int], None] = files.unwatched,
+        done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
         """Decrypts a file that `seal_file` or `age` encrypted. The file names its key.
 
-        A path in `target` is replaced only if the whole file is intact. What a stream got must be discarded after
-        an error. Raises FileRejected, the same errors as `decrypt`, and OSError.
+        A path in `target` is replaced only if the whole file is intact. After an error, discard what was written
+        to a stream. Raises FileRejected, the same errors as `decrypt`, and OSError.
         """
-        sealed = self._compute(files.SealedFile, source)
+        file = self._compute(files.EncryptedFile, source)
         try:
-            opened = self.decrypt(sealed.name, sealed.wrapped, context=context, aad=files.AAD, timeout=timeout)
-            self._compute(sealed.write, target, opened.plaintext, done)
+            file_key = self.decrypt(file.name, file.wrapped, context=context, aad=files.AAD, timeout=timeout)
+            self._compute(file.write, target, file_key.plaintext, done)
         finally:
-            sealed.close()
+            file.close()

@@ -28,16 +28,17 @@ REPORT_S = 1.0
 
 
 class LeaseCalls(CryptoCalls, BatchCalls):
-    """Lends keys to this process."""
+    """Leases keys for encryption and decryption in this process."""
 
     _leases: LeaseBook | None = None
 
     def leased_key(self, key: str | Key) -> "LeasedKey":
-        """Returns a key that this process uses itself while the cluster lends it, far faster than by calls.
+        """Returns a key that encrypts and decrypts in this process under a lease, far faster than a call to a
+        node.
 
         The key must have `allow_leases`, and the caller needs `crypto.lease` besides `crypto.encrypt` and
-        `crypto.decrypt`. Otherwise, and whenever no lease can be had, its methods call the cluster. A revoked key
-        or right ends here within the key's `max_staleness`.
+        `crypto.decrypt`. Otherwise, and whenever no lease is available, its methods call the cluster. Revoking the
+        key or the permission ends the lease within the key's `max_staleness`.
         """
         if self._leases is None:
             self._leases = LeaseBook()
@@ -45,7 +46,7 @@ class LeaseCalls(CryptoCalls, BatchCalls):
 
     def close(self) -> None:
         """Drops leased keys, ends all calls and watches, and closes all connections."""
-        self._settled(REPORT_S)
+        self._wait_for_background(REPORT_S)
         used = self._leases.clear() if self._leases is not None else []
         if used:
             with suppress(e.QkmsError):
@@ -55,7 +56,7 @@ class LeaseCalls(CryptoCalls, BatchCalls):
 
 @checked_calls
 class LeasedKey:
-    """A key that this process uses itself. Create it with `leased_key`.
+    """A leased key, which encrypts and decrypts in this process. Create it with `leased_key`.
 
     Every context is leased separately: put values that differ from call to call into `aad` instead.
     """
@@ -68,7 +69,7 @@ class LeasedKey:
     def encrypt(
         self, plaintext: Octets, *, context: Mapping[str, str] | None = None, aad: Octets = b""
     ) -> Encrypted:
-        """As the client's `encrypt`; either can decrypt what the other encrypted."""
+        """Encrypts up to 65,536 bytes like `Client.encrypt`, in the same ciphertext format."""
         if len(plaintext) > MAX_BYTES:
             raise e.PlaintextTooLarge(
                 f"plaintext is {len(plaintext)} bytes, the limit is {MAX_BYTES}",
@@ -77,23 +78,27 @@ class LeasedKey:
         begun = time.monotonic()
         lease = self._lease(0, context_of(context), begun)
         if lease is None:
-            return self._client.encrypt(self.name, plaintext, context=context, aad=aad, timeout=self._left(begun))
+            return self._client.encrypt(
+                self.name, plaintext, context=context, aad=aad, timeout=self._remaining(begun)
+            )
         r = secrets.token_bytes(wire.RANDOM_BYTES)
-        sealed = lease.cipher.seal(lease.version, bytes(plaintext), bytes(aad), r)
-        return Encrypted(sealed, lease.version, lease.grade)
+        data = lease.cipher.seal(lease.version, bytes(plaintext), bytes(aad), r)
+        return Encrypted(data, lease.version, lease.grade)
 
     def decrypt(
         self, ciphertext: Octets | Encrypted, *, context: Mapping[str, str] | None = None, aad: Octets = b""
     ) -> Decrypted:
-        """As the client's `decrypt`."""
-        sealed = ciphertext.ciphertext if isinstance(ciphertext, Encrypted) else bytes(ciphertext)
+        """Decrypts a ciphertext of this class or of `Client.encrypt`. Raises the errors of `Client.decrypt`."""
+        data = ciphertext.ciphertext if isinstance(ciphertext, Encrypted) else bytes(ciphertext)
         begun = time.monotonic()
         try:
-            version = wire.ciphertext_version(sealed)
+            version = wire.ciphertext_version(data)
             lease = self._lease(version, context_of(context), begun)
             if lease is None:
-                return self._client.decrypt(self.name, sealed, context=context, aad=aad, timeout=self._left(begun))
-            return Decrypted(lease.cipher.open(sealed, bytes(aad)), version)
+                return self._client.decrypt(
+                    self.name, data, context=context, aad=aad, timeout=self._remaining(begun)
+                )
+            return Decrypted(lease.cipher.open(data, bytes(aad)), version)
         except c.CiphertextMalformed as error:
             raise e.CiphertextMalformed(f"ciphertext {error}") from None
         except c.CiphertextRejected:
@@ -101,7 +106,7 @@ class LeasedKey:
                 "ciphertext does not verify: it was altered, or key, context or authenticated data are wrong"
             ) from None
 
-    def _left(self, begun: float) -> float:
+    def _remaining(self, begun: float) -> float:
         """The rest of the time limit of a call that began then."""
         return begun + self._client.profile.timeout_s - time.monotonic()
 
@@ -109,55 +114,55 @@ class LeasedKey:
         """The lease for a version (0: the one to encrypt with); None if the cluster must be called."""
         due = self._leases.due(now)
         if due:
-            # Half of their time is left, so no caller waits for the answer.
-            self._client._aside(lambda: self._renew(due, now))
+            # Half of their time is left, so no caller waits for the response.
+            self._client._run_in_background(lambda: self._renew(due, now))
         lease = self._leases.use(self.name, context, version, now)
         if lease is not None or self._leases.barred(self.name, now):
             return lease
         half = self._client.profile.timeout_s / 2  # The rest is for the call that follows a failure.
         try:
-            answer = self._client._run(flows.lease(self._client._rules, self.name, version, context, half))
+            response = self._client._run(flows.lease(self._client._rules, self.name, version, context, half))
         except e.QkmsError:
             # The call that follows names the reason, if it concerns the caller.
             self._leases.bar(self.name, now)
             return None
-        self._leases.add(_build_lease(self.name, context, answer, now))
+        self._leases.add(_build_lease(self.name, context, response, now))
         return self._leases.use(self.name, context, version, time.monotonic())
 
     def _renew(self, due: list[tuple[Lease, Uses]], begun: float) -> None:
-        answers: list[LeaseKeyResponse | e.QkmsError]
+        responses: list[LeaseKeyResponse | e.QkmsError]
         try:
-            answers = self._client.batch([_renewal(*each) for each in due], timeout=RENEWAL_S)
+            responses = self._client.batch([_renewal(*each) for each in due], timeout=RENEWAL_S)
         except e.QkmsError as error:
-            answers = [error] * len(due)
-        for (lease, uses), answer in zip(due, answers, strict=True):
-            if isinstance(answer, e.QkmsError):
-                if verdict(answer) is Verdict.REFUSED:
+            responses = [error] * len(due)
+        for (lease, uses), response in zip(due, responses, strict=True):
+            if isinstance(response, e.QkmsError):
+                if verdict(response) is Verdict.REFUSED:
                     self._leases.drop(lease)
                 else:
                     self._leases.not_reported(lease, uses)
-            elif answer.key:
-                self._leases.add(_build_lease(lease.name, lease.context, answer, begun))
+            elif response.key:
+                self._leases.add(_build_lease(lease.name, lease.context, response, begun))
             else:
                 # A node of 0.1.0 has not compared the material: the lease ends, and the next use fetches the key.
-                confirmed = answer.check_value == lease.check_value
-                lifetime = answer.lifetime.ToMilliseconds() / 1000 if confirmed else 0.0
-                self._leases.renewed(lease, answer.primary_version, begun, lifetime)
+                confirmed = response.check_value == lease.check_value
+                lifetime = response.lifetime.ToMilliseconds() / 1000 if confirmed else 0.0
+                self._leases.renewed(lease, response.primary_version, begun, lifetime)
 
 
-def _build_lease(name: str, context: Context, answer: LeaseKeyResponse, begun: float) -> Lease:
+def _build_lease(name: str, context: Context, response: LeaseKeyResponse, begun: float) -> Lease:
     lease = Lease(
         name,
         context,
-        answer.version,
-        Grade(answer.grade),
-        wire.Cipher(answer.key),
-        answer.primary_version,
+        response.version,
+        Grade(response.grade),
+        wire.Cipher(response.key),
+        response.primary_version,
         begun,
         begun,
-        check_value=answer.check_value,
+        check_value=response.check_value,
     )
-    lease.extend(begun, answer.lifetime.ToMilliseconds() / 1000)
+    lease.extend(begun, response.lifetime.ToMilliseconds() / 1000)
     return lease
 
 

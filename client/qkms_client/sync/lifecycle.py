@@ -20,7 +20,7 @@ from qkms_client.types.secret import ExportedMaterial
 
 
 class LifecycleCalls(Runner):
-    """The lifecycle of keys and versions. `request_id` and `timeout` work as in KeyCalls."""
+    """The lifecycle of keys and versions. `request_id` and `timeout` work as for keys."""
 
     def disable_key(
         self, key: str | Key, *, request_id: str | UUID | None = None, timeout: float | None = None
@@ -67,7 +67,7 @@ class LifecycleCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> KeyVersion:
-        """Validates a staged version once a quorum of nodes has opened it; see `staging` of the result.
+        """Validates a staged version once a quorum of nodes has unwrapped it; see `staging` of the result.
 
         Raises VersionNotValidated if that takes more than a few seconds, and IllegalTransition.
         """
@@ -166,7 +166,7 @@ class LifecycleCalls(Runner):
     ) -> KeyVersion:
         """Wraps key material locally and stages it: the bytes of a key, or a private key as PKCS #8 in DER.
 
-        If you need to repeat an import after an unknown outcome, use get_import_parameters and import_wrapped
+        If you need to retry an import after an unknown outcome, use get_import_parameters and import_wrapped
         instead. Raises the same errors as import_wrapped.
         """
         ids = (new_request_id(None), new_request_id(None))

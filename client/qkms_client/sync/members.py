@@ -12,7 +12,7 @@ from qkms_client.types.invitation import Invitation
 
 
 class MemberCalls(Runner):
-    """Membership changes. Each is recorded once per request_id; the leader then carries it out: see
+    """Membership changes. Each is recorded once per request_id; the leader then applies it: see
     `list_members`.
     """
 
@@ -20,7 +20,7 @@ class MemberCalls(Runner):
         """Returns the members as `node` sees them, by default the leader. Only the leader knows how far each one
         lags.
         """
-        return self._run(flows.list_members(self._rules, self._known(node), timeout))
+        return self._run(flows.list_members(self._rules, self._check_node(node), timeout))
 
     def add_member(
         self,
@@ -47,7 +47,7 @@ class MemberCalls(Runner):
                 raft_address,
                 rpc_address,
                 sae_id or "",
-                invitation.draw(),
+                invitation.generate_token(),
                 token_ttl,
                 self.profile.ca_fingerprint(),
                 timeout,

@@ -11,7 +11,7 @@ from qkms_client.types import Key, KeyVersion
 
 
 class RetiringCalls(Runner):
-    """Retirement of versions, with calls that are a day or more apart."""
+    """Retires a version in two steps, by default at least a day apart."""
 
     def retire_version(
         self,

@@ -18,15 +18,15 @@ class RootCalls(Runner):
 
     def seal(self, node: str, *, even_if_last: bool = False, timeout: float | None = None) -> SealStatus:
         """Wipes all roots and keys from a node's memory until it is unsealed. Raises LastHolder."""
-        return self._run(flows.seal(self._rules, self._one(node), even_if_last, timeout))
+        return self._run(flows.seal(self._rules, self._require_node(node), even_if_last, timeout))
 
     def unseal(self, node: str, secret: bytes = b"", *, timeout: float | None = None) -> SealStatus:
-        """Opens a node's root store with its passphrase or PIN. Raises UnsealRejected, SealUnusable."""
-        return self._run(flows.unseal(self._rules, self._one(node), secret, timeout))
+        """Unseals a node's root store with its passphrase or PIN. Raises UnsealRejected, SealUnusable."""
+        return self._run(flows.unseal(self._rules, self._require_node(node), secret, timeout))
 
     def get_recovery(self, node: str | None = None, *, timeout: float | None = None) -> RecoveryInfo:
-        """Returns the cluster's recovery key and the epochs that it opens."""
-        return self._run(flows.get_recovery(self._rules, self._known(node), timeout))
+        """Returns the cluster's recovery key and the root epochs that it can recover."""
+        return self._run(flows.get_recovery(self._rules, self._check_node(node), timeout))
 
     def init_recovery(
         self,
@@ -42,18 +42,21 @@ class RootCalls(Runner):
         After OutcomeUnknown, the shares are lost: get the current recovery set and replace it. Raises
         RecoveryConflict, OutcomeUnknown, and ValueError unless 2 <= threshold <= shares <= 255.
         """
-        identity = new_request_id(None)
-        return self._run(flows.init_recovery(self._rules, shares, threshold, replace, identity, timeout))
+        request_id = new_request_id(None)
+        return self._run(flows.init_recovery(self._rules, shares, threshold, replace, request_id, timeout))
 
     def open_recovery(self, node: str, shares: Sequence[str], *, timeout: float | None = None) -> tuple[int, ...]:
-        """Opens the roots with recovery shares and returns them to a node. Raises RecoveryFailed, Sealed."""
-        return self._run(flows.open_recovery(self._rules, self._one(node), shares, timeout))
+        """Recovers the roots with recovery shares and sends them to a node.
+
+        Returns the epochs that the node then holds. Raises RecoveryFailed, Sealed.
+        """
+        return self._run(flows.open_recovery(self._rules, self._require_node(node), shares, timeout))
 
     def verify_recovery(
         self, shares: Sequence[str], *, node: str | None = None, timeout: float | None = None
     ) -> tuple[int, ...]:
-        """Returns the epochs that the recovery shares would open. Changes nothing. Raises RecoveryFailed."""
-        return self._run(flows.verify_recovery(self._rules, self._known(node), shares, timeout))
+        """Returns the epochs that the recovery shares would recover. Changes nothing. Raises RecoveryFailed."""
+        return self._run(flows.verify_recovery(self._rules, self._check_node(node), shares, timeout))
 
     def save_backup(
         self,
@@ -64,17 +67,17 @@ class RootCalls(Runner):
         node: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Passes a backup to `write` in pieces, and returns its size in bytes. It opens with the recovery key or a
-        passphrase.
+        """Passes a backup to `write` in pieces, and returns its size in bytes. The backup is encrypted to
+        `passphrase`, else to the recovery key.
 
         If this raises, the data written so far is not a usable backup. Raises RecoveryFailed and other QkmsError.
         """
-        source = flows.BackupStream(self._rules, self._known(node), passphrase, argon2_memory_kib)
+        source = flows.BackupStream(self._rules, self._check_node(node), passphrase, argon2_memory_kib)
         stream = Stream()
         size = 0
         try:
             self._run(source.begin(timeout), stream)
-            while (data := self._run(source.piece(), stream)) is not None:
+            while (data := self._run(source.read(), stream)) is not None:
                 write(data)
                 size += len(data)
         finally:
@@ -94,11 +97,11 @@ class RootCalls(Runner):
 
         Raises ClusterNotEmpty, BackupInvalid, BackupNotAccepted, RecoveryFailed.
         """
-        opened = self._compute(open_backup, file, _bytes(passphrase), shares)
-        return self._run(flows.restore_backup(self._rules, self._one(node), opened, file, timeout))
+        backup = self._compute(open_backup, file, _bytes(passphrase), shares)
+        return self._run(flows.restore_backup(self._rules, self._require_node(node), backup, file, timeout))
 
-    def _one(self, node: str) -> str:
-        known = self._known(node)
+    def _require_node(self, node: str) -> str:
+        known = self._check_node(node)
         assert known is not None
         return known
 

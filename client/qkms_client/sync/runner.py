@@ -14,8 +14,8 @@ from qkms_client.profile import Profile
 from qkms_client.transport.channel_options import options
 from qkms_client.transport.client_state import ClientState
 from qkms_client.transport.credentials import Credentials
-from qkms_client.transport.crypto_channels import LOOK_S, CryptoChannels, broke
-from qkms_client.transport.flow import LEAST_CONNECT_S, Event, Flow, OpenStream, Pause, Receive, Send, Step, Tell
+from qkms_client.transport.crypto_channels import PROBE_S, CryptoChannels, is_connection_error
+from qkms_client.transport.flow import MIN_CONNECT_S, Callback, Event, Flow, OpenStream, Pause, Receive, Send, Step
 from qkms_client.transport.forking import CALLS
 from qkms_client.transport.status import NotSent, error_of
 
@@ -34,38 +34,38 @@ class Runner(ClientState):
         self._credentials = Credentials(profile)
         self._closed = threading.Event()
         self._begin()
-        CALLS.tell(self._begin_anew)
+        CALLS.on_fork(self._reset_after_fork)
 
     def _begin(self) -> None:
         self._channels: dict[str, grpc.Channel] = {}
-        # Made with a certificate that has been renewed since: kept for the calls that they carry.
+        # Channels with a certificate that has since been renewed; kept until their calls have ended.
         self._retired: list[tuple[float, grpc.Channel]] = []
         self._crypto: CryptoChannels[grpc.Channel] = CryptoChannels(self.profile.endpoints)
         self._lock = threading.Lock()
-        self._beside: list[threading.Thread] = []
-        self._looking = {endpoint: threading.Lock() for endpoint in self.profile.endpoints}
+        self._background: list[threading.Thread] = []
+        self._probe_locks = {endpoint: threading.Lock() for endpoint in self.profile.endpoints}
 
-    def _begin_anew(self) -> None:
+    def _reset_after_fork(self) -> None:
         """In the child of a fork."""
         closed, self._closed = self._closed.is_set(), threading.Event()
         if closed:
             self._closed.set()
         self._begin()
 
-    def _aside(self, work: Callable[[], None]) -> None:
-        """Runs `work` while the caller goes on."""
+    def _run_in_background(self, work: Callable[[], None]) -> None:
+        """Runs `work` in the background."""
         thread = threading.Thread(target=work, name="qkms-renewal", daemon=True)
         try:
             thread.start()
         except RuntimeError:  # the interpreter is ending, and starts no further threads
             work()
             return
-        self._beside = [*filter(threading.Thread.is_alive, self._beside), thread]
+        self._background = [*filter(threading.Thread.is_alive, self._background), thread]
 
-    def _settled(self, timeout_s: float) -> None:
-        """Waits for all work beside the callers."""
+    def _wait_for_background(self, timeout_s: float) -> None:
+        """Waits for all background work."""
         end = time.monotonic() + timeout_s
-        for thread in self._beside:
+        for thread in self._background:
             thread.join(max(0.0, end - time.monotonic()))
 
     def close(self) -> None:
@@ -73,7 +73,7 @@ class Runner(ClientState):
         self._closed.set()
         with self._lock:
             channels = [*self._channels.values(), *(channel for _, channel in self._retired)]
-            channels += self._crypto.taken(self.profile.endpoints)
+            channels += self._crypto.remove(self.profile.endpoints)
             self._channels, self._retired = {}, []
         for channel in channels:
             channel.close()
@@ -120,7 +120,7 @@ class Runner(ClientState):
                 if seconds > 0 and self._closed.wait(seconds):
                     raise ClientClosed("the client was closed during the call")
                 return Event(time.monotonic())
-            case Tell(function):
+            case Callback(function):
                 function()
                 return Event(time.monotonic())
             case Send():
@@ -134,7 +134,7 @@ class Runner(ClientState):
                 return Event(time.monotonic())
             case Receive(timeout):
                 assert stream is not None
-                return self._noted(stream.endpoint, stream.receive(timeout))
+                return self._record(stream.endpoint, stream.receive(timeout))
 
     def _send(self, step: Send) -> Event:
         begun = time.monotonic()
@@ -143,7 +143,7 @@ class Runner(ClientState):
             crypto = self._crypto.get(step)
         if crypto is not None:
             event, _ = self._send_over(crypto, step, step.timeout)
-            if broke(event):
+            if is_connection_error(event):
                 with self._lock:
                     self._retire_crypto([step.endpoint])
             if not isinstance(event.error, NotSent):
@@ -158,7 +158,7 @@ class Runner(ClientState):
                 address = self._crypto.wanted(step, metadata)
             if address is not None:
                 self._open_crypto(step.endpoint, address)
-        return self._noted(step.endpoint, event)
+        return self._record(step.endpoint, event)
 
     def _send_over(self, channel: grpc.Channel, step: Send, timeout: float) -> tuple[Event, Metadata]:
         """The result and the trailing metadata."""
@@ -180,7 +180,7 @@ class Runner(ClientState):
 
     def _open_crypto(self, endpoint: str, address: str) -> None:
         try:
-            self._credentials.look(address, LOOK_S)
+            self._credentials.probe(address, PROBE_S)
         except NotSent:
             return
         made = grpc.secure_channel(address, self._credentials.current(), options=options(self.profile.proxy))
@@ -191,25 +191,25 @@ class Runner(ClientState):
         made.close()
 
     def _channel(self, endpoint: str, timeout: float) -> grpc.Channel:
-        """Raises NotSent if no node serves at the address, or none answers in time."""
+        """Raises NotSent if no node serves at the address, or none responds in time."""
         begun = time.monotonic()
         known = self._known_channel(endpoint)
         if known is not None:
             return known
-        address, looking = self.profile.endpoints[endpoint], self._looking[endpoint]
-        if not looking.acquire(timeout=timeout):
+        address, lock = self.profile.endpoints[endpoint], self._probe_locks[endpoint]
+        if not lock.acquire(timeout=timeout):
             raise NotSent(f"{address} accepted no connection in time")
         try:
             known = self._known_channel(endpoint)
             if known is not None:
                 return known
-            self._credentials.look(address, max(timeout - (time.monotonic() - begun), LEAST_CONNECT_S))
+            self._credentials.probe(address, max(timeout - (time.monotonic() - begun), MIN_CONNECT_S))
             made = grpc.secure_channel(address, self._credentials.current(), options=options(self.profile.proxy))
             with self._lock:
                 self._channels[endpoint] = made
             return made
         finally:
-            looking.release()
+            lock.release()
 
     def _known_channel(self, endpoint: str) -> grpc.Channel | None:
         with self._lock:
@@ -218,9 +218,8 @@ class Runner(ClientState):
             self._renew(time.monotonic())
             return self._channels.get(endpoint)
 
-    def _noted(self, endpoint: str, event: Event) -> Event:
-        """After a connection that could not be made, the next one begins with a look: the node may have a new
-        certificate."""
+    def _record(self, endpoint: str, event: Event) -> Event:
+        """After a failed connection, probes the node before the next one: it may have a new certificate."""
         if isinstance(event.error, NotSent):
             with self._lock:
                 self._retire([endpoint])
@@ -241,7 +240,7 @@ class Runner(ClientState):
 
     def _retire_crypto(self, endpoints: Iterable[str]) -> None:
         until = time.monotonic() + self.profile.timeout_s
-        self._retired += [(until, channel) for channel in self._crypto.taken(endpoints)]
+        self._retired += [(until, channel) for channel in self._crypto.remove(endpoints)]
 
 
 class Stream:
@@ -286,7 +285,7 @@ class Stream:
                 timer.cancel()
 
     def cancel(self) -> None:
-        """Ends the stream for good; a receive in progress returns."""
+        """Ends the stream permanently; a receive in progress returns."""
         self._cancelled = True
         self._end()
 

@@ -36,8 +36,8 @@ class SigningCalls(Runner):
         SLH-DSA. `p1363`: returns ECDSA signatures as r || s instead of DER. Raises KeyNotFound,
         AlgorithmUnsuitable, VersionDisabled, InvalidField.
         """
-        manner = signing.Manner(digested, context, p1363)
-        return self._run(signing.sign(self._rules, key, message, version, manner, consistency, timeout))
+        options = signing.SignatureOptions(digested, context, p1363)
+        return self._run(signing.sign(self._rules, key, message, version, options, consistency, timeout))
 
     def verify(
         self,
@@ -56,9 +56,9 @@ class SigningCalls(Runner):
 
         Raises ValueError without a version, VersionNotFound, VersionDisabled, AlgorithmUnsuitable.
         """
-        manner = signing.Manner(digested, context, p1363)
+        options = signing.SignatureOptions(digested, context, p1363)
         return self._run(
-            signing.verify(self._rules, key, message, signature, version, manner, consistency, timeout)
+            signing.verify(self._rules, key, message, signature, version, options, consistency, timeout)
         )
 
     def mac(

@@ -77,7 +77,7 @@ class TenantCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Deletes a tenant. Returns True if this repeated an earlier request. Raises TenantNotFound."""
+        """Deletes a tenant. Returns True if the request had already taken effect. Raises TenantNotFound."""
         name = flows.TENANTS.named(tenant)
         request = pb.DeleteTenantRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
         return self._run(flows.delete(self._rules, request, pb.DeleteTenantResponse, timeout))
@@ -115,10 +115,10 @@ class TenantCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Grant:
-        """Lends rights on keys that this caller has by rules. The grant never allows more than the rules do when
-        it is used.
+        """Delegates permissions on keys that the caller has through policies. The grant never allows more than the
+        rules do when it is used.
 
-        After OutcomeUnknown, repeat the call with the same grant_id. Raises PermissionDenied, GrantExists.
+        After OutcomeUnknown, retry the call with the same grant_id. Raises PermissionDenied, GrantExists.
         """
         request = pb.CreateGrantRequest(
             request_id=new_request_id(request_id),
@@ -134,7 +134,7 @@ class TenantCalls(Runner):
     def revoke_grant(
         self, grant: str | Grant, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> bool:
-        """Revokes a grant. Returns True if this repeated an earlier request. Raises GrantNotFound."""
+        """Revokes a grant. Returns True if the request had already taken effect. Raises GrantNotFound."""
         request = pb.RevokeGrantRequest(request_id=new_request_id(request_id), name=flows.GRANTS.named(grant))
         return self._run(flows.delete(self._rules, request, pb.RevokeGrantResponse, timeout))
 

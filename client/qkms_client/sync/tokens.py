@@ -20,7 +20,7 @@ from qkms_client.types.secret import IssuedToken
 
 
 class TokenCalls(Runner):
-    """Access tokens."""
+    """Access tokens, for protocols without client certificates."""
 
     def create_token(
         self,
@@ -32,12 +32,13 @@ class TokenCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> IssuedToken:
-        """Creates a token that stands for `principal` until `ttl` has passed. The cluster keeps only its hash.
+        """Creates a token that authenticates as `principal` until `ttl` has passed. The cluster keeps only its
+        hash.
 
-        Renewals can keep it alive for `max_ttl` in all; without that, for ever. A token for the caller itself
-        also ends with the caller's certificate or CA.
+        Renewals can extend its total lifetime to `max_ttl`; without that, indefinitely. A token for the caller
+        itself also ends with the caller's certificate or CA.
 
-        After OutcomeUnknown, repeat the call with the same `token` and request_id. Raises PermissionDenied,
+        After OutcomeUnknown, retry the call with the same `token` and request_id. Raises PermissionDenied,
         TokenExists.
         """
         token = token or f"qkms.{secrets.token_urlsafe(32)}"
@@ -67,7 +68,7 @@ class TokenCalls(Runner):
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> AccessToken:
-        """Lets a token, given by its name, expire `ttl` from now.
+        """Renews a token, given by its name, so that it expires `ttl` from now.
 
         Grants at most the TTL that the token was issued with, which is the default, and nothing beyond its
         `max_expire_time`; the result has the new expiry. Raises PermissionDenied, TokenNotFound.
@@ -82,7 +83,7 @@ class TokenCalls(Runner):
     def revoke_token(
         self, token: str | AccessToken, *, request_id: str | UUID | None = None, timeout: float | None = None
     ) -> bool:
-        """Revokes a token by its name. Returns True if this repeated an earlier request. Raises TokenNotFound."""
+        """Revokes a token by its name. True if the request had already taken effect. Raises TokenNotFound."""
         request = pb.RevokeTokenRequest(request_id=new_request_id(request_id), name=flows.TOKENS.named(token))
         return self._run(flows.delete(self._rules, request, pb.RevokeTokenResponse, timeout))
 

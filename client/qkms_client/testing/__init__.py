@@ -5,7 +5,7 @@
 
 It runs the node's real gRPC service, rules and cryptography behind mutual TLS
 on a free loopback port, with a single-member replica in memory and a root
-without QKD (grade PQC). So a test gets the same answers and refusals as from a
+without QKD (grade PQC). So a test gets the same responses and refusals as from a
 cluster. `cut` takes its quorum away. Needs the extra `qkms[testing]`.
 """
 

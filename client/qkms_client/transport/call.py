@@ -10,7 +10,7 @@ attempt doubles: a request that is slow everywhere still completes. While some n
 have not been asked, an attempt gets at most half of the remaining time.
 
 A mutation that was refused without effect is not sent again if too little time is
-left for an answer: a timeout would turn a definite refusal into an unknown outcome.
+left for a response: a timeout would turn a definite refusal into an unknown outcome.
 """
 
 import random
@@ -24,29 +24,29 @@ from qkms_client.codec.validation import check_size
 from qkms_client.consistency import Consistency
 from qkms_client.errors import AnswerNotUnderstood, DeadlineExceeded, QkmsError, RevisionNotReached, Unavailable
 from qkms_client.transport.flow import Event, Flow, Pause, Send
-from qkms_client.transport.latency import Pace
+from qkms_client.transport.latency import LatencyTracker
 from qkms_client.transport.methods import Method, Request, Response, RevisionToken, method_of
-from qkms_client.transport.retry import Verdict, ended_unknown, settles, verdict
+from qkms_client.transport.retry import Verdict, build_outcome_unknown, settles, verdict
 from qkms_client.transport.routing import MAX_SLOWNESS, Router
 from qkms_client.transport.status import CertificateExpired, NotSent, Rejected
 
-LEAST_ATTEMPT_S = 0.02
-LEAST_REPETITION_S = 0.5
-"""Time left that justifies repeating a mutation without effect so far; at most a quarter of the call's time."""
+MIN_ATTEMPT_S = 0.02
+MIN_RETRY_S = 0.5
+"""Time left that justifies retrying a mutation without effect so far; at most a quarter of the call's time."""
 
 CONNECT_SHARE = 1 / 3
 """Share of an attempt's time after which a node that accepts no connection is given up,"""
 CONNECT_S = 0.5
 """but not before this time."""
 
-_SILENCE = (Unavailable, DeadlineExceeded)
+_NO_RESPONSE = (Unavailable, DeadlineExceeded)
 
 
 @dataclass
 class Rules:
     """State that all calls of a client share. `timeout` and `attempt_timeout` are in seconds.
 
-    `pace`: None for calls that share a message, whose time says little about each.
+    `pace`: the latencies so far; None for calls that share a message, whose time says little about each.
     """
 
     router: Router
@@ -54,7 +54,7 @@ class Rules:
     spread: random.Random
     timeout: float
     attempt_timeout: float
-    pace: Pace | None = field(default_factory=Pace)
+    pace: LatencyTracker | None = field(default_factory=LatencyTracker)
 
     def failed(
         self, endpoint: str, now: float, error: QkmsError, *, begun: float | None = None, early: bool = False
@@ -66,16 +66,16 @@ class Rules:
         begun = now if begun is None else begun
         error.endpoint = endpoint
         if isinstance(error, RevisionNotReached):
-            self.router.unfit(endpoint, begun, now)
+            self.router.record_lag(endpoint, begun, now)
         elif verdict(error) is not Verdict.REFUSED and not early:
             spread = self.spread.random()
-            self.router.failed(endpoint, begun, now, spread=spread, retry_after=error.retry_after)
-            self.router.lost(endpoint)
+            self.router.record_failure(endpoint, begun, now, spread=spread, retry_after=error.retry_after)
+            self.router.forget_leader(endpoint)
         if isinstance(error, DeadlineExceeded):
-            self.router.unanswered(endpoint, begun, now)
+            self.router.record_timeout(endpoint, begun, now)
         leader = error.metadata.get("leader", "")
         if leader:
-            self.router.heard(leader, 0)
+            self.router.record_leader(leader, 0)
 
     def served(
         self,
@@ -85,15 +85,15 @@ class Rules:
         now: float = 0.0,
         slowness: float = 1.0,
     ) -> None:
-        """Records the answer to a call that began at `begun`, and how many times the usual time it took.
+        """Records the response to a call that began at `begun`, and how many times the usual time it took.
 
         A node that knows no leader counts as slow: it may have lost contact to the others, and soon refuse calls.
         """
         cut_off = bool(header.node_id) and not header.leader_known
-        self.router.answered(endpoint, begun, now, MAX_SLOWNESS if cut_off else slowness)
+        self.router.record_response(endpoint, begun, now, MAX_SLOWNESS if cut_off else slowness)
         self.token.saw(header.revision)
         if header.leader_id:
-            self.router.heard(header.leader_id, header.term)
+            self.router.record_leader(header.leader_id, header.term)
 
 
 def call(
@@ -105,9 +105,9 @@ def call(
     consistency: Consistency | None = None,
     only: str | None = None,
 ) -> Flow[Response]:
-    """Makes one logical call, answered by a `response`; `only` pins it to a node. Raises QkmsError.
+    """Makes one logical call, which returns a `response`; `only` pins it to a node. Raises QkmsError.
 
-    A mutation without a definite answer raises OutcomeUnknown if any of its attempts
+    A mutation without a definite response raises OutcomeUnknown if any of its attempts
     may have taken effect, whatever the last attempt returned.
     """
     method = method_of(request, response)
@@ -117,38 +117,38 @@ def call(
     allowed = rules.timeout if timeout is None else timeout
     deadline = now + allowed
     last: QkmsError = DeadlineExceeded("the time limit is too short for any attempt")
-    told: QkmsError | None = None
+    reported: QkmsError | None = None
     nodes = len(rules.router.endpoints) if only is None else 1
-    # Only what the client saw before the call: answers to concurrent calls may come in any order.
+    # Only what the client saw before the call: responses to concurrent calls may come in any order.
     seen = RevisionToken(rules.token.revision)
-    attempts, slow, slowest, unknown, hasty = 0, 0, 0.0, False, nodes > 1
+    attempts, slow, slowest, unknown, fail_fast = 0, 0, 0.0, False, nodes > 1
     while True:
         choice = rules.router.choose(now, mutation=method.mutation, only=only)
         if attempts and choice.wait > 0:
             now = (yield Pause(max(0.0, min(choice.wait, (deadline - now) / 2)))).time
-        needed = LEAST_ATTEMPT_S
+        needed = MIN_ATTEMPT_S
         if attempts and method.mutation and not unknown:
-            needed = max(needed, min(LEAST_REPETITION_S, allowed / 4), 2 * slowest)
+            needed = max(needed, min(MIN_RETRY_S, allowed / 4), 2 * slowest)
         if deadline - now < needed:
             break
         attempts += 1
         left = (deadline - now) / 2 if attempts < nodes else deadline - now
         limit = min(left, rules.attempt_timeout * 2 ** (slow // nodes))
-        patience = rules.pace.patience(method) if rules.pace and hasty else limit
+        failover_timeout = rules.pace.failover_timeout(method) if rules.pace and fail_fast else limit
         connect = max(CONNECT_S, limit * CONNECT_SHARE) if nodes > 1 else limit
-        event = yield Send(choice.endpoint, method, request, min(limit, patience), connect)
+        event = yield Send(choice.endpoint, method, request, min(limit, failover_timeout), connect)
         begun, now = now, event.time
-        took, early = now - begun, patience < limit and isinstance(event.error, DeadlineExceeded)
+        took, early = now - begun, failover_timeout < limit and isinstance(event.error, DeadlineExceeded)
         slowest = max(slowest, took)
         if event.error is None:
-            answer = _response(event, method)
-            header = _header(answer)
+            result = _response(event, method)
+            header = _header(result)
             if not seen.too_old(header.revision, consistency, method.fresh):
-                slowness = rules.pace.took(method, took) if rules.pace else 1.0
+                slowness = rules.pace.record(method, took) if rules.pace else 1.0
                 rules.served(choice.endpoint, header, begun, now, slowness)
-                return answer
+                return result
             last = RevisionNotReached(
-                f"{choice.endpoint} answered from revision {header.revision}, "
+                f"{choice.endpoint} responded from revision {header.revision}, "
                 f"older than {seen.revision}, which this client has seen"
             )
         else:
@@ -157,9 +157,9 @@ def call(
         last.request_id = getattr(request, "request_id", None) or None
         timed_out = isinstance(last, DeadlineExceeded) or (isinstance(last, NotSent) and took >= connect)
         slow += timed_out and not early
-        hasty = hasty and not early
-        if not isinstance(last, _SILENCE) or isinstance(last, Rejected):
-            told = last
+        fail_fast = fail_fast and not early
+        if not isinstance(last, _NO_RESPONSE) or isinstance(last, Rejected):
+            reported = last
         if isinstance(last, CertificateExpired):
             break
         match verdict(last):
@@ -171,10 +171,10 @@ def call(
                 unknown = unknown or method.mutation
             case Verdict.NOT_APPLIED:
                 pass
-    # A node's answer explains more than another node's silence.
-    final = last if told is None else told
+    # A node's response explains more than another node's silence.
+    final = last if reported is None else reported
     if unknown:
-        raise ended_unknown(final.request_id or "", method.name, final) from final
+        raise build_outcome_unknown(final.request_id or "", method.name, final) from final
     raise final
 
 
@@ -196,7 +196,7 @@ def _set_consistency(request: Message, consistency: Consistency | None) -> None:
 
 def _response(event: Event, method: Method[Request, Response]) -> Response:
     if not isinstance(event.response, method.response):
-        raise AnswerNotUnderstood(f"{method.name} was answered with {type(event.response).__name__}")
+        raise AnswerNotUnderstood(f"the response to {method.name} is a {type(event.response).__name__}")
     return event.response
 
 

@@ -40,7 +40,7 @@ class ClientState:
         """The ids of the nodes in the profile."""
         return self._rules.router.endpoints
 
-    def _known(self, node: str | None) -> str | None:
+    def _check_node(self, node: str | None) -> str | None:
         if node is not None and node not in self.profile.endpoints:
             raise ProfileInvalid(f"endpoints: {node} is not among {', '.join(self.endpoints)}")
         return node

@@ -25,7 +25,7 @@ from qkms_client.transport.expiry import Expiry
 from qkms_client.transport.renewal import complete
 from qkms_client.transport.status import CertificateExpired, NotSent, Rejected
 
-LOOK_EVERY_S = 1.0
+CHECK_INTERVAL_S = 1.0
 
 
 class Credentials:
@@ -34,13 +34,13 @@ class Credentials:
     def __init__(self, profile: Profile) -> None:
         self._profile = profile
         self._stamp = profile.tls_stamp()
-        self._looked_at: float | None = None
+        self._checked_at: float | None = None
         self._expiry = Expiry(profile, renews=profile.renew)
         self._files = self._read()
         self._nodes: dict[str, None] = {}
         self._expired = False
 
-    def look(self, address: str, timeout: float) -> None:
+    def probe(self, address: str, timeout: float) -> None:
         """Learns the certificate of the node at `address`; blocks. Raises NotSent if there is no node."""
         profile = self._profile
         if problem := self._expiry.problem:
@@ -61,11 +61,11 @@ class Credentials:
         return grpc.ssl_channel_credentials("".join(self._nodes).encode(), private_key, certificate)
 
     def renewed(self, now: float) -> bool:
-        """Whether to connect again: the files have changed, or the certificate expired. Looks once a second."""
-        if self._looked_at is not None and now - self._looked_at < LOOK_EVERY_S:
+        """Whether to connect again: the files have changed, or the certificate expired. Checks once a second."""
+        if self._checked_at is not None and now - self._checked_at < CHECK_INTERVAL_S:
             return False
-        self._looked_at = now
-        self._expiry.look()
+        self._checked_at = now
+        self._expiry.check()
         stamp = self._profile.tls_stamp()
         if stamp == self._stamp:
             expired, self._expired = self._expired, bool(self._expiry.problem)

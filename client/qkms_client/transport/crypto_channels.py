@@ -1,7 +1,7 @@
 """Second connections to nodes that have a listener for CryptoService alone (`rpc.crypto_listen`).
 
-Such a node names the port in the trailing metadata of its answers, and calls there cost it much less. If the port
-is not post-quantum or cannot be reached, as behind a firewall, calls stay on the main connection.
+Such a node names the port in the trailing metadata of its responses, and calls there cost it much less. If the
+port is not post-quantum or cannot be reached, as behind a firewall, calls stay on the main connection.
 The host is always that of the profile.
 """
 
@@ -15,10 +15,10 @@ from qkms_client.errors import DeadlineExceeded, Unavailable
 from qkms_client.transport.flow import Event, Send
 from qkms_client.transport.status import NotSent
 
-AFTER = 8
-"""Answers of a node after which a second connection is worth its cost: many programs make only a few calls."""
+MIN_RESPONSES = 8
+"""Responses of a node after which a second connection is worth its cost: many programs make only a few calls."""
 
-LOOK_S = 0.25
+PROBE_S = 0.25
 """Time to reach the port. A call waits for it, once."""
 RETRY_S = 300.0
 """Time before a port is tried again."""
@@ -33,14 +33,14 @@ class CryptoChannels(Generic[Channel]):
         self._endpoints = endpoints
         self._channels: dict[str, Channel] = {}
         self._retry_at: dict[str, float] = {}
-        self._answers: Counter[str] = Counter()
+        self._responses: Counter[str] = Counter()
 
     def get(self, step: Send) -> Channel | None:
         """The channel for a call, if its node has one and serves the method there."""
         return self._channels.get(step.endpoint) if _is_served(step) else None
 
     def wanted(self, step: Send, metadata: Iterable[tuple[str, Any]]) -> str | None:
-        """The address to connect to after an answer on the main connection."""
+        """The address to connect to after a response on the main connection."""
         if not _is_served(step) or step.endpoint in self._channels:
             return None
         sent = dict(iter(metadata))
@@ -48,8 +48,8 @@ class CryptoChannels(Generic[Channel]):
         if not _is_port(port) or CRYPTO_GROUP not in sent.items():
             return None
         now = time.monotonic()
-        self._answers[step.endpoint] += 1
-        if self._answers[step.endpoint] < AFTER or now < self._retry_at.get(step.endpoint, now):
+        self._responses[step.endpoint] += 1
+        if self._responses[step.endpoint] < MIN_RESPONSES or now < self._retry_at.get(step.endpoint, now):
             return None
         self._retry_at[step.endpoint] = now + RETRY_S
         return f"{self._endpoints[step.endpoint].rpartition(':')[0]}:{port}"
@@ -58,7 +58,7 @@ class CryptoChannels(Generic[Channel]):
         """Uses this channel from now on."""
         self._channels[endpoint] = channel
 
-    def taken(self, endpoints: Iterable[str]) -> list[Channel]:
+    def remove(self, endpoints: Iterable[str]) -> list[Channel]:
         """Forgets the channels to these nodes, and returns them to be closed."""
         found = [self._channels.pop(endpoint, None) for endpoint in endpoints]
         return [channel for channel in found if channel is not None]
@@ -68,7 +68,7 @@ class CryptoChannels(Generic[Channel]):
         self._retry_at.clear()
 
 
-def broke(event: Event) -> bool:
+def is_connection_error(event: Event) -> bool:
     """Whether the call ended because of its connection, or may have."""
     return type(event.error) in (NotSent, Unavailable, DeadlineExceeded)
 

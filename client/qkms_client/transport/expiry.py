@@ -1,6 +1,6 @@
 """Follows the lifetime of a profile's certificate while a client runs: renews it in time, or warns.
 
-A client looks when it makes calls. The renewal runs in a thread of its own, so no call waits for it.
+A client checks it when it makes calls. The renewal runs in a thread of its own, so no call waits for it.
 """
 
 import logging
@@ -24,35 +24,39 @@ class Expiry:
         self._profile = profile
         self._renews = renews
         self._begin = self._end = datetime.max.replace(tzinfo=UTC)
-        self._moves = False
+        self._changes_ca = False
         self._next_try = datetime.min.replace(tzinfo=UTC)
-        self._working: threading.Thread | None = None
-        self._told = ""
+        self._thread: threading.Thread | None = None
+        self._reported = ""
 
     def loaded(self, ca: bytes, certificate: bytes) -> None:
-        """Takes note of the valid files (PEM) that the client has loaded."""
+        """Records the valid files (PEM) that the client has loaded."""
         self._begin, self._end = validity(certificate)
-        self._moves = moves(certificate, ca)
+        self._changes_ca = moves(certificate, ca)
 
     @property
     def problem(self) -> str:
-        """Says that the certificate has expired; empty: it has not."""
+        """The error message if the certificate has expired; else empty."""
         return expired(self._profile, self._end)
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Starts a renewal if one is due; otherwise warns if the certificate expires soon."""
         now = datetime.now(UTC)
-        if now < self._next_try or now >= self._end or not (self._moves or is_due(self._begin, self._end, now)):
+        if (
+            now < self._next_try
+            or now >= self._end
+            or not (self._changes_ca or is_due(self._begin, self._end, now))
+        ):
             return
-        if self._working is not None and self._working.is_alive():
+        if self._thread is not None and self._thread.is_alive():
             return
         self._next_try = now + min(RETRY_MAX, (self._end - self._begin) / 50)
         if not self._renews:
             self._warn("renew it")
             return
         # No daemon: a command that ends at once would otherwise never complete its renewal.
-        self._working = threading.Thread(target=self._renew, name="qkms-renewal")
-        self._working.start()
+        self._thread = threading.Thread(target=self._renew, name="qkms-renewal")
+        self._thread.start()
 
     def _renew(self) -> None:
         try:
@@ -64,8 +68,8 @@ class Expiry:
 
     def _warn(self, problem: str, *, at_once: bool = False) -> None:
         """Logs each problem once, when a sixth of the lifetime is left or `at_once`."""
-        if problem != self._told and (at_once or is_ending(self._begin, self._end, datetime.now(UTC))):
-            self._told = problem
+        if problem != self._reported and (at_once or is_ending(self._begin, self._end, datetime.now(UTC))):
+            self._reported = problem
             log.warning(
                 "your certificate %s expires on %s UTC; %s",
                 self._profile.certificate,

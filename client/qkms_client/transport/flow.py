@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from qkms_client.errors import QkmsError
 from qkms_client.transport.methods import Method
 
-LEAST_CONNECT_S = 0.01
+MIN_CONNECT_S = 0.01
 """Time for a new connection if the wait for another call's connection has used up its own."""
 
 
@@ -52,7 +52,7 @@ class Receive:
 
 
 @dataclass(frozen=True)
-class Tell:
+class Callback:
     """Call a function of the caller. It may take long, and use the client itself."""
 
     function: Callable[[], object]
@@ -67,7 +67,7 @@ class Event:
     error: QkmsError | None = None
 
 
-Step: TypeAlias = Send | Pause | OpenStream | Receive | Tell
+Step: TypeAlias = Send | Pause | OpenStream | Receive | Callback
 
 T = TypeVar("T")
 Flow = Generator[Step, Event, T]

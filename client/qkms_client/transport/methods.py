@@ -1,7 +1,7 @@
 """Finds the gRPC method of a request in the protocol's descriptors, with its retry and consistency rules. Pure.
 
 A method is a mutation if its request has a `request_id`, and is retried only with that id. JoinSession is one only
-with that field set. A read that names no consistency gets the default of its method (`Fresh`).
+with that field set. A read that names no consistency gets the default of its method (`Freshness`).
 """
 
 from collections.abc import Mapping
@@ -21,13 +21,13 @@ Response = TypeVar("Response", bound=Message)
 _FILES = (audit_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2)
 
 
-class Fresh(Enum):
+class Freshness(Enum):
     """The default consistency of a read."""
 
     SEEN = "seen"
     """AT_LEAST the highest revision this client has seen."""
     CHECKED = "checked"
-    """The method's default; an answer older than what this client has seen is refused.
+    """The method's default; a response older than what this client has seen is refused.
 
     AT_LEAST would replace the bound on staleness, which keeps a cut-off node from using a revoked version.
     """
@@ -43,7 +43,7 @@ class Method(Generic[Request, Response]):
     request: type[Request]
     response: type[Response]
     mutation: bool
-    fresh: Fresh
+    fresh: Freshness
 
     @property
     def name(self) -> str:
@@ -52,7 +52,7 @@ class Method(Generic[Request, Response]):
 
 
 def method_of(request: Request, response: type[Response]) -> Method[Request, Response]:
-    """Returns the method for `request`; `response`: the type of its answer."""
+    """Returns the method for `request`; `response`: the type of its response."""
     kind: type[Any] = type(request)
     path = _paths()[kind.DESCRIPTOR.full_name]
     fields = kind.DESCRIPTOR.fields_by_name
@@ -60,9 +60,9 @@ def method_of(request: Request, response: type[Response]) -> Method[Request, Res
     if path.endswith("/JoinSession"):
         mutation = bool(getattr(request, "request_id", ""))
     if mutation or "consistency" not in fields or path.endswith("/ListMembers"):
-        fresh = Fresh.OWN
+        fresh = Freshness.OWN
     else:
-        fresh = Fresh.CHECKED if "CryptoService" in path else Fresh.SEEN
+        fresh = Freshness.CHECKED if "CryptoService" in path else Freshness.SEEN
     return Method(path, kind, response, mutation, fresh)
 
 
@@ -89,21 +89,21 @@ class RevisionToken:
 
     @property
     def revision(self) -> int:
-        """The highest revision seen, 0 before the first answer."""
+        """The highest revision seen, 0 before the first response."""
         return self._revision
 
     def saw(self, revision: int) -> None:
-        """Records an answer's revision."""
+        """Records a response's revision."""
         self._revision = max(self._revision, revision)
 
-    def consistency(self, asked: Consistency | None, fresh: Fresh) -> Consistency | None:
+    def consistency(self, asked: Consistency | None, fresh: Freshness) -> Consistency | None:
         """The consistency to send: the requested one, else the default; None: the method's own."""
         if asked is not None:
             return asked
-        if fresh is Fresh.SEEN and self._revision:
+        if fresh is Freshness.SEEN and self._revision:
             return at_least(self._revision)
         return None
 
-    def too_old(self, revision: int, asked: Consistency | None, fresh: Fresh) -> bool:
-        """Whether an answer from `revision` goes back in time without the caller having allowed that."""
-        return asked is None and fresh is Fresh.CHECKED and revision < self._revision
+    def too_old(self, revision: int, asked: Consistency | None, fresh: Freshness) -> bool:
+        """Whether a response from `revision` goes back in time without the caller having allowed that."""
+        return asked is None and fresh is Freshness.CHECKED and revision < self._revision

@@ -5,7 +5,7 @@
 
     renew(load_profile())
 
-The node gives a certificate for the same identity and a new key, against the present certificate. If several
+The client authenticates with its current certificate, and gets one for the same identity and a new key. If several
 processes share the files, one renews them, and the others load the result.
 """
 
@@ -45,7 +45,7 @@ def is_needed(profile: Profile) -> bool:
 
 
 def expired(profile: Profile, end: datetime) -> str:
-    """Says that the certificate has expired and what to do; empty: it has not."""
+    """Returns the error message if the certificate has expired; else an empty one."""
     if datetime.now(UTC) < end:
         return ""
     return (
@@ -64,8 +64,8 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
     if files is None:
         raise ProfileInvalid("PEM text cannot be renewed; give certificate and private_key as files")
     try:
-        with _locked(files, wait=False) as alone:
-            if not alone:
+        with _locked(files, wait=False) as acquired:
+            if not acquired:
                 return False
             settle(files)
             if only_if_needed and not is_needed(profile):
@@ -74,7 +74,7 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
             if problem := expired(profile, validity(certificate)[1]):
                 raise ProfileInvalid(problem)
             new_key, request = request_like(certificate)
-            renewed = _ask(profile, request, ca, certificate, private_key)
+            renewed = _request_certificate(profile, request, ca, certificate, private_key)
             if only_if_needed and moves(renewed, ca) and not is_due(*validity(certificate), datetime.now(UTC)):
                 return False  # the nodes do not sign with the new CA yet
             replace_pair(files, renewed, new_key)
@@ -131,9 +131,11 @@ def _locked(files: _Files, *, wait: bool) -> Iterator[bool]:
         os.close(descriptor)
 
 
-def _ask(profile: Profile, request: bytes, ca: bytes, certificate: bytes, private_key: bytes) -> bytes:
+def _request_certificate(
+    profile: Profile, request: bytes, ca: bytes, certificate: bytes, private_key: bytes
+) -> bytes:
     """Returns the new certificate (PEM) from the first node that can sign."""
-    answers = []
+    problems = []
     for node, address in profile.endpoints.items():
         timeout = profile.attempt_timeout_s
         try:
@@ -146,13 +148,13 @@ def _ask(profile: Profile, request: bytes, ca: bytes, certificate: bytes, privat
                 response = stub.RenewCertificate(pb.RenewCertificateRequest(csr=request), timeout=timeout)
                 return ssl.DER_cert_to_PEM_cert(response.certificate).encode()
         except NotANode as error:
-            answers.append(str(error))
+            problems.append(str(error))
         except grpc.RpcError as error:
-            answers.append(f"{node}: {_refusal(error)}")
-    raise Unavailable(f"no node renewed the certificate: {'; '.join(answers)}")
+            problems.append(f"{node}: {_explain_refusal(error)}")
+    raise Unavailable(f"no node renewed the certificate: {'; '.join(problems)}")
 
 
-def _refusal(failed: Any) -> str:
+def _explain_refusal(failed: Any) -> str:
     """Why a node did not renew the certificate. Raises PermissionDenied, on which all nodes agree."""
     error: QkmsError = error_of(failed.code(), failed.details(), failed.trailing_metadata() or ())
     if isinstance(error, PermissionDenied):

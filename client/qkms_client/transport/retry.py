@@ -1,7 +1,7 @@
 """Decides after a failed attempt whether to retry, and whether it may have taken effect.
 
 Pure. The governing rule: a mutation is never reported as failed while it may have
-been applied, and never repeated with another request_id.
+been applied, and never retried with another request_id.
 """
 
 from enum import Enum
@@ -18,7 +18,7 @@ class Verdict(Enum):
     NOT_APPLIED = "not applied"
     """No effect; another attempt may succeed, perhaps at another node."""
     UNKNOWN = "unknown"
-    """A mutation may have taken effect; only repeating it with its request_id can tell."""
+    """A mutation may have taken effect; only a retry with its request_id can tell."""
 
 
 # Retryable and definitely without effect: raised before anything was proposed.
@@ -54,17 +54,17 @@ def verdict(error: e.QkmsError) -> Verdict:
 def settles(error: e.QkmsError) -> bool:
     """Whether a refusal also settles an earlier attempt whose outcome was unknown.
 
-    The ledger replays the answer to a repeated request before it checks any
+    The ledger replays the response to a retried request before it checks any
     precondition. So a refusal proves that the earlier attempt had no effect.
     """
     return not isinstance(error, _BLIND) and type(error) is not e.QkmsError
 
 
-def ended_unknown(request_id: str, method: str, last: e.QkmsError) -> e.OutcomeUnknown:
+def build_outcome_unknown(request_id: str, method: str, last: e.QkmsError) -> e.OutcomeUnknown:
     """Creates the error for a mutation with an unknown outcome."""
     error = e.OutcomeUnknown(
         f"{method} may or may not have taken effect; the last attempt ended with {last}. "
-        f"Repeat it with request_id {request_id}",
+        f"Retry it with request_id {request_id}",
         metadata={**last.metadata, "request_id": request_id},
         retry_after=last.retry_after,
     )

@@ -1,13 +1,14 @@
 """Chooses the node to ask next.
 
-Pure: time and the jitter of the back-off are arguments. Mutations go to the leader if it is known and well, which
-saves forwarding inside the cluster; any node accepts them. Reads go to the first node in the order of the profile,
-which should list the nearest first.
+Pure: time and the jitter of the back-off are arguments. Mutations go to the leader if it is known and healthy,
+which saves forwarding inside the cluster; any node accepts them. Reads go to the first node in the order of the
+profile, which should list the nearest first.
 
-A node that fails, falls silent, or answers much slower than usual ranks behind the others for a time. Then a
-single call tries it, and only if that succeeds do the others follow. If no node is well, the least slow is asked.
+A node that fails, falls silent, or responds much slower than usual ranks behind the others for a time. Then a
+single call tries it, and only if that succeeds do the others follow. If no node is healthy, the least slow is
+asked.
 
-The client only connects to nodes of the profile, whatever addresses answers contain.
+The client only connects to nodes of the profile, whatever addresses responses contain.
 """
 
 from collections.abc import Iterable
@@ -21,9 +22,9 @@ DEMOTED_S = 30.0
 SLOW = 2.0
 """Average slowness from which a node ranks behind the others."""
 MAX_SLOWNESS = 4.0
-"""Greatest slowness that a single answer counts for, so that it takes two to be slow."""
+"""Greatest slowness that a single response counts for, so that it takes two to be slow."""
 WEIGHT = 0.3
-"""Weight of the newest answer in a node's average slowness."""
+"""Weight of the newest response in a node's average slowness."""
 
 SILENT_S = 0.5
 """A node that has fallen silent is asked only if the others would have to be waited for longer than this."""
@@ -45,7 +46,7 @@ class _Health:
     not_before: float = NEVER
     slowness: float = 1.0
     silent: bool = False
-    answered_at: float = NEVER
+    responded_at: float = NEVER
     demoted_at: float = NEVER
     retry_at: float = NEVER
     trial: bool = False
@@ -94,36 +95,36 @@ class Router:
             health.retry_at, health.trial = now + DEMOTED_S, True
         return Choice(best, max(0.0, health.not_before - now))
 
-    def answered(self, endpoint: str, begun: float, now: float, slowness: float = 1.0) -> None:
-        """Records the answer to a call that began at `begun`, and how many times the usual time it took."""
+    def record_response(self, endpoint: str, begun: float, now: float, slowness: float = 1.0) -> None:
+        """Records the response to a call that began at `begun`, and how many times the usual time it took."""
         health = self._health[endpoint]
-        health.answered_at = now
+        health.responded_at = now
         if begun < health.demoted_at:
             return  # It says nothing about the time since.
         weight = 1.0 if health.trial else WEIGHT
         average = health.slowness + weight * (min(slowness, MAX_SLOWNESS) - health.slowness)
-        self._health[endpoint] = health = _Health(slowness=average, answered_at=now)
+        self._health[endpoint] = health = _Health(slowness=average, responded_at=now)
         if average > SLOW:
             health.demote(now)
 
-    def unanswered(self, endpoint: str, begun: float, now: float) -> None:
-        """Records that a call that began at `begun` got no answer in time.
+    def record_timeout(self, endpoint: str, begun: float, now: float) -> None:
+        """Records that a call that began at `begun` got no response in time.
 
-        If the node has answered other calls meanwhile, the request may be slow rather than the node.
+        If the node has served other calls meanwhile, the request may be slow rather than the node.
         """
         health = self._health[endpoint]
-        if health.answered_at > begun:
-            self.unfit(endpoint, begun, now)
+        if health.responded_at > begun:
+            self.record_lag(endpoint, begun, now)
         else:
             health.silent = True
             health.demote(now)
 
-    def unfit(self, endpoint: str, begun: float, now: float) -> None:
-        """Records that the node answers, but was too late or too far behind for a call that began at `begun`."""
-        self.answered(endpoint, begun, now, MAX_SLOWNESS)
+    def record_lag(self, endpoint: str, begun: float, now: float) -> None:
+        """Records that the node responds, but was too late or too far behind for a call that began at `begun`."""
+        self.record_response(endpoint, begun, now, MAX_SLOWNESS)
         self._health[endpoint].not_before = now + FIRST_BACKOFF_S
 
-    def failed(
+    def record_failure(
         self, endpoint: str, begun: float, now: float, *, spread: float, retry_after: float | None = None
     ) -> None:
         """Records that the node did not serve a call that began at `begun`.
@@ -138,13 +139,13 @@ class Router:
         health.demote(now)
         health.not_before = now + max(backoff * (1 - spread / 2), min(retry_after or 0.0, MAX_BACKOFF_S))
 
-    def lost(self, endpoint: str) -> None:
+    def forget_leader(self, endpoint: str) -> None:
         """Records a failed connection: if the node was the leader, it may no longer be."""
         if self._leader == endpoint:
             self._leader = None
 
-    def heard(self, leader_id: str, term: int) -> None:
-        """Records the leader that an answer named, and its term (0: unknown). Older terms are ignored."""
+    def record_leader(self, leader_id: str, term: int) -> None:
+        """Records the leader that a response named, and its term (0: unknown). Older terms are ignored."""
         if term and term < self._term:
             return
         self._term = max(term, self._term)

@@ -67,7 +67,7 @@ def error_of(code: grpc.StatusCode, details: str | None, metadata: Iterable[tupl
         if error is not None:
             return error
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return DeadlineExceeded("no answer in time")
+        return DeadlineExceeded("no response in time")
     if code is grpc.StatusCode.PERMISSION_DENIED:
         return PermissionDenied(text)
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED and "larger than max" not in text:
@@ -80,7 +80,7 @@ def error_of(code: grpc.StatusCode, details: str | None, metadata: Iterable[tupl
 
 
 def error_of_status(status: status_pb2.Status) -> QkmsError:
-    """The error of a call within Batch or Stream, from the status in its answer."""
+    """The error of a call within Batch or Stream, from the status in its response."""
     codes = {code.value[0]: code for code in grpc.StatusCode}
     return _typed(status) or error_of(codes.get(status.code, grpc.StatusCode.UNKNOWN), status.message, ())
 
@@ -130,7 +130,9 @@ def event_of(answer: pb.CryptoAnswer, now: float) -> Event:
     """Returns the event that a separate RPC would have produced."""
     field = answer.WhichOneof("answer")
     if field is None:
-        return Event(now, error=AnswerNotUnderstood("a call has no answer that this client understands"))
+        return Event(
+            now, error=AnswerNotUnderstood("the response to a call has no result that this client understands")
+        )
     if field == STATUS_FIELD:
         return Event(now, error=error_of_status(answer.status))
     return Event(now, response=getattr(answer, field))

@@ -78,7 +78,7 @@ class AccessRole:
 class Tenant:
     """Quotas on the keys whose ids start with `{tenant_id}.`; 0: unlimited.
 
-    `keys`, `versions` and `sessions` are the current numbers. They are missing in the answer to a change.
+    `keys`, `versions` and `sessions` are the current numbers. They are missing in the response to a change.
     """
 
     name: str
@@ -105,7 +105,7 @@ class Tenant:
 
 @dataclass(frozen=True)
 class Grant:
-    """A right that `grantor` lends to `grantee` until `expire_time`."""
+    """Permissions that `grantor` delegates to `grantee` until `expire_time`."""
 
     name: str
     grantor: str
@@ -124,7 +124,7 @@ class Grant:
 class AccessToken:
     """An access token, without its secret. `issuer`: who created it.
 
-    `ttl`: the most that a renewal grants; zero if a node of 0.1.0 responded. `max_expire_time`: no renewal goes
+    `ttl`: the maximum that a renewal grants; zero if a node of 0.1.0 responded. `max_expire_time`: no renewal goes
     beyond it; None for a periodic token. `ca`: SHA-256 of the CA certificate with which a login token ends.
     """
 
@@ -164,7 +164,7 @@ class Explanation:
 
 
 class AuditChain(Enum):
-    """MUTATIONS: the changes of the ledger, equal at every node. CALLS: the calls to the answering node."""
+    """MUTATIONS: the changes of the ledger, equal at every node. CALLS: the calls to the responding node."""
 
     MUTATIONS = 1
     CALLS = 2

@@ -33,28 +33,28 @@ def checked(call: Callable[P, T]) -> Callable[P, T]:
     def hints() -> dict[str, Any]:
         return dict.fromkeys(names, Any) | get_type_hints(call)
 
-    def fitting(args: tuple[Any, ...], options: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+    def coerce_all(args: tuple[Any, ...], options: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         of = hints()
-        positional = [_fitting(name, value, of[name]) for name, value in zip(names, args, strict=False)]
-        named = {name: _fitting(name, value, of.get(name, Any)) for name, value in options.items()}
+        positional = [_coerce(name, value, of[name]) for name, value in zip(names, args, strict=False)]
+        named = {name: _coerce(name, value, of.get(name, Any)) for name, value in options.items()}
         # The function itself reports surplus or unknown arguments.
         return [*positional, *args[len(names) :]], named
 
     if inspect.iscoroutinefunction(call):
 
         @wraps(call)
-        async def awaited(*args: P.args, **options: P.kwargs) -> Any:
-            positional, named = fitting(args, options)
+        async def async_wrapper(*args: P.args, **options: P.kwargs) -> Any:
+            positional, named = coerce_all(args, options)
             return await call(*positional, **named)
 
-        return awaited  # type: ignore[return-value]
+        return async_wrapper  # type: ignore[return-value]
 
     @wraps(call)
-    def made(*args: P.args, **options: P.kwargs) -> T:
-        positional, named = fitting(args, options)
+    def wrapper(*args: P.args, **options: P.kwargs) -> T:
+        positional, named = coerce_all(args, options)
         return call(*positional, **named)
 
-    return made
+    return wrapper
 
 
 def checked_calls(client: type[T]) -> type[T]:
@@ -65,15 +65,15 @@ def checked_calls(client: type[T]) -> type[T]:
     return client
 
 
-def _fitting(name: str, value: Any, hint: Any) -> Any:
+def _coerce(name: str, value: Any, hint: Any) -> Any:
     """Converts the value for the function. The error never quotes the value, because it may be secret."""
     kinds, plain = _kinds(hint)
     if type(value) in plain:
         return value
     for outer, of in kinds:
-        if _is(value, outer):
-            return _inside(name, value, outer, of)
-    raise TypeError(f"{name} must be {_words(hint)}, not {type(value).__name__}")
+        if _matches(value, outer):
+            return _coerce_elements(name, value, outer, of)
+    raise TypeError(f"{name} must be {_describe(hint)}, not {type(value).__name__}")
 
 
 @cache
@@ -86,7 +86,7 @@ def _kinds(hint: Any) -> tuple[list[tuple[Any, tuple[Any, ...]]], frozenset[Any]
     }
 
 
-def _is(value: Any, kind: Any) -> bool:
+def _matches(value: Any, kind: Any) -> bool:
     if not isinstance(kind, type) or kind.__module__ == "typing":
         return True  # Cannot be checked: a type variable, or a file protocol.
     if isinstance(value, _TEXTS) and issubclass(kind, Iterable) and not issubclass(kind, _TEXTS):
@@ -98,7 +98,7 @@ def _is(value: Any, kind: Any) -> bool:
     return isinstance(value, _WIDER.get(kind, kind))
 
 
-def _inside(name: str, value: Any, kind: Any, of: tuple[Any, ...]) -> Any:
+def _coerce_elements(name: str, value: Any, kind: Any, of: tuple[Any, ...]) -> Any:
     """Checks the elements of a value, and converts it."""
     if kind in _BUFFERS:
         return bytes(value)
@@ -108,26 +108,26 @@ def _inside(name: str, value: Any, kind: Any, of: tuple[Any, ...]) -> Any:
         return value
     if issubclass(kind, Mapping):
         return {
-            _fitting(f"a name in {name}", each, of[0]): _fitting(f"{name}[{each!r}]", held, of[1])
-            for each, held in value.items()
+            _coerce(f"a name in {name}", each, of[0]): _coerce(f"{name}[{each!r}]", element, of[1])
+            for each, element in value.items()
         }
-    parts = _parts(name, value, of[0])
+    parts = _coerce_each(name, value, of[0])
     if issubclass(kind, tuple):
         return tuple(parts)
     # Iterators may be endless or large, so their elements are checked on use.
     return list(parts) if issubclass(kind, Collection) else parts
 
 
-def _parts(name: str, values: Iterable[Any], kind: Any) -> Iterator[Any]:
-    for place, value in enumerate(values):
-        yield _fitting(f"{name}[{place}]", value, kind)
+def _coerce_each(name: str, values: Iterable[Any], kind: Any) -> Iterator[Any]:
+    for index, value in enumerate(values):
+        yield _coerce(f"{name}[{index}]", value, kind)
 
 
-def _words(hint: Any) -> str:
+def _describe(hint: Any) -> str:
     words = []
     for kind, of in _kinds(hint)[0]:
         word = "bytes" if kind in _BUFFERS else getattr(kind, "__name__", str(kind))
         if of and issubclass(kind, Iterable):
-            word += f" of {' to '.join(_words(each) for each in of if each is not Ellipsis)}"
+            word += f" of {' to '.join(_describe(each) for each in of if each is not Ellipsis)}"
         words.append(word)
     return " or ".join(word for word in dict.fromkeys(words) if word != NoneType.__name__)

@@ -14,12 +14,12 @@ from qkms_client.types.header import Header
 
 @dataclass(frozen=True)
 class Member:
-    """A member of the cluster as the answering node sees it.
+    """A member of the cluster as the responding node sees it.
 
     `role`: the intended role; UNSPECIFIED: it is being removed. `acting_role`: its role in that node's log.
     `joined`: its public keys are known. `behind`: the number of log entries that it lacks. `trouble`: why its
     change is pending. Only the leader knows the last two. `qkd_sealed`: whether all Raft traffic between the two
-    nodes is sealed under QKD keys inside TLS; None for the answering node itself.
+    nodes is encrypted with QKD keys inside TLS; None for the responding node itself.
     """
 
     id: str
@@ -40,7 +40,7 @@ class Member:
 
 @dataclass(frozen=True)
 class MemberChange:
-    """A recorded change of a member or of the leadership. The leader carries it out; see list_members.
+    """A recorded change of a member or of the leadership. The leader applies it; see list_members.
 
     `replayed`: the same request had already taken effect.
     """
@@ -74,7 +74,7 @@ class RootEpoch:
 
 @dataclass(frozen=True)
 class SealStatus:
-    """How a node is sealed. `stored`: whether it has a root store on disk, which opens with its secret."""
+    """The seal of a node. `stored`: whether it has a root store on disk, which its secret unseals."""
 
     mode: str
     sealed: bool
@@ -103,7 +103,7 @@ class NodeStatus:
     """A node's view of itself. Nodes at the same `revision` have the same `state_digest`.
 
     `version`: the node's release. `cluster_version`: the version of commands and records that all members can
-    read; 0 if the node runs release `c338fb7`.
+    read; 0 if the node runs release 0.1.0-preview.
     """
 
     node_id: str

@@ -1,4 +1,4 @@
-"""Results of cryptographic operations that hold no secret; a part of `types`."""
+"""Results of cryptographic operations that hold no secret."""
 
 import base64
 from dataclasses import dataclass, field

@@ -29,7 +29,7 @@ class Level(_Number):
 
 
 class Grade(_Number):
-    """Origin of a key's secrecy."""
+    """Origin of a key's secrecy: a root seeded by post-quantum key exchange, QKD or both, or imported material."""
 
     UNSPECIFIED = 0
     PQC = 1

@@ -1,4 +1,4 @@
-"""The header of an answer: the state that it was read from."""
+"""The header of a response: the state that it was read from."""
 
 from dataclasses import dataclass
 from datetime import timedelta
@@ -8,7 +8,7 @@ from qkms_client.types.enums import Level
 
 @dataclass(frozen=True)
 class Header:
-    """The state that an answer was read from. `staleness`: upper bound of its age; None: unknown."""
+    """The state that a response was read from. `staleness`: upper bound of its age; None: unknown."""
 
     revision: int
     term: int

@@ -33,16 +33,16 @@ class Invitation(_Redacted):
     header: Header | None = field(default=None)
 
 
-def draw() -> bytes:
+def generate_token() -> bytes:
     """Generates a token."""
     return secrets.token_bytes(TOKEN_BYTES)
 
 
-def text(node_id: str, token: bytes) -> str:
+def format_token(node_id: str, token: bytes) -> str:
     """The token in its text form."""
     return f"{node_id}.{base64.urlsafe_b64encode(token).rstrip(b'=').decode()}"
 
 
-def hashed(token: bytes) -> bytes:
+def hash_token(token: bytes) -> bytes:
     """The hash by which the cluster knows a token."""
     return hashlib.sha256(token).digest()

@@ -15,8 +15,11 @@ from qkms_client.types.header import Header
 
 @dataclass(frozen=True)
 class Key:
-    """A key's public record. `max_qber`: a fraction; 0: any QBER is allowed. `required_context`: names that the
-    context of new ciphertexts, data keys and derived keys must have. `allow_leases`: see `leased_key`."""
+    """A key's settings and state, without its material. `Client.create_key` explains the settings.
+
+    `max_qber`: a fraction; 0: any QBER is allowed. `required_context`: names that the context of new ciphertexts,
+    data keys and derived keys must have. `allow_leases`: see `Client.leased_key`.
+    """
 
     name: str
     algorithm: str
@@ -54,9 +57,10 @@ class Key:
 
 @dataclass(frozen=True)
 class Staging:
-    """Evidence that a staged version is valid: the voters that opened it, and the revision that each had applied.
+    """Evidence that a staged version is valid: the voters that unwrapped it, and the revision that each had
+    applied.
 
-    `rejected`: voters that could not open it after its activation, with the reason.
+    `rejected`: voters that could not unwrap it after its activation, with the reason.
     """
 
     revision: int

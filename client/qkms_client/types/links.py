@@ -56,7 +56,7 @@ class Link:
     `qber` and `qber_baseline` are fractions from 0 to 1. In bit/s: `skr`; `eskr`, the rate at which keys reach the
     store, unknown while it is full; `expected_consumption` by this node. `key_size` is in bits.
     `kmes`: the KMEs of the node's site, if it has several; the figures are those of the KME in use.
-    `prefetched_key_count`: keys that the node has drawn in advance.
+    `prefetched_key_count`: keys that the node has prefetched.
     """
 
     peer_node_id: str

@@ -1,7 +1,7 @@
 """One end's state while a session is being established.
 
 Holds the key pair or the answer, the nonce, the proof and the request ids, so that an
-interrupted open or join can be repeated with exactly the same messages. New messages
+interrupted open or join can be retried with exactly the same messages. New messages
 would be refused with SESSION_EXISTS or SESSION_STATE.
 """
 
@@ -37,7 +37,10 @@ class Agreed:
 
 
 class PendingSession:
-    """Create one per session and end; pass the same one to repeat open_session or join_session."""
+    """One end's state while a session is being established.
+
+    Create one per session and end; pass the same one to retry open_session or join_session.
+    """
 
     def __init__(
         self,

@@ -8,7 +8,7 @@ from qkms.redacted import Redacted
 
 @dataclass(frozen=True)
 class RecoveryInfo:
-    """The cluster's recovery key and the root epochs that it opens. `set_id` is empty if there is none."""
+    """The cluster's recovery key and the root epochs that it can recover. `set_id` is empty if there is none."""
 
     set_id: str
     threshold: int
@@ -51,7 +51,7 @@ class BackupCheck:
 
 @dataclass(frozen=True)
 class RestoreResult:
-    """The content of a restored cluster."""
+    """The result of a restore: the number of keys, and the root epochs of the backup."""
 
     restore_id: str
     node_id: str

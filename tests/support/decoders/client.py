@@ -1,4 +1,4 @@
-"""Rows for the client: answers of nodes, and files that the SDK and the command line read."""
+"""Rows for the client: responses of nodes, and files that the SDK and the command line read."""
 
 import io
 import json
@@ -52,7 +52,7 @@ HEAD = decode.header(common_pb2.ResponseHeader())
 # Years beyond any calendar, for every time field of the messages.
 LATE = b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\x7f"
 
-ANSWERS: tuple[tuple[type[Message], Callable[[Any], object]], ...] = (
+RESPONSES: tuple[tuple[type[Message], Callable[[Any], object]], ...] = (
     (common_pb2.ResponseHeader, decode.header),
     (key_pb2.Key, lambda message: decode.key(message, HEAD)),
     (key_pb2.KeyVersion, lambda message: decode.version(message, HEAD)),
@@ -113,7 +113,7 @@ def _late(kind: type[Message], name: str) -> bytes:
     return spelt + bytes([len(LATE)]) + LATE
 
 
-def _answer(kind: type[Message], decoded: Callable[[Any], object]) -> Decoder:
+def _response(kind: type[Message], decoded: Callable[[Any], object]) -> Decoder:
     outer = [
         field.name
         for field in kind.DESCRIPTOR.fields
@@ -134,9 +134,9 @@ def _answer(kind: type[Message], decoded: Callable[[Any], object]) -> Decoder:
 
 
 def _age_file() -> bytes:
-    sealed = io.BytesIO()
-    files.seal_file(io.BytesIO(b"plaintext"), sealed, KEY[:16], "keys/cards", b"wrapped", lambda _: None)
-    return sealed.getvalue()
+    encrypted = io.BytesIO()
+    files.encrypt_file(io.BytesIO(b"plaintext"), encrypted, KEY[:16], "keys/cards", b"wrapped", lambda _: None)
+    return encrypted.getvalue()
 
 
 def _refused(raw: bytes) -> None:
@@ -245,7 +245,7 @@ def _backup(header: cluster_pb2.BackupHeader) -> bytes:
 
 
 TEXTS = [recovery.share_text(share) for share in SHARES[:2]]
-RECOVERY = backup_file.joined(TEXTS)
+RECOVERY = backup_file.join_share_texts(TEXTS)
 BACKUP = cluster_pb2.BackupHeader(
     cluster_id="c",
     recovery_set_id=SET_ID.hex(),
@@ -271,7 +271,7 @@ DECODERS = (
         Decoder(
             f"line of {form.data}s",
             ("qkms_client.cli.batch_lines",),
-            lambda raw, form=form: batch_lines.parsed(raw, form, {}, b""),
+            lambda raw, form=form: batch_lines.parse_line(raw, form, {}, b""),
             b'{"id": 1, "context": {"a": "b"}, "aad": "", "' + form.data.encode() + b'": "eA=="}',
             (batch_lines.LineInvalid,),
         )
@@ -288,7 +288,7 @@ DECODERS = (
         for encoding in (Encoding.PEM, Encoding.DER)
         for format in (PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL)
     ),
-    *(_answer(kind, decoded) for kind, decoded in ANSWERS),
+    *(_response(kind, decoded) for kind, decoded in RESPONSES),
     Decoder(
         "public key of an answer, as a JWK",
         ("qkms_client.formats.jwk",),
@@ -299,7 +299,7 @@ DECODERS = (
     Decoder(
         "age file",
         ("qkms_client.age.stanzas",),
-        lambda raw: files.SealedFile(io.BytesIO(raw)).write(io.BytesIO(), KEY[:16], abs),
+        lambda raw: files.EncryptedFile(io.BytesIO(raw)).write(io.BytesIO(), KEY[:16], abs),
         _age_file(),
         (FileRejected,),
     ),
@@ -421,7 +421,7 @@ DECODERS = (
     Decoder(
         "recovery shares as they are typed",
         ("qkms_client.formats.backup_file", "qkms_client.cli.secrets"),
-        lambda raw: backup_file.joined(secrets.shares_of(raw)),
+        lambda raw: backup_file.join_share_texts(secrets.shares_of(raw)),
         "\n".join(TEXTS).encode(),
         (RecoveryFailed,),
     ),
@@ -430,7 +430,9 @@ DECODERS = (
         ("qkms_client.cli.commands.policy_rules",),
         file(
             INPUT / "rules.toml",
-            lambda: decode_access.rules_out(policy_rules.rules_of((), (), (), (), (), None, INPUT / "rules.toml")),
+            lambda: decode_access.encode_rules(
+                policy_rules.rules_of((), (), (), (), (), None, INPUT / "rules.toml")
+            ),
         ),
         RULES,
         (click.UsageError,),

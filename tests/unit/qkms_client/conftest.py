@@ -233,7 +233,7 @@ async def served(node: ScriptedNode, material: Material, address: str) -> tuple[
 async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[ScriptedCluster]:
     """Three scripted nodes that require client certificates."""
     # On a busy machine, clients would otherwise take a node for one that hangs, and ask another.
-    for limit in ("PATIENCE_S", "MUTATION_PATIENCE_S"):
+    for limit in ("MIN_FAILOVER_S", "MIN_MUTATION_FAILOVER_S"):
         monkeypatch.setattr(latency, limit, patient(60))
     authority = DevelopmentPki(tmp_path / "pki")
     nodes: dict[str, ScriptedNode] = {}

@@ -30,7 +30,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
 RULES = (Rule(principals=("*",), actions=("*",)), Rule(("*/mallory",), ("crypto.*",), effect="deny"))
-MANY = 10 * carrier.MANY
+STREAM_THRESHOLD = 10 * carrier.STREAM_THRESHOLD
 
 
 @pytest.fixture(scope="module")
@@ -134,17 +134,17 @@ async def test_many_concurrent_calls_share_a_stream_with_the_same_results(
     server: MemoryServer, client: AsyncClient
 ) -> None:
     with calls_at_the_node() as methods:
-        sealed = await asyncio.gather(*(client.encrypt("payments", b"%d" % n) for n in range(MANY)))
+        sealed = await asyncio.gather(*(client.encrypt("payments", b"%d" % n) for n in range(STREAM_THRESHOLD)))
         opened = await asyncio.gather(*(client.decrypt("payments", one) for one in sealed))
         streams = streams_of(client)
-    assert [one.plaintext for one in opened] == [b"%d" % n for n in range(MANY)]
-    assert methods.count("CryptoService/Encrypt") == methods.count("CryptoService/Decrypt") == MANY
+    assert [one.plaintext for one in opened] == [b"%d" % n for n in range(STREAM_THRESHOLD)]
+    assert methods.count("CryptoService/Encrypt") == methods.count("CryptoService/Decrypt") == STREAM_THRESHOLD
     assert streams == 2
     assert all(one.header is not None and one.header.node_id == "memory-1" for one in sealed)
 
 
 async def test_few_calls_use_no_stream(client: AsyncClient) -> None:
-    await asyncio.gather(*(client.random_bytes(4) for _ in range(carrier.MANY)))
+    await asyncio.gather(*(client.random_bytes(4) for _ in range(carrier.STREAM_THRESHOLD)))
     assert streams_of(client) == 0
 
 
@@ -163,7 +163,9 @@ async def streaming(client: AsyncClient) -> None:
 
 async def test_errors_over_a_stream_are_those_of_single_calls(server: MemoryServer, client: AsyncClient) -> None:
     def calls() -> list[Any]:
-        return [client.encrypt("nothing", b"x") if n % 2 else client.random_bytes(0) for n in range(MANY)]
+        return [
+            client.encrypt("nothing", b"x") if n % 2 else client.random_bytes(0) for n in range(STREAM_THRESHOLD)
+        ]
 
     with pytest.raises(KeyNotFound) as alone:
         await client.encrypt("nothing", b"x")
@@ -179,7 +181,9 @@ async def test_errors_over_a_stream_are_those_of_single_calls(server: MemoryServ
         alone.value.endpoint,
     )
     async with server.async_client("mallory") as mallory:
-        refused = await asyncio.gather(*(mallory.random_bytes(4) for _ in range(MANY)), return_exceptions=True)
+        refused = await asyncio.gather(
+            *(mallory.random_bytes(4) for _ in range(STREAM_THRESHOLD)), return_exceptions=True
+        )
     assert {type(error) for error in refused} == {PermissionDenied}
 
 
@@ -189,7 +193,7 @@ async def test_a_cancelled_call_does_not_disturb_others_on_the_stream(
     never = at_least(10_000_000)
     waiting = [
         asyncio.create_task(client.encrypt("payments", b"x", consistency=never, timeout=patient(1)))
-        for _ in range(MANY)
+        for _ in range(STREAM_THRESHOLD)
     ]
     await streaming(client)
     waiting[-1].cancel()
@@ -202,7 +206,7 @@ async def test_a_cancelled_call_does_not_disturb_others_on_the_stream(
 async def test_closing_the_client_ends_calls_on_streams(client: AsyncClient) -> None:
     waiting = [
         asyncio.create_task(client.encrypt("payments", b"x", consistency=at_least(10_000_000)))
-        for _ in range(MANY)
+        for _ in range(STREAM_THRESHOLD)
     ]
     await streaming(client)
     await client.close()
@@ -224,20 +228,20 @@ async def test_calls_on_a_broken_stream_move_to_another_node(cluster: ScriptedCl
         node.on("CryptoService/RandomBytes", pb.RandomBytesRequest, drawn)
         node.on_duplex("CryptoService/Stream", pb.StreamRequest, served(node.node_id))
     async with AsyncClient(cluster.profile()) as client:
-        found = await asyncio.gather(*(client.random_bytes(4) for _ in range(MANY)))
-    assert found == [b"node"] * MANY
+        found = await asyncio.gather(*(client.random_bytes(4) for _ in range(STREAM_THRESHOLD)))
+    assert found == [b"node"] * STREAM_THRESHOLD
     assert cluster.nodes["node-1"].requests("CryptoService/Stream")
-    assert cluster.total("CryptoService/RandomBytes") < MANY, "the other calls used streams"
+    assert cluster.total("CryptoService/RandomBytes") < STREAM_THRESHOLD, "the other calls used streams"
     assert cluster.nodes["node-2"].calls
 
 
 async def test_a_node_without_streams_gets_single_calls(cluster: ScriptedCluster) -> None:
     cluster.on_all("CryptoService/RandomBytes", pb.RandomBytesRequest, drawn)
     async with AsyncClient(cluster.profile()) as client:
-        found = await asyncio.gather(*(client.random_bytes(4) for _ in range(MANY)))
-    assert found == [b"node"] * MANY
+        found = await asyncio.gather(*(client.random_bytes(4) for _ in range(STREAM_THRESHOLD)))
+    assert found == [b"node"] * STREAM_THRESHOLD
     # More if the machine is so busy that the client asks a second node.
-    assert cluster.total("CryptoService/RandomBytes") >= MANY
+    assert cluster.total("CryptoService/RandomBytes") >= STREAM_THRESHOLD
 
 
 def drawn(request: Any, number: int) -> pb.RandomBytesResponse:

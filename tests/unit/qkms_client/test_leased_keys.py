@@ -176,7 +176,7 @@ def test_nobody_waits_for_a_renewal_and_no_use_is_lost_if_it_fails(
             assert begun.wait(patient(10))
             cards.encrypt(b"x")
             end.set()
-            other._settled(patient(10))
+            other._wait_for_background(patient(10))
     with server.client("auditor") as auditor:
         records = [r for r in auditor.query_audit(AuditChain.CALLS) if r.method == "CryptoService/LeaseKey"]
     assert [r.encrypted for r in records] == [0, 3]
@@ -200,7 +200,7 @@ async def test_nobody_waits_for_a_renewal_with_asyncio(
             for _ in range(3):
                 await cards.encrypt(b"x")
             end.set()
-            await other._settled(patient(10))
+            await other._wait_for_background(patient(10))
     assert calls(server) == ["LeaseKey", "LeaseKey"]
 
 
@@ -218,7 +218,7 @@ def test_a_service_that_may_only_decrypt_does_not_encrypt(
     else:
         kms.update_key("cards", required_context=["tenant"])
     cards.decrypt(sealed)  # begins a renewal
-    kms._settled(patient(10))
+    kms._wait_for_background(patient(10))
     refused = e.VersionCompromised if change == "compromised" else e.InvalidField
     with pytest.raises(refused):
         cards.encrypt(b"x")

@@ -60,7 +60,7 @@ def test_rows_after_a_renewal_can_be_decrypted(server, monkeypatch, restored, ol
         if old_nodes == "after the loss":
             strip_check_values(monkeypatch)
         cards.encrypt(b"starts the renewal")
-        service._settled(patient(30))
+        service._wait_for_background(patient(30))
         assert reader.decrypt("cards", cards.encrypt(b"row")).plaintext == b"row"
 
 

@@ -19,7 +19,7 @@ from qkms.crypto.ciphertext import ciphertext_version
 from qkms.errors import CiphertextMalformed
 from qkms.fs.atomic import replace_durably
 from qkms_client import errors as e
-from qkms_client.agent.events import Told
+from qkms_client.agent.events import EventSink
 from qkms_client.consistency import Consistency, linearizable
 from qkms_client.sync.client import Client
 from qkms_client.transport.retry import Verdict, verdict
@@ -45,7 +45,7 @@ class _Entry:
 class KeyCache:
     """The wrapping keys under the key `name`; `path`: the file that lists them. Safe for several threads."""
 
-    def __init__(self, client: Client, name: str, path: Path | None, report: Told) -> None:
+    def __init__(self, client: Client, name: str, path: Path | None, report: EventSink) -> None:
         self._client = client
         self._name = name
         self._path = path
@@ -56,13 +56,13 @@ class KeyCache:
             self._saved = read_keys(path, name) if path else []
         except (OSError, ValueError) as error:
             report("warning", problem=f"cannot read {path}: {error}; restart the API server to rebuild it")
-        self._entries = {sealed: _Entry(ciphertext_version(sealed)) for sealed in self._saved}
+        self._entries = {wrapped: _Entry(ciphertext_version(wrapped)) for wrapped in self._saved}
 
-    def add(self, sealed: bytes, key: bytes) -> None:
+    def add(self, wrapped: bytes, key: bytes) -> None:
         """Records a use of a key; the next renewal reports it."""
         with self._lock:
-            self._entries.pop(sealed, None)
-            self._entries[sealed] = _Entry(ciphertext_version(sealed), key, in_use=True)
+            self._entries.pop(wrapped, None)
+            self._entries[wrapped] = _Entry(ciphertext_version(wrapped), key, in_use=True)
             if len(self._entries) > MAX_KEYS:
                 del self._entries[next(iter(self._entries))]
 
@@ -78,28 +78,28 @@ class KeyCache:
             else:
                 self._saved = list(self._entries)
 
-    def holds(self, sealed: bytes) -> bool:
+    def holds(self, wrapped: bytes) -> bool:
         """Whether this key is in memory."""
-        entry = self._entries.get(sealed)
+        entry = self._entries.get(wrapped)
         return entry is not None and entry.key is not None
 
-    def find_keys(self, sealed: bytes) -> set[bytes]:
-        """Returns the keys in memory that `sealed` may hold: plugins that derive them share one per version."""
-        version = ciphertext_version(sealed)
+    def find_keys(self, wrapped: bytes) -> set[bytes]:
+        """Returns the keys in memory that `wrapped` may hold: plugins that derive them share one per version."""
+        version = ciphertext_version(wrapped)
         return {key for _, entry in self._list() if entry.version == version and (key := entry.key)}
 
     def was_replaced(self, version: int) -> bool:
         """Whether this version number once belonged to material that is lost."""
         return any(entry.lost and entry.version == version for _, entry in self._list())
 
-    def unwrap(self, sealed: bytes, consistency: Consistency, timeout: float | None = None) -> bytes:
+    def unwrap(self, wrapped: bytes, consistency: Consistency, timeout: float | None = None) -> bytes:
         """Has the cluster decrypt a key; a refusal ends its lease. Raises QkmsError."""
         try:
             return self._client.decrypt(
-                self._name, sealed, context=CONTEXT, consistency=consistency, timeout=timeout
+                self._name, wrapped, context=CONTEXT, consistency=consistency, timeout=timeout
             ).plaintext
         except e.QkmsError as error:
-            entry = self._entries.get(sealed)
+            entry = self._entries.get(wrapped)
             if entry is not None and verdict(error) is Verdict.REFUSED:
                 if entry.key is not None:
                     self._report("dropped", version=entry.version, problem=str(error))
@@ -114,13 +114,13 @@ class KeyCache:
         Asks for the keys that were used or whose records changed, and for at least one, to check the permission.
         """
         permitted = False
-        for sealed, entry in reversed(self._list()):
+        for wrapped, entry in reversed(self._list()):
             version = versions.get(entry.version)
             if version is not None and version.state in _RETIRED and not entry.in_use:
                 entry.key = entry.checked = None  # without a call, which would count as a use
             elif entry.checked != (key, version) or (entry.key is not None and not permitted):
                 try:
-                    entry.key, permitted = self.unwrap(sealed, linearizable()), True
+                    entry.key, permitted = self.unwrap(wrapped, linearizable()), True
                 except (e.PermissionDenied, e.InternalError):
                     continue  # may end without a change of the records
                 except e.QkmsError as error:
@@ -143,8 +143,8 @@ def read_keys(path: Path, name: str) -> list[bytes]:
     try:
         rows = map(str.split, path.read_text().splitlines())
         found = [bytes.fromhex(digits) for key, digits in rows if key == name]
-        for sealed in found:
-            ciphertext_version(sealed)
+        for wrapped in found:
+            ciphertext_version(wrapped)
     except FileNotFoundError:
         return []
     except (ValueError, CiphertextMalformed):
@@ -154,4 +154,4 @@ def read_keys(path: Path, name: str) -> list[bytes]:
 
 def write_keys(path: Path, name: str, ciphertexts: list[bytes]) -> None:
     """Replaces the file. Raises OSError."""
-    replace_durably(path, "".join(f"{name} {sealed.hex()}\n" for sealed in ciphertexts).encode())
+    replace_durably(path, "".join(f"{name} {wrapped.hex()}\n" for wrapped in ciphertexts).encode())

@@ -21,7 +21,7 @@ CHECK_S = 10.0
 FIRST_S = 1.0
 
 
-class SocketTaken(Exception):
+class SocketUnavailable(Exception):
     """Another process serves the socket, or its folder cannot be used; the message says which."""
 
 
@@ -33,7 +33,7 @@ class Plugin(kms_pb2_grpc.KeyManagementServiceServicer):
 
     def Status(self, request: pb.StatusRequest, context: grpc.ServicerContext) -> pb.StatusResponse:  # noqa: N802
         """Says whether the plugin can encrypt, and with which key."""
-        return pb.StatusResponse(version=VERSION, healthz=self._keys.trouble or "ok", key_id=self._keys.key_id)
+        return pb.StatusResponse(version=VERSION, healthz=self._keys.problem or "ok", key_id=self._keys.key_id)
 
     def Encrypt(self, request: pb.EncryptRequest, context: grpc.ServicerContext) -> pb.EncryptResponse:  # noqa: N802
         """Encrypts a seed of the API server."""
@@ -41,7 +41,9 @@ class Plugin(kms_pb2_grpc.KeyManagementServiceServicer):
             ciphertext, used = self._keys.encrypt(request.plaintext)
         except NotReady as reason:
             context.abort(grpc.StatusCode.UNAVAILABLE, str(reason))
-        return pb.EncryptResponse(ciphertext=ciphertext, key_id=used.key_id, annotations={ANNOTATION: used.sealed})
+        return pb.EncryptResponse(
+            ciphertext=ciphertext, key_id=used.key_id, annotations={ANNOTATION: used.wrapped}
+        )
 
     def Decrypt(self, request: pb.DecryptRequest, context: grpc.ServicerContext) -> pb.DecryptResponse:  # noqa: N802
         """Decrypts what any plugin for the same key has encrypted."""
@@ -50,8 +52,10 @@ class Plugin(kms_pb2_grpc.KeyManagementServiceServicer):
         try:
             plaintext = self._keys.decrypt(request.ciphertext, request.annotations[ANNOTATION])
         except QkmsError as error:
-            away = error.category is Category.UNAVAILABLE
-            context.abort(grpc.StatusCode.UNAVAILABLE if away else grpc.StatusCode.FAILED_PRECONDITION, str(error))
+            unavailable = error.category is Category.UNAVAILABLE
+            context.abort(
+                grpc.StatusCode.UNAVAILABLE if unavailable else grpc.StatusCode.FAILED_PRECONDITION, str(error)
+            )
         return pb.DecryptResponse(plaintext=plaintext)
 
 
@@ -63,21 +67,21 @@ def serve(keys: WrappingKeys, socket: Path, stop: threading.Event) -> None:
         server.start()
         while not stop.is_set():
             keys.check()
-            stop.wait(FIRST_S if keys.trouble else CHECK_S)
+            stop.wait(FIRST_S if keys.problem else CHECK_S)
         server.stop(grace=1.0).wait()
 
 
 @contextmanager
 def _bound(server: grpc.Server, socket: Path) -> Iterator[None]:
     if socket.exists() and not socket.is_socket():
-        raise SocketTaken(f"{socket} exists and is no socket; choose another path")
+        raise SocketUnavailable(f"{socket} exists and is not a socket; choose another path")
     with suppress(FileNotFoundError):
         socket.unlink()  # left by a killed process
     before = os.umask(0o177)
     try:
         server.add_insecure_port(f"unix:{socket.absolute()}")
     except RuntimeError:
-        raise SocketTaken(f"{socket} cannot be bound; its folder must exist and be writable") from None
+        raise SocketUnavailable(f"{socket} cannot be bound; its folder must exist and be writable") from None
     finally:
         os.umask(before)
     try:

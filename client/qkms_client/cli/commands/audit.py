@@ -43,12 +43,12 @@ class TimeType(click.ParamType[datetime]):
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def audit() -> None:
     """Query, export and verify the audit log.
 
     There are two kinds of chain: `mutations`, the changes in the ledger, equal at every node; and `calls`,
-    the calls that each node has answered.
+    the calls that each node has served.
 
     \b
     Examples:
@@ -61,14 +61,25 @@ def audit() -> None:
 @audit.command()
 @click.argument("chain", type=click.Choice([MUTATIONS, CALLS]))
 @click.option("--node", help="Node to ask. Default: any healthy one.")
-@click.option("--principal", default="", metavar="PATTERN", help="Such as spiffe://qkms.dev/service/*.")
-@click.option("--method", default="", metavar="PATTERN", help="Such as CryptoService/Encrypt or CreateKey.")
-@click.option("--resource", default="", metavar="PATTERN", help="Such as keys/payments.")
-@click.option("--code", default="", metavar="PATTERN", help="Such as OK or PERMISSION_DENIED.")
+@click.option(
+    "--principal", default="", metavar="PATTERN", help="Only these callers, such as spiffe://qkms.dev/service/*."
+)
+@click.option(
+    "--method",
+    default="",
+    metavar="PATTERN",
+    help="Only these methods, such as CryptoService/Encrypt or CreateKey.",
+)
+@click.option("--resource", default="", metavar="PATTERN", help="Only these resources, such as keys/payments.")
+@click.option(
+    "--code", default="", metavar="PATTERN", help="Only these result codes, such as OK or PERMISSION_DENIED."
+)
 @click.option("--of-request", default="", metavar="UUID", help="Only records with this request id.")
 @click.option("--start", type=TimeType(), help="Only records from this time on.")
 @click.option("--end", type=TimeType(), help="Only records before this time.")
-@click.option("--limit", type=click.IntRange(1), default=1_000, show_default=True)
+@click.option(
+    "--limit", type=click.IntRange(1), default=1_000, show_default=True, help="Maximum number of records."
+)
 @options.common
 def query(
     settings: Settings,
@@ -115,7 +126,7 @@ def query(
         details = [name for name in DETAILS if any(getattr(record, name) for record in found)]
         rows = [(*_row(record), *(getattr(record, name) or None for name in details)) for record in found]
         click.echo(table((*columns, *(name.replace("_", " ") for name in details)), rows))
-    _tell_damage([f"{chain}: {record.damage}" for record in found if record.damage])
+    _report_damage([f"{chain}: {record.damage}" for record in found if record.damage])
 
 
 @audit.command()
@@ -142,15 +153,15 @@ def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...]) -> N
         verdicts = [("-", verdict) for verdict in audit_export.check(folder, trust)]
         failed = False
     else:
-        verdicts, failed = _ask_all(settings)
+        verdicts, failed = _verify_at_all_nodes(settings)
     if settings.json:
-        # The names of an export's chains tell the node.
+        # In an export, the chain's name includes the node.
         print_json([asdict(verdict) | ({} if folder else {"node": node}) for node, verdict in verdicts])
     else:
         columns = ("node", "chain", "intact", "first", "records", "anchors", "first broken", "problem")
         click.echo(table(columns, [_verdict_row(node, verdict) for node, verdict in verdicts]))
     broken = [(node, verdict) for node, verdict in verdicts if not verdict.intact]
-    _tell_damage([f"{n}: {v.chain}: record {v.broken_record} {v.problem}" for n, v in broken])
+    _report_damage([f"{n}: {v.chain}: record {v.broken_record} {v.problem}" for n, v in broken])
     if failed:
         raise click.exceptions.Exit(UNAVAILABLE)
 
@@ -181,7 +192,7 @@ def export(settings: Settings, folder: Path) -> None:
         print_json(counts)
     else:
         click.echo(table(("chain", "records"), counts.items()))
-    _tell_damage(damage)
+    _report_damage(damage)
 
 
 @audit.command()
@@ -214,7 +225,7 @@ def anchor(settings: Settings, node: str, request_id: UUID | None) -> None:
         click.echo(f"{made.node_id} anchored {made.length} calls at revision {made.revision}")
 
 
-def _ask_all(settings: Settings) -> "tuple[list[tuple[str, AuditVerdict]], bool]":
+def _verify_at_all_nodes(settings: Settings) -> "tuple[list[tuple[str, AuditVerdict]], bool]":
     verdicts: list[tuple[str, AuditVerdict]] = []
     failed = False
     with settings.client() as client:
@@ -227,7 +238,7 @@ def _ask_all(settings: Settings) -> "tuple[list[tuple[str, AuditVerdict]], bool]
     return verdicts, failed
 
 
-def _tell_damage(found: list[str]) -> None:
+def _report_damage(found: list[str]) -> None:
     """Reports damage, if any, and exits with code 6."""
     if not found:
         return

@@ -23,11 +23,11 @@ from qkms_client.types.roots import BackupInfo
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def backup() -> None:
     """Save, verify and restore encrypted backups.
 
-    A backup opens with recovery shares or with a passphrase.
+    A backup is encrypted to the recovery key or to a passphrase.
     """
 
 
@@ -124,12 +124,12 @@ def _key(
     """Asks for the passphrase or the recovery shares, whichever the backup's header names."""
     info = read_info(source)
     if info.recovery_set_id:
-        click.echo(f"this backup opens with shares of recovery set {info.recovery_set_id}", err=True)
+        click.echo(f"this backup needs shares of recovery set {info.recovery_set_id}", err=True)
         if passphrase_file is not None:
             warn("--passphrase-file is not used: this backup has no passphrase")
         return None, secrets.read_shares(share_files)
     if share_files:
-        warn("--share-file is not used: this backup opens with a passphrase")
+        warn("--share-file is not used: this backup needs a passphrase")
     return secrets.read_secret(passphrase_file, "Passphrase"), []
 
 

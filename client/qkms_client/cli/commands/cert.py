@@ -53,7 +53,7 @@ _days = click.option(
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def cert() -> None:
     """Issue, renew and list certificates of the cluster's CA.
 
@@ -86,7 +86,9 @@ def cert() -> None:
     type=options.FileName(),
     help="Certify the key of this signing request (PEM or DER) instead of a new one. Its names are not used.",
 )
-@click.option("--dir", "target", type=DiskPath(file_okay=False), help="A new folder. Default: NAME.")
+@click.option(
+    "--dir", "target", type=DiskPath(file_okay=False), help="New folder to write the files into. Default: NAME."
+)
 @options.common
 def issue(
     settings: Settings,
@@ -101,7 +103,7 @@ def issue(
 ) -> None:
     """Write a certificate, its key and a client profile into a new folder.
 
-    The profile names the same nodes as yours. Rights come from policies: see `qkms role create`.
+    The profile names the same nodes as yours. Permissions come from policies: see `qkms role create`.
 
     \b
     Examples:
@@ -113,7 +115,7 @@ def issue(
     known = load_profile(settings.profile)
     match = re.match(r"spiffe://([^/]+)/", known.principal())
     if match is None:
-        raise ProfileInvalid("your own certificate has no SPIFFE URI that tells the trust domain")
+        raise ProfileInvalid("your own certificate has no SPIFFE URI that names the trust domain")
     principal = f"spiffe://{match[1]}/{kind}/{name}"
     common_name = f"sae:{name}" if kind == "sae" else f"{kind} {name}"
     subject, lifetime = Subject(principal, common_name, hosts), timedelta(days=days)
@@ -126,12 +128,12 @@ def issue(
     else:
         certificate, key = authority.sign(request.key, subject, lifetime).public_bytes(Encoding.PEM), None
     target = target or Path(name)
-    with new_folder(target) as place:
+    with new_folder(target) as temporary:
         if key is not None:
-            write_durably(place / f"{name}.key", key)
-        write_durably(place / f"{name}.pem", certificate, 0o644)
-        write_durably(place / "ca.pem", read_pem(known.ca), 0o644)
-        write_durably(place / "profile.toml", _profile(name, dict(known.endpoints)).encode())
+            write_durably(temporary / f"{name}.key", key)
+        write_durably(temporary / f"{name}.pem", certificate, 0o644)
+        write_durably(temporary / "ca.pem", read_pem(known.ca), 0o644)
+        write_durably(temporary / "profile.toml", _profile(name, dict(known.endpoints)).encode())
     if request is not None and request.ignored:
         warn(f"ignored in the request: {'; '.join(request.ignored)}. KIND, NAME and --host set the names")
     if settings.json:
@@ -167,7 +169,7 @@ def renew(
     days: float | None,
     if_needed: bool,
 ) -> None:
-    """Replace a certificate by one with the same names. Running clients pick it up.
+    """Replace a certificate with one that has the same names. Running clients pick it up.
 
     With --ca, this renews the certificate file PATH, even if it has expired, and keeps its key. Otherwise, a node
     renews the certificate of your profile, with a new key: run that regularly for services that make few calls.
@@ -219,7 +221,7 @@ def list_(settings: Settings, paths: tuple[str, ...]) -> None:
         if path != STREAM and Path(path).is_dir():
             rows += map(_row, sorted(Path(path).rglob("*.pem")))
         else:
-            rows.append(_described(describe_input(path), read_data(path, encoded=False)))
+            rows.append(_describe(describe_input(path), read_data(path, encoded=False)))
     _show(settings, rows)
 
 
@@ -257,7 +259,7 @@ def _show(settings: Settings, rows: Iterable[_Row | None]) -> None:
 
 def _row(file: PemSource) -> _Row | None:
     """None for a file that holds no certificate."""
-    return _described(str(file), file.read_bytes())
+    return _describe(str(file), file.read_bytes())
 
 
 def _of_node(profile: Profile, address: str) -> _Row | None:
@@ -266,10 +268,10 @@ def _of_node(profile: Profile, address: str) -> _Row | None:
         shown = node_certificate(address, ca, profile.certificate, profile.private_key, timeout, profile.proxy)
     except NotANode as error:
         return address, "-", "-", str(error), "-"
-    return _described(address, shown.encode())
+    return _describe(address, shown.encode())
 
 
-def _described(where: str, certificate: bytes) -> _Row | None:
+def _describe(where: str, certificate: bytes) -> _Row | None:
     try:
         found = x509.load_pem_x509_certificate(normalize_pem(certificate))
     except UNREADABLE:
@@ -315,7 +317,7 @@ def _profile(name: str, endpoints: dict[str, str]) -> str:
     "old",
     required=True,
     type=options.FileName(),
-    help="The certificate of the present CA: the ca.pem of a node or client.",
+    help="The certificate of the current CA: the ca.pem of a node or client.",
 )
 @options.common
 def ca(settings: Settings, folder: Path, old: str) -> None:

@@ -26,9 +26,7 @@ from qkms_client.types.invitation import Invitation
 WAIT_S = 60.0
 POLL_S = 0.3
 
-no_wait = click.option(
-    "--no-wait", is_flag=True, help="Return once the change is recorded, before it is carried out."
-)
+no_wait = click.option("--no-wait", is_flag=True, help="Return once the change is recorded, before it is applied.")
 
 
 def _wait(client: Client, settings: Settings, what: str, done: Callable[[dict[str, Member]], bool]) -> None:
@@ -59,11 +57,11 @@ def _has_role(seen: dict[str, Member], node_id: str, *roles: MemberRole) -> bool
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def cluster() -> None:
     """Show, add, promote and remove members.
 
-    A change is recorded at once, and the leader then carries it out. The command waits for that and shows
+    A change is recorded at once, and the leader then applies it. The command waits for that and shows
     what is holding it up. Ctrl-C stops the waiting, not the change.
 
     \b
@@ -76,12 +74,12 @@ def cluster() -> None:
 
 
 @cluster.command()
-@click.option("--node", help="Node to ask. Default: the leader, which knows most.")
+@click.option("--node", help="Node to ask. Default: the leader, which knows the most.")
 @options.common
 def members(settings: Settings, node: str | None) -> None:
     """List the members and how far they are behind the leader.
 
-    link: protection of the Raft traffic between the answering node and the member: TLS, or QKD keys in TLS.
+    link: protection of the Raft traffic between the responding node and the member: TLS, or QKD keys in TLS.
     """
     with settings.client() as client:
         found = client.list_members(node)
@@ -223,25 +221,25 @@ def add(
 
     Refuses if no node has an [enrol] listener or the CA's key, unless you give --server or --no-wait.
     """
-    effects().again = "run the same command again, without --request-id: only the last token is valid"
+    effects().retry_advice = "run the same command again, without --request-id: only the last token is valid"
     with settings.client() as client:
         found = client.status_of_all()
-        answers = [answer for answer in found.values() if isinstance(answer, NodeStatus)]
+        responses = [response for response in found.values() if isinstance(response, NodeStatus)]
         at = next((node for node, a in found.items() if isinstance(a, NodeStatus) and a.enrol_address), "")
-        if answers and not (at or server or no_wait):
+        if responses and not (at or server or no_wait):
             raise click.UsageError(
                 f"no node can enrol {node_id}: add a section [enrol] to node.toml of a running node, or name a "
                 "listener with --server"
             )
-        if len(answers) == len(found) and not (server or no_wait or any(map(_may_sign, answers))):
+        if len(responses) == len(found) and not (server or no_wait or any(map(_may_sign, responses))):
             raise click.UsageError(
                 f"no node can sign a certificate for {node_id}: add a section [ca] to a running node's node.toml, "
-                "or say --no-wait if another CA signs it"
+                "or give --no-wait if another CA signs it"
             )
         # Before the change: nothing may block between the response and the output of the token.
         fingerprint = ""
         if at and not server:
-            server = next(a.enrol_address for a in answers if a.enrol_address)
+            server = next(a.enrol_address for a in responses if a.enrol_address)
             fingerprint = _fetch_ca_fingerprint(client.profile, at)
         invitation = client.add_member(
             node_id,
@@ -252,8 +250,8 @@ def add(
             request_id=request_id,
         )
         _show_invitation(settings, node_id, invitation, server, fingerprint or invitation.ca_fingerprint)
-        effects().again = "the token above is valid; see qkms cluster members for the admission"
-        if not settings.json and any(a.root is not None and a.root.grade.satisfies(Grade.QKD) for a in answers):
+        effects().retry_advice = "the token above is valid; see qkms cluster members for the admission"
+        if not settings.json and any(a.root is not None and a.root.grade.satisfies(Grade.QKD) for a in responses):
             click.echo(
                 "This cluster's root needs QKD: add --kme-url https://HOST:PORT for the new node's own KME.",
                 err=True,
@@ -293,7 +291,7 @@ def _show_invitation(
 
 
 def _may_sign(status: NodeStatus) -> bool:
-    return status.signs or not status.cluster_version  # older nodes do not say
+    return status.signs or not status.cluster_version  # older nodes do not report it
 
 
 def _fetch_ca_fingerprint(profile: Profile, node: str) -> str:

@@ -3,7 +3,15 @@
 import click
 
 from qkms_client.cli import batch_runner, options
-from qkms_client.cli.data import give, give_each, keep_secret_off_stderr, pairs, raw_to_terminal, read_data, text
+from qkms_client.cli.data import (
+    keep_secret_off_stderr,
+    pairs,
+    read_data,
+    refuse_binary_on_terminal,
+    text,
+    write_result,
+    write_results,
+)
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
@@ -44,23 +52,23 @@ def encrypt(
 
     \b
     Examples:
-      qkms encrypt payments --in card.txt --out card.sealed
-      echo -n secret | qkms encrypt payments --base64 --context tenant=7 > sealed.b64
+      qkms encrypt payments --in card.txt --out card.enc
+      echo -n secret | qkms encrypt payments --base64 --context tenant=7 > secret.b64
       jq -c '{id, text: .card, context: {tenant: .tenant}}' rows.json |
-        qkms encrypt payments --batch > sealed.jsonl
+        qkms encrypt payments --batch > encrypted.jsonl
     """
-    bound = pairs(context, "--context")
+    context_pairs = pairs(context, "--context")
     if many:
-        work = batch_runner.encryption(key, bound, aad.encode(), consistency)
-        batch_runner.run(settings, source, target, work, encoded=encoded)
+        operation = batch_runner.encryption(key, context_pairs, aad.encode(), consistency)
+        batch_runner.run(settings, source, target, operation, encoded=encoded)
         return
-    raw_to_terminal(target, encoded=encoded, json=settings.json)
+    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
     plaintext = read_data(source, encoded=False)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target, encoded=encoded)
-        result = client.encrypt(key, plaintext, context=bound, aad=aad.encode(), consistency=consistency)
+        result = client.encrypt(key, plaintext, context=context_pairs, aad=aad.encode(), consistency=consistency)
         shown = {"ciphertext": text(result.ciphertext), "version": result.version, "grade": result.grade.name}
-        give(out, result.ciphertext, shown, as_json=settings.json)
+        write_result(out, result.ciphertext, shown, as_json=settings.json)
 
 
 @click.command()
@@ -99,25 +107,27 @@ def decrypt(
 
     \b
     Examples:
-      qkms decrypt payments --in card.sealed --out card.opened
-      qkms decrypt payments --base64 --context tenant=7 < sealed.b64
-      qkms decrypt payments --batch --text < sealed.jsonl | jq -r .text
+      qkms decrypt payments --in card.enc --out card.dec
+      qkms decrypt payments --base64 --context tenant=7 < secret.b64
+      qkms decrypt payments --batch --text < encrypted.jsonl | jq -r .text
     """
-    bound = pairs(context, "--context")
+    context_pairs = pairs(context, "--context")
     if as_text and not many:
         raise click.UsageError("--text needs --batch: a single plaintext is always written as it is")
     if many:
-        work = batch_runner.decryption(key, version, bound, aad.encode(), consistency, as_text=as_text)
-        batch_runner.run(settings, source, target, work, encoded=encoded)
+        operation = batch_runner.decryption(
+            key, version, context_pairs, aad.encode(), consistency, as_text=as_text
+        )
+        batch_runner.run(settings, source, target, operation, encoded=encoded)
         return
     ciphertext = read_data(source, encoded=encoded)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target)
         result = client.decrypt(
-            key, ciphertext, version=version, context=bound, aad=aad.encode(), consistency=consistency
+            key, ciphertext, version=version, context=context_pairs, aad=aad.encode(), consistency=consistency
         )
         shown = {"plaintext": text(result.plaintext), "version": result.version}
-        give(out, result.plaintext, shown, as_json=settings.json)
+        write_result(out, result.plaintext, shown, as_json=settings.json)
 
 
 @click.command()
@@ -147,18 +157,18 @@ def rewrap(
 
     \b
     Examples:
-      qkms rewrap payments --in card.sealed --out card.sealed.new
-      qkms rewrap payments --base64 --context tenant=7 < sealed.b64
+      qkms rewrap payments --in card.enc --out card.enc.new
+      qkms rewrap payments --base64 --context tenant=7 < secret.b64
     """
-    bound = pairs(context, "--context")
-    raw_to_terminal(target, encoded=encoded, json=settings.json)
+    context_pairs = pairs(context, "--context")
+    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
     ciphertext = read_data(source, encoded=encoded)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target, encoded=encoded)
-        result = client.rewrap(key, ciphertext, context=bound, aad=aad.encode(), consistency=consistency)
+        result = client.rewrap(key, ciphertext, context=context_pairs, aad=aad.encode(), consistency=consistency)
         numbers = {"version": result.version, "source_version": result.source_version}
         shown = {"ciphertext": text(result.ciphertext), **numbers, "grade": result.grade.name}
-        give(out, result.ciphertext, shown, as_json=settings.json)
+        write_result(out, result.ciphertext, shown, as_json=settings.json)
     if not settings.json:
         click.echo(f"version {result.source_version} -> {result.version}", err=True)
 
@@ -191,24 +201,24 @@ def datakey(
     """Generate a data key to encrypt large data locally.
 
     Prints the key (32 bytes) in clear and encrypted, both in base64. Store the encrypted form with the data;
-    `qkms decrypt` opens it.
+    `qkms decrypt` recovers the key.
 
     \b
     Example:
-      qkms datakey payments --plaintext-out dk --ciphertext-out dk.sealed
+      qkms datakey payments --plaintext-out dk --ciphertext-out dk.enc
     """
     if without_plaintext and plaintext_out is not None:
         raise click.UsageError("give --without-plaintext or --plaintext-out, not both")
     if not without_plaintext:
         keep_secret_off_stderr(ciphertext_out, plaintext_out, "--plaintext-out")
-    bound = pairs(context, "--context")
+    context_pairs = pairs(context, "--context")
     with Outputs() as outputs, settings.client() as client:
         files = outputs.named(plaintext=plaintext_out, ciphertext=ciphertext_out)
         made = client.generate_data_key(
-            key, context=bound, without_plaintext=without_plaintext, consistency=consistency
+            key, context=context_pairs, without_plaintext=without_plaintext, consistency=consistency
         )
         shown: dict[str, str | int] = {"version": made.version, "grade": made.grade.name}
-        give_each(
+        write_results(
             files, {"plaintext": made.plaintext, "ciphertext": made.ciphertext}, shown, as_json=settings.json
         )
 
@@ -244,13 +254,13 @@ def derive(
     """
     if not context:
         raise click.UsageError("give at least one --context NAME=VALUE")
-    bound = pairs(context, "--context")
-    raw_to_terminal(target, encoded=encoded, json=settings.json)
+    context_pairs = pairs(context, "--context")
+    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target, encoded=encoded)
-        result = client.derive_key(key, bound, version=version, length=length, consistency=consistency)
+        result = client.derive_key(key, context_pairs, version=version, length=length, consistency=consistency)
         shown = {"key": text(result.key), "version": result.version, "grade": result.grade.name}
-        give(out, result.key, shown, as_json=settings.json)
+        write_result(out, result.key, shown, as_json=settings.json)
     if version is None and not settings.json:
         click.echo(f"version {result.version}", err=True)
 
@@ -267,8 +277,8 @@ def random(settings: Settings, length: int, target: str, encoded: bool) -> None:
     Example:
       qkms random 32 --base64
     """
-    raw_to_terminal(target, encoded=encoded, json=settings.json)
+    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target, encoded=encoded)
         data = client.random_bytes(length)
-        give(out, data, {"data": text(data)}, as_json=settings.json)
+        write_result(out, data, {"data": text(data)}, as_json=settings.json)

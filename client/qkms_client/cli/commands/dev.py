@@ -24,7 +24,7 @@ from qkms.cli.parameters import DiskPath
 def dev(folder: Path, nodes: int | None) -> None:
     """Run a cluster on this machine until Ctrl-C, with simulated QKD devices.
 
-    Prints a command for the operator and one for each service. Needs the extra `dev`: pip install 'qkms[dev]'
+    Prints a command for the operator and one for each service. Needs the extra `dev` of the package qkms.
 
     \b
     Example:

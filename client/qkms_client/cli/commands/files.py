@@ -32,20 +32,20 @@ source_file = click.argument("source", type=options.FileName())
 def seal_file(settings: Settings, key: str, source: str, target: str | None, context: tuple[str, ...]) -> None:
     """Encrypt a file of any size under a key.
 
-    The file is encrypted here, in the age format (age-encryption.org). Only its own key of 16 bytes goes to the
-    cluster, to be encrypted. `open-file` and `age -d -j qkms` decrypt it.
+    The file is encrypted locally, in the age format (age-encryption.org). Only the file key (16 bytes) goes to the
+    cluster, which wraps it. `open-file` and `age -d -j qkms` decrypt it.
 
     \b
     Examples:
       qkms seal-file backups dump.sql
       tar c photos | qkms seal-file backups - > photos.tar.age
     """
-    bound = pairs(context, "--context")
+    context_pairs = pairs(context, "--context")
     with (
         _streams(source, target or _beside(source, f"{source}{SUFFIX}")) as (read, write, done),
         settings.client() as client,
     ):
-        client.seal_file(key, read, write, context=bound, done=done)
+        client.seal_file(key, read, write, context=context_pairs, done=done)
 
 
 @click.command("open-file")
@@ -71,12 +71,12 @@ def open_file(settings: Settings, source: str, target: str | None, context: tupl
     """
     if target is None and source != STREAM and Path(source).suffix != SUFFIX:
         raise click.UsageError(f"{source} does not end in {SUFFIX}; name the new file with --out")
-    bound = pairs(context, "--context")
+    context_pairs = pairs(context, "--context")
     with (
         _streams(source, target or _beside(source, source.removesuffix(SUFFIX))) as (read, write, done),
         settings.client() as client,
     ):
-        client.open_file(read, write, context=bound, done=done)
+        client.open_file(read, write, context=context_pairs, done=done)
 
 
 @contextmanager

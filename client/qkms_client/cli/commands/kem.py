@@ -3,7 +3,14 @@
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.data import give, give_each, keep_secret_off_stderr, raw_to_terminal, read_data, text
+from qkms_client.cli.data import (
+    keep_secret_off_stderr,
+    read_data,
+    refuse_binary_on_terminal,
+    text,
+    write_result,
+    write_results,
+)
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
@@ -44,7 +51,7 @@ def encapsulate(
         made = client.encapsulate(key, consistency=consistency)
         shown: dict[str, str | int] = {"version": made.version, "grade": made.grade.name}
         results = {"shared_secret": made.shared_secret, "ciphertext": made.ciphertext}
-        give_each(files, results, shown, as_json=settings.json)
+        write_results(files, results, shown, as_json=settings.json)
 
 
 @click.command()
@@ -71,12 +78,12 @@ def decapsulate(
 
     \b
     Example:
-      qkms decapsulate inbox --in s.kem --version 1 --out s.opened
+      qkms decapsulate inbox --in s.kem --version 1 --out s.dec
     """
-    raw_to_terminal(target, encoded=encoded, json=settings.json)
+    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
     ciphertext = read_data(source, encoded=encoded)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target, encoded=encoded)
         result = client.decapsulate(key, ciphertext, version=version, consistency=consistency)
         shown = {"shared_secret": text(result.shared_secret), "version": result.version}
-        give(out, result.shared_secret, shown, as_json=settings.json)
+        write_result(out, result.shared_secret, shown, as_json=settings.json)

@@ -31,12 +31,12 @@ def links(settings: Settings, node: str | None) -> None:
 
     Rates are in bit/s. "bit/s" is the secret key rate of the KME, "eskr" the rate at which keys reach the
     store, and "drawn" the consumption by the node; none of them counts what other nodes and encryptors take
-    from the same store. Nodes that do not answer are listed on stderr; the exit code is 4 if none answers.
+    from the same store. Nodes that do not respond are listed on stderr; the exit code is 4 if none responds.
     """
     if click.get_current_context().invoked_subcommand is not None:
         return
     with settings.client() as client:
-        found, answered = of_nodes(client, node, settings, client.list_links)
+        found, responded = collect_from_nodes(client, node, settings, client.list_links)
     if settings.json:
         print_json(found)
     else:
@@ -47,12 +47,12 @@ def links(settings: Settings, node: str | None) -> None:
             for kme in link.kmes:
                 if kme.error and not link.error:
                     print_lines(f"{link.node_id} to {link.peer_node_id}, KME {kme.kme_id}: {kme.error}")
-    _end(answered)
+    _end(responded)
 
 
 @links.command("alarms")
 @node_option
-@click.option("--history", is_flag=True, help="All recorded alarm changes, oldest first.")
+@click.option("--history", is_flag=True, help="Show all recorded alarm changes, oldest first.")
 @options.common
 def show_alarms(settings: Settings, node: str | None, history: bool) -> None:
     """Show the active alarms of the links.
@@ -64,7 +64,7 @@ def show_alarms(settings: Settings, node: str | None, history: bool) -> None:
         return client.list_link_alarms(each, history=history, timeout=timeout)
 
     with settings.client() as client:
-        found, answered = of_nodes(client, node, settings, ask)
+        found, responded = collect_from_nodes(client, node, settings, ask)
     if history:
         found.sort(key=lambda alarm: alarm.change_time.timestamp() if alarm.change_time is not None else 0.0)
     if settings.json:
@@ -72,9 +72,9 @@ def show_alarms(settings: Settings, node: str | None, history: bool) -> None:
     elif found or history:
         columns = ("since" if not history else "time", "node", "peer", "kme", "alarm", "severity", "cause")
         click.echo(table(columns, [_alarm_row(alarm, history) for alarm in found]))
-    elif answered:
+    elif responded:
         click.echo("no active alarms")
-    _end(answered)
+    _end(responded)
 
 
 @links.command()
@@ -89,25 +89,25 @@ def show_alarms(settings: Settings, node: str | None, history: bool) -> None:
 @click.option("--count", type=click.IntRange(1), help="Stop after this many updates. Default: never.")
 @options.common
 def watch(settings: Settings, node: str | None, interval: float, count: int | None) -> None:
-    """Watch the links.
+    """Watch the state of the links as it changes.
 
     On a terminal, redraws a table with sparklines of the last minutes; otherwise prints one line per link and
     update. Stop it with Ctrl-C.
     """
     with settings.client() as client:
 
-        def look() -> list[Link]:
-            found, answered = of_nodes(client, node, settings, client.list_links)
-            _end(answered)
+        def poll() -> list[Link]:
+            found, responded = collect_from_nodes(client, node, settings, client.list_links)
+            _end(responded)
             return found
 
-        watch_links(client, settings, look, interval, count)
+        watch_links(client, settings, poll, interval, count)
 
 
-def of_nodes(
+def collect_from_nodes(
     client: Client, node: str | None, settings: Settings, ask: Callable[..., Sequence[Found]]
 ) -> tuple[list[Found], bool]:
-    """Asks one node or all. Returns the answers, and whether there was one. Raises QkmsError of a single node."""
+    """Calls one node or all; returns the results and whether any responded. Raises the error of `node`."""
     found: list[Found] = []
     asked = [node] if node is not None else list(client.endpoints)
     failed = 0
@@ -122,8 +122,8 @@ def of_nodes(
     return found, failed < len(asked)
 
 
-def _end(answered: bool) -> None:
-    if not answered:
+def _end(responded: bool) -> None:
+    if not responded:
         raise click.exceptions.Exit(UNAVAILABLE)
 
 

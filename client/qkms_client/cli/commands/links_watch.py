@@ -26,14 +26,14 @@ _Point = tuple[float | None, float | None, float | None]
 
 
 def watch_links(
-    client: Client, settings: Settings, look: Callable[[], list[Link]], interval_s: float, count: int | None
+    client: Client, settings: Settings, poll: Callable[[], list[Link]], interval_s: float, count: int | None
 ) -> None:
-    """Shows the links that `look` returns, every `interval_s`, `count` times or forever."""
+    """Shows the links that `poll` returns, every `interval_s`, `count` times or forever."""
     redrawn = sys.stdout.isatty() and not settings.json
     curves: dict[tuple[str, str], deque[_Point]] = {}
     shown = 0
     while True:
-        found = look()
+        found = poll()
         if redrawn:
             for link in found:
                 _curve(client, curves, link).append((link.qber, link.skr, link.fill))
@@ -49,42 +49,43 @@ def watch_links(
         time.sleep(interval_s)
 
 
-def sparkline(values: Sequence[float | None], least: float, most: float) -> str:
+def sparkline(values: Sequence[float | None], minimum: float, maximum: float) -> str:
     """Draws one bar per value, scaled between the bounds, and a blank for None."""
-    width = (most - least) or 1.0
+    width = (maximum - minimum) or 1.0
     top = len(BARS) - 1
     return "".join(
-        " " if value is None else BARS[max(0, min(top, round((value - least) / width * top)))] for value in values
+        " " if value is None else BARS[max(0, min(top, round((value - minimum) / width * top)))]
+        for value in values
     )
 
 
 def _curve(client: Client, curves: dict[tuple[str, str], deque[_Point]], link: Link) -> deque[_Point]:
-    place = (link.node_id, link.peer_node_id)
-    if place not in curves:
-        curves[place] = deque(maxlen=CURVE)
+    pair = (link.node_id, link.peer_node_id)
+    if pair not in curves:
+        curves[pair] = deque(maxlen=CURVE)
         try:
-            for sample in client.list_link_samples(*place)[-CURVE:]:
+            for sample in client.list_link_samples(*pair)[-CURVE:]:
                 stored, room = sample.stored_key_count, sample.max_key_count
                 fill = stored / room if stored is not None and room else None
-                curves[place].append((sample.qber, sample.skr, fill))
+                curves[pair].append((sample.qber, sample.skr, fill))
         except QkmsError as error:
             print_lines(f"qkms: {link.node_id}: {error}", err=True)
-    return curves[place]
+    return curves[pair]
 
 
 def _row(link: Link, curve: deque[_Point]) -> tuple[object, ...]:
     qbers, rates, fills = zip(*curve, strict=True)
     # The scale starts at zero, so that QBER noise of 0.01% does not look like a cliff.
-    most_qber = max((q for q in qbers if q is not None), default=0.0)
-    most_rate = max((r for r in rates if r is not None), default=0.0)
+    max_qber = max((q for q in qbers if q is not None), default=0.0)
+    max_rate = max((r for r in rates if r is not None), default=0.0)
     return (
         link.node_id,
         link.peer_node_id,
         link.state.name,
         f"{link.qber:.2%}" if link.qber is not None else None,
-        sparkline(qbers, 0.0, max(0.11, most_qber)),
+        sparkline(qbers, 0.0, max(0.11, max_qber)),
         link.skr,
-        sparkline(rates, 0.0, most_rate),
+        sparkline(rates, 0.0, max_rate),
         f"{link.fill:.0%}" if link.fill is not None else None,
         sparkline(fills, 0.0, 1.0),
         _alarms(link),
@@ -99,8 +100,8 @@ def _line(link: Link) -> str:
         "eskr": f"{link.eskr:.4g}" if link.eskr is not None else None,
         "stored": link.stored_key_count,
     }
-    told = " ".join(f"{name}={'-' if value is None else value}" for name, value in figures.items())
-    return f"{time_of} {link.node_id} {link.peer_node_id} {link.state.name} {told} {_alarms(link)}".rstrip()
+    text = " ".join(f"{name}={'-' if value is None else value}" for name, value in figures.items())
+    return f"{time_of} {link.node_id} {link.peer_node_id} {link.state.name} {text} {_alarms(link)}".rstrip()
 
 
 def _alarms(link: Link) -> str:

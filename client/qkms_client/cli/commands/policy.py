@@ -16,7 +16,7 @@ from qkms_client.types.access import Explanation, Policy, Rule
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def policy() -> None:
     """Manage access policies.
 
@@ -148,8 +148,8 @@ def explain(
 
 
 def _print_explanation(found: Explanation) -> None:
-    answer = "allowed" if found.allowed else "refused"
-    lines = [f"{answer}: {found.reason}{f' ({found.rule})' if found.rule else ''}"]
+    verdict = "allowed" if found.allowed else "refused"
+    lines = [f"{verdict}: {found.reason}{f' ({found.rule})' if found.rule else ''}"]
     if found.rate_limited_by:
         lines.append(f"subject to the rate limit of one of: {', '.join(found.rate_limited_by)}")
     rows = [

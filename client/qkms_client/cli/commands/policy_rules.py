@@ -57,7 +57,7 @@ def rule_options(command: Command) -> Command:
             callback=_require_single,
             help="TOML file with [[rules]]: effect, actions, keys, context_keys, grades, per_minute, burst.",
         ),
-        click.option("--description", default=""),
+        click.option("--description", default="", help="Free text to store with the record."),
     ):
         command = option(command)
     return command
@@ -142,9 +142,9 @@ def _from_table(where: str, given: Any) -> Rule:
             raise click.UsageError(f"{where}: {field}: must be a list of strings")
     if given.get("keys") == []:
         raise click.UsageError(f'{where}: keys: is empty; name the keys, or write ["*"] for all')
-    unheard = [grade for grade in names["grades"] if grade not in GRADES]
-    if unheard:
-        raise click.UsageError(f"{where}: grades: {unheard[0]!r} must be one of {', '.join(GRADES)}")
+    unknown_grades = [grade for grade in names["grades"] if grade not in GRADES]
+    if unknown_grades:
+        raise click.UsageError(f"{where}: grades: {unknown_grades[0]!r} must be one of {', '.join(GRADES)}")
     limited = "per_minute" in given or "burst" in given
     return Rule(
         actions=tuple(names["actions"]),

@@ -7,7 +7,7 @@ import click
 
 from qkms.cli.arguments import STREAM
 from qkms_client.cli import options
-from qkms_client.cli.data import give, raw_to_terminal, text
+from qkms_client.cli.data import refuse_binary_on_terminal, text, write_result
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
@@ -44,7 +44,7 @@ def public_key(
     """
     if raw and jwk:
         raise click.UsageError("give --raw or --jwk, not both")
-    raw_to_terminal(target, encoded=not raw, json=settings.json)
+    refuse_binary_on_terminal(target, encoded=not raw, json=settings.json)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target)
         found = client.get_public_key(key, version=version, consistency=consistency)
@@ -57,7 +57,7 @@ def public_key(
         shown = {"public_key": text(found.public_key), "format": found.format.name, "algorithm": found.algorithm}
         numbers = {"version": found.version, "grade": found.grade.name}
         data = found.public_key if raw or not has_pem else found.pem().encode()
-        give(out, data, {**shown, **numbers}, as_json=settings.json)
+        write_result(out, data, {**shown, **numbers}, as_json=settings.json)
     if version is None and not settings.json:
         click.echo(f"version {found.version}", err=True)
 

@@ -1,4 +1,4 @@
-"""`qkms recovery`: recovery shares, which open the root when no node can."""
+"""`qkms recovery`: recovery shares, which recover the root when no node can."""
 
 from pathlib import Path
 
@@ -16,11 +16,11 @@ from qkms_client.types.roots import RecoveryShares
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def recovery() -> None:
     """Manage the recovery key and its shares.
 
-    A threshold of the shares opens the root when no node can.
+    A threshold of the shares recovers the root when no node holds it.
     """
 
 
@@ -42,7 +42,7 @@ def init(settings: Settings, shares: int, threshold: int, replace: str | None, o
     """Create a recovery key and split it into shares.
 
     The shares are shown once and stored nowhere. Give each to a different person or safe: anyone
-    with enough of them can open every key.
+    with enough of them can unwrap every key.
     """
     if threshold > shares:
         raise click.UsageError(f"--threshold {threshold} is more than --shares {shares}")
@@ -52,13 +52,13 @@ def init(settings: Settings, shares: int, threshold: int, replace: str | None, o
         try:
             made = client.init_recovery(shares, threshold, replace=replace)
         except OutcomeUnknown:
-            effects().again = (
+            effects().retry_advice = (
                 "the shares are lost in either case: see `qkms recovery show`, then run init again with --replace "
                 "for the set that it shows"
             )
             raise
         try:
-            _give_out(settings, made, files)
+            _write_shares(settings, made, files)
         except OSError:
             click.echo(
                 "qkms: the new recovery key is in place, but its shares are lost; run init again with --replace "
@@ -71,7 +71,7 @@ def init(settings: Settings, shares: int, threshold: int, replace: str | None, o
 @recovery.command()
 @options.common
 def show(settings: Settings) -> None:
-    """Show the current set of shares and the root epochs it opens."""
+    """Show the current set of shares and the root epochs it can recover."""
     with settings.client() as client:
         known = client.get_recovery()
     if settings.json:
@@ -89,7 +89,7 @@ def show(settings: Settings) -> None:
 @secrets.share_files
 @options.common
 def verify(settings: Settings, share_files: tuple[str, ...]) -> None:
-    """Test shares: show the root epochs that they would open."""
+    """Test shares: show the root epochs that they would recover."""
     texts = secrets.read_shares(share_files)
     with settings.client() as client:
         epochs = client.verify_recovery(texts)
@@ -102,35 +102,35 @@ def verify(settings: Settings, share_files: tuple[str, ...]) -> None:
 @recovery.command("open")
 @secrets.share_files
 @click.option(
-    "--node", "nodes", multiple=True, help="Give the root to this node; may be repeated. Default: all nodes."
+    "--node", "nodes", multiple=True, help="Send the root to this node; may be repeated. Default: all nodes."
 )
 @options.common
 def open_(settings: Settings, share_files: tuple[str, ...], nodes: tuple[str, ...]) -> None:
-    """Open the root with shares and give it to the nodes.
+    """Recover the root from shares and send it to the nodes.
 
     The root is encrypted for each node. Nodes must be running and unsealed. One node is enough: it passes the
     root on to the others.
     """
     texts = secrets.read_shares(share_files)
-    opened: dict[str, list[int]] = {}
+    recovered: dict[str, list[int]] = {}
     failures: list[QkmsError] = []
     with settings.client() as client:
         for node in nodes or client.endpoints:
             try:
-                opened[node] = list(client.open_recovery(node, texts, timeout=settings.timeout))
+                recovered[node] = list(client.open_recovery(node, texts, timeout=settings.timeout))
             except QkmsError as error:
                 failures.append(error)
                 click.echo(f"{node}: {explanation(error)}", err=True)
     if settings.json:
-        print_json(opened)
+        print_json(recovered)
     else:
-        for node, epochs in opened.items():
+        for node, epochs in recovered.items():
             click.echo(f"{node} holds root epochs {', '.join(map(str, epochs))}")
-    if not opened:
+    if not recovered:
         raise click.exceptions.Exit(exit_code(failures[0]))
 
 
-def _give_out(settings: Settings, made: RecoveryShares, files: list[FileOutput]) -> None:
+def _write_shares(settings: Settings, made: RecoveryShares, files: list[FileOutput]) -> None:
     heads = [
         f"share {number} of {len(made.texts)} of recovery set {made.set_id}; any {made.threshold} open the root"
         for number in range(1, len(made.texts) + 1)

@@ -20,7 +20,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.output_files import Output
 
-TOLD_EVERY_S = 2.0
+PROGRESS_INTERVAL_S = 2.0
 
 
 @click.command("rewrap-file")
@@ -57,27 +57,27 @@ def rewrap_file(
 
     \b
     Example:
-      qkms rewrap-file payments sealed.b64 --out sealed.b64.new --context tenant=7
+      qkms rewrap-file payments secret.b64 --out secret.b64.new --context tenant=7
     """
-    bound = pairs(context, "--context")
+    context_pairs = pairs(context, "--context")
     if resume and target == STREAM:
         raise click.UsageError("--resume needs the unfinished file as --out, not stdout (-)")
     total = _count_lines(source)
     if STREAM not in (source, target) and Path(target).exists() and Path(target).samefile(source):
         raise click.UsageError(f"{target} is the input itself; choose a new file")
-    done = _begun(Path(target)) if resume else 0
+    done = _count_finished_lines(Path(target)) if resume else 0
     changed = 0
-    told = time.monotonic()
+    reported_at = time.monotonic()
     with _open_output(target, resume) as write, settings.client() as client:
         rewrapped = client.rewrap_all(
-            key, ciphertexts(source, done), context=bound, aad=aad.encode(), in_flight=in_flight
+            key, ciphertexts(source, done), context=context_pairs, aad=aad.encode(), in_flight=in_flight
         )
         for result in rewrapped:
             write(base64.b64encode(result.ciphertext) + b"\n")
             done += 1
             changed += result.source_version != result.version
-            if time.monotonic() - told >= TOLD_EVERY_S:
-                told = time.monotonic()
+            if time.monotonic() - reported_at >= PROGRESS_INTERVAL_S:
+                reported_at = time.monotonic()
                 click.echo(f"{done} done" if total is None else f"{done} of {total}", err=True)
     total = done if total is None else total
     if settings.json:
@@ -114,7 +114,7 @@ def _open_output(target: str, resume: bool) -> Iterator[Callable[[bytes], None]]
     if target == STREAM:
         yield Output(encoded=False).write
         return
-    with _opened(Path(target), resume) as file:
+    with _open_file(Path(target), resume) as file:
         yield lambda line: _append(file, line, Path(target))
 
 
@@ -129,7 +129,7 @@ def _append(file: RawIOBase, line: bytes, target: Path) -> None:
         raise OSError(error.errno, error.strerror, str(target)) from None
 
 
-def _begun(target: Path) -> int:
+def _count_finished_lines(target: Path) -> int:
     """Counts the complete lines of an unfinished output, and cuts off a partial line at its end."""
     if not target.exists():
         return 0
@@ -140,7 +140,7 @@ def _begun(target: Path) -> int:
     return data.count(b"\n")
 
 
-def _opened(target: Path, resume: bool) -> RawIOBase:
+def _open_file(target: Path, resume: bool) -> RawIOBase:
     flags = os.O_WRONLY | os.O_CREAT | (os.O_APPEND if resume else os.O_EXCL)
     try:
         return os.fdopen(os.open(target, flags, 0o600), "wb", buffering=0)

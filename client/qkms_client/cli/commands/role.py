@@ -13,7 +13,7 @@ from qkms_client.types.access import AccessRole
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def role() -> None:
     """Manage roles, which assign policies to principals."""
 
@@ -36,7 +36,7 @@ def role() -> None:
     metavar="POLICY_ID",
     help="Policy to assign; may be repeated.",
 )
-@click.option("--description", default="")
+@click.option("--description", default="", help="Free text to store with the record.")
 @options.request_id
 @options.common
 def create_role(settings: Settings, role_id: str, request_id: UUID | None, **given: Any) -> None:
@@ -64,7 +64,7 @@ def create_role(settings: Settings, role_id: str, request_id: UUID | None, **giv
     metavar="POLICY_ID",
     help="Policy to assign; may be repeated.",
 )
-@click.option("--description", default="")
+@click.option("--description", default="", help="Free text to store with the record.")
 @options.etag
 @options.request_id
 @options.common

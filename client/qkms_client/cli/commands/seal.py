@@ -17,7 +17,7 @@ from qkms_client.errors import QkmsError, UnsealRejected
 from qkms_client.sync.client import Client
 from qkms_client.types import SealStatus
 
-Answer = SealStatus | QkmsError
+Response = SealStatus | QkmsError
 
 
 @click.command()
@@ -34,13 +34,13 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
     need a key with SEALED. Sealing needs no quorum.
     """
     with settings.client() as client:
-        answers: dict[str, Answer] = {}
+        responses: dict[str, Response] = {}
         for each in _nodes(client, node, everywhere):
             try:
-                answers[each] = client.seal(each, even_if_last=even_if_last, timeout=_limit(settings, client))
+                responses[each] = client.seal(each, even_if_last=even_if_last, timeout=_limit(settings, client))
             except QkmsError as error:
-                answers[each] = error
-    _show(settings, answers)
+                responses[each] = error
+    _show(settings, responses)
 
 
 @click.command(cls=secrets.SecretCommand)
@@ -56,7 +56,7 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
 )
 @options.common
 def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: str | None) -> None:
-    """Unseal a node: open its root store.
+    """Unseal a node: load the roots from its root store.
 
     Asks for the passphrase or PIN if the node needs one. If the node has no root store yet, the passphrase
     becomes the one that protects it.
@@ -66,13 +66,13 @@ def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: 
         seals = _fetch_seals(client, nodes, _limit(settings, client))
         content = _read_secret(seals.values(), secret_file)
         attempts = {each: _list_attempts(content, seals.get(each)) for each in nodes}
-        answers: dict[str, Answer] = {}
+        responses: dict[str, Response] = {}
         for each in nodes:
             try:
-                answers[each] = _unseal(client, each, attempts[each], settings.timeout)
+                responses[each] = _unseal(client, each, attempts[each], settings.timeout)
             except QkmsError as error:
-                answers[each] = error
-    _show(settings, answers)
+                responses[each] = error
+    _show(settings, responses)
 
 
 def _nodes(client: Client, node: str | None, everywhere: bool) -> list[str]:
@@ -119,21 +119,21 @@ def _unseal(client: Client, node: str, attempts: list[bytes], timeout: float | N
     return client.unseal(node, attempts[-1], timeout=timeout)
 
 
-def _show(settings: Settings, answers: dict[str, Answer]) -> None:
-    failures = [answer for answer in answers.values() if isinstance(answer, QkmsError)]
+def _show(settings: Settings, responses: dict[str, Response]) -> None:
+    failures = [response for response in responses.values() if isinstance(response, QkmsError)]
     if settings.json:
         print_json(
             {
                 node: {"error": {"reason": a.reason, "message": a.message}}
                 if isinstance(a, QkmsError)
                 else plain(a)
-                for node, a in answers.items()
+                for node, a in responses.items()
             }
         )
     else:
         rows = [
             (node, None, None, a) if isinstance(a, QkmsError) else (node, a.mode, _word(a), a.reason)
-            for node, a in answers.items()
+            for node, a in responses.items()
         ]
         click.echo(table(("node", "mode", "state", "note"), rows))
     if failures:

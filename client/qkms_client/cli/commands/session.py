@@ -34,7 +34,7 @@ REQUIRE_AUTHENTICATION = click.option(
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def session() -> None:
     """Establish a session key with another service.
 

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.data import give, raw_to_terminal, read_data, text
+from qkms_client.cli.data import read_data, refuse_binary_on_terminal, text, write_result
 from qkms_client.cli.failure import UNTRUSTED
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
@@ -17,7 +17,7 @@ from qkms_client.types import Verification
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-def manner(command: Command) -> Command:
+def signature_options(command: Command) -> Command:
     """Adds --digested, --signature-context and --p1363."""
     for option in (
         click.option("--p1363", is_flag=True, help="ECDSA: signature as r || s (as in JWS) instead of DER."),
@@ -50,7 +50,7 @@ expected_version = click.option(
 @options.output_file
 @options.encoded
 @expected_version
-@manner
+@signature_options
 @options.consistency
 @options.common
 def sign(
@@ -78,11 +78,11 @@ def sign(
       qkms keys create images --algorithm ECDSA_P256_SHA256
       openssl dgst -sha256 -binary big.iso | qkms sign images --digested --base64
     """
-    raw_to_terminal(target, encoded=encoded, json=settings.json)
+    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
     message, context = read_data(source, encoded=False), signature_context.encode()
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target, encoded=encoded)
-        made = client.sign(
+        result = client.sign(
             key,
             message,
             version=version,
@@ -91,19 +91,21 @@ def sign(
             p1363=p1363,
             consistency=consistency,
         )
-        shown = {"signature": text(made.signature), "version": made.version, "grade": made.grade.name}
-        give(out, made.signature, shown, as_json=settings.json)
+        shown = {"signature": text(result.signature), "version": result.version, "grade": result.grade.name}
+        write_result(out, result.signature, shown, as_json=settings.json)
     if not settings.json:
-        click.echo(f"version {made.version}", err=True)
+        click.echo(f"version {result.version}", err=True)
 
 
 @click.command()
 @click.argument("key")
 @options.input_file
-@click.option("--signature", type=options.FileName(), required=True, metavar="FILE", help="The signature.")
+@click.option(
+    "--signature", type=options.FileName(), required=True, metavar="FILE", help="File with the signature."
+)
 @click.option("--version", type=click.IntRange(1), required=True, help="The version that sign showed.")
 @click.option("--base64", "encoded", is_flag=True, help="The signature is in base64.")
-@manner
+@signature_options
 @options.consistency
 @options.common
 def verify(
@@ -126,12 +128,12 @@ def verify(
     Example:
       qkms verify releases --in app.tar --signature app.sig --version 1
     """
-    message, made = read_data(source, encoded=False), read_data(signature, encoded=encoded)
+    message, given = read_data(source, encoded=False), read_data(signature, encoded=encoded)
     with settings.client() as client:
         result = client.verify(
             key,
             message,
-            made,
+            given,
             version=version,
             digested=digested,
             context=signature_context.encode(),
@@ -167,21 +169,23 @@ def mac(
       qkms keys create webhooks --algorithm HMAC_SHA256
       qkms mac webhooks --in body.json --out body.mac
     """
-    raw_to_terminal(target, encoded=encoded, json=settings.json)
+    refuse_binary_on_terminal(target, encoded=encoded, json=settings.json)
     data = read_data(source, encoded=False)
     with Outputs() as outputs, settings.client() as client:
         out = outputs.open(target, encoded=encoded)
-        made = client.mac(key, data, version=version, consistency=consistency)
-        shown = {"mac": text(made.mac), "version": made.version, "grade": made.grade.name}
-        give(out, made.mac, shown, as_json=settings.json)
+        result = client.mac(key, data, version=version, consistency=consistency)
+        shown = {"mac": text(result.mac), "version": result.version, "grade": result.grade.name}
+        write_result(out, result.mac, shown, as_json=settings.json)
     if not settings.json:
-        click.echo(f"version {made.version}", err=True)
+        click.echo(f"version {result.version}", err=True)
 
 
 @click.command("verify-mac")
 @click.argument("key")
 @options.input_file
-@click.option("--mac", "made", type=options.FileName(), required=True, metavar="FILE", help="The MAC.")
+@click.option(
+    "--mac", "mac_file", type=options.FileName(), required=True, metavar="FILE", help="File with the MAC."
+)
 @click.option("--version", type=click.IntRange(1), required=True, help="The version that mac showed.")
 @click.option("--base64", "encoded", is_flag=True, help="The MAC is in base64.")
 @options.consistency
@@ -190,7 +194,7 @@ def verify_mac(
     settings: Settings,
     key: str,
     source: str,
-    made: str,
+    mac_file: str,
     version: int,
     encoded: bool,
     consistency: Consistency | None,
@@ -203,7 +207,7 @@ def verify_mac(
     Example:
       qkms verify-mac webhooks --in body.json --mac body.mac --version 1
     """
-    data, given = read_data(source, encoded=False), read_data(made, encoded=encoded)
+    data, given = read_data(source, encoded=False), read_data(mac_file, encoded=encoded)
     with settings.client() as client:
         result = client.verify_mac(key, data, given, version=version, consistency=consistency)
     _show(settings, result, "MAC")

@@ -8,7 +8,7 @@ from uuid import UUID
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.commands.keys.tables import shown_qber
+from qkms_client.cli.commands.keys.tables import format_qber
 from qkms_client.cli.failure import FAILED, UNAVAILABLE
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import Json, plain, print_json, table
@@ -16,12 +16,12 @@ from qkms_client.errors import QkmsError
 from qkms_client.profile import Profile
 from qkms_client.types import NodeStatus
 
-OWN_WARNING = timedelta(days=14)
+EXPIRY_WARNING = timedelta(days=14)
 
 RECHECK = timedelta(seconds=1)
 """Time after which nodes that name different leaders are asked again."""
 
-Answers = Mapping[str, NodeStatus | QkmsError]
+Responses = Mapping[str, NodeStatus | QkmsError]
 
 DIGEST_SHOWN = 12
 """Hexadecimal digits of a state digest to show: enough to compare two states at a glance."""
@@ -33,18 +33,18 @@ def status(settings: Settings) -> None:
     """Show the state of every node.
 
     Each row is a node's own view: Raft role and term, ledger revision, state digest, root epoch. Nodes at
-    the same revision must show the same digest. The exit code is 4 if no node answers, and 1 if the nodes
+    the same revision must show the same digest. The exit code is 4 if no node responds, and 1 if the nodes
     form separate clusters.
     """
     with settings.client() as client:
-        answers = client.status_of_all(timeout=settings.timeout)
-        leaders = find_rival_leaders(answers, lambda: client.status_of_all(timeout=settings.timeout))
-        _warn_of_own(client.profile)
+        responses = client.status_of_all(timeout=settings.timeout)
+        leaders = find_rival_leaders(responses, lambda: client.status_of_all(timeout=settings.timeout))
+        _warn_about_expiry(client.profile)
     if settings.json:
-        print_json({node: _status_json(answer) for node, answer in answers.items()})
+        print_json({node: _status_json(response) for node, response in responses.items()})
     else:
         columns = ("node", "version", "role", "term", "revision", "digest", "root", "grade", "keys", "note")
-        click.echo(table(columns, [_status_row(node, answer) for node, answer in answers.items()]))
+        click.echo(table(columns, [_status_row(node, response) for node, response in responses.items()]))
     if leaders:
         click.echo(
             f"qkms: these nodes form separate clusters, led by {' and '.join(leaders)}. Stop the clients of the "
@@ -52,12 +52,12 @@ def status(settings: Settings) -> None:
             err=True,
         )
         raise click.exceptions.Exit(FAILED)
-    if all(isinstance(answer, QkmsError) for answer in answers.values()):
+    if all(isinstance(response, QkmsError) for response in responses.values()):
         raise click.exceptions.Exit(UNAVAILABLE)
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def root() -> None:
     """Show and rotate the root that wraps all keys."""
 
@@ -100,7 +100,7 @@ def show_root(settings: Settings, node: str | None) -> None:
             u.session_count,
             u.sae_key_count,
             "yes" if u.recoverable else "no",
-            shown_qber(u.qber),
+            format_qber(u.qber),
             ",".join(u.relays),
         )
         for u in status.epoch_uses
@@ -108,48 +108,61 @@ def show_root(settings: Settings, node: str | None) -> None:
     click.echo(table(columns, rows))
 
 
-def find_rival_leaders(answers: Answers, ask_again: Callable[[], Answers]) -> list[str]:
+def find_rival_leaders(responses: Responses, poll_again: Callable[[], Responses]) -> list[str]:
     """Returns the leaders if there are several that each have a quorum.
 
     One round of responses may straddle an election. But in one cluster, no quorum confirms a leader after another
     was seen in a later term.
     """
-    first = _confirmed_leaders(answers, timedelta.max)
+    first = _confirmed_leaders(responses, timedelta.max)
     if len(first) < 2:
         return []
     time.sleep(RECHECK.total_seconds())
-    both = first & _confirmed_leaders(ask_again(), RECHECK)
+    both = first & _confirmed_leaders(poll_again(), RECHECK)
     return sorted(leader for leader, _ in both) if len(both) > 1 else []
 
 
-def _confirmed_leaders(answers: Answers, within: timedelta) -> set[tuple[str, int]]:
-    headers = [answer.header for answer in answers.values() if isinstance(answer, NodeStatus) and answer.header]
+def _confirmed_leaders(responses: Responses, within: timedelta) -> set[tuple[str, int]]:
+    headers = [
+        response.header for response in responses.values() if isinstance(response, NodeStatus) and response.header
+    ]
     return {
         (h.leader_id, h.term) for h in headers if h.leader_id and h.staleness is not None and h.staleness < within
     }
 
 
-def _warn_of_own(profile: Profile) -> None:
+def _warn_about_expiry(profile: Profile) -> None:
     """Warns on stderr if the caller's certificate expires soon, because the cluster does not renew it."""
     left = profile.certificate_expires() - datetime.now(UTC)
-    if timedelta() < left < OWN_WARNING:
+    if timedelta() < left < EXPIRY_WARNING:
         click.echo(f"qkms: your certificate {profile.certificate} expires in {left.days} days; renew it", err=True)
 
 
-def _status_json(answer: NodeStatus | QkmsError) -> Json:
-    if isinstance(answer, QkmsError):
-        return {"error": {"reason": answer.reason, "message": answer.message}}
-    return plain(answer)
+def _status_json(response: NodeStatus | QkmsError) -> Json:
+    if isinstance(response, QkmsError):
+        return {"error": {"reason": response.reason, "message": response.message}}
+    return plain(response)
 
 
-def _status_row(node: str, answer: NodeStatus | QkmsError) -> tuple[object, ...]:
-    if isinstance(answer, QkmsError):
-        return (node, *[None] * 8, answer)
-    epoch = answer.root.epoch if answer.root is not None else None
-    grade = answer.root.grade if answer.root is not None else None
-    digest = answer.state_digest.hex()[:DIGEST_SHOWN]
-    role = answer.role.name.lower()
-    passed = answer.root.relays if answer.root is not None else ()
+def _status_row(node: str, response: NodeStatus | QkmsError) -> tuple[object, ...]:
+    if isinstance(response, QkmsError):
+        return (node, *[None] * 8, response)
+    epoch = response.root.epoch if response.root is not None else None
+    grade = response.root.grade if response.root is not None else None
+    digest = response.state_digest.hex()[:DIGEST_SHOWN]
+    role = response.role.name.lower()
+    passed = response.root.relays if response.root is not None else ()
     relays = f"the root's QKD keys were relayed by {', '.join(passed)}" if passed else ""
-    note = "; ".join(filter(None, (answer.audit, answer.seeding, relays, *answer.warnings)))
-    return node, answer.version, role, answer.term, answer.revision, digest, epoch, grade, answer.key_count, note
+    note = "; ".join(filter(None, (response.audit, response.seeding, relays, *response.warnings)))
+    return (
+        node,
+        response.version,
+        role,
+        response.term,
+        response.revision,
+        digest,
+        epoch,
+        grade,
+        response.key_count,
+        note,
+    )

@@ -1,4 +1,4 @@
-"""`qkms tenant` and `qkms grant`: quotas, and temporary delegation of rights."""
+"""`qkms tenant` and `qkms grant`: quotas, and temporary delegation of permissions."""
 
 from datetime import timedelta
 from typing import Any
@@ -15,7 +15,7 @@ from qkms_client.types.access import Grant, Tenant
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def tenant() -> None:
     """Manage tenants and their quotas.
 
@@ -29,9 +29,9 @@ def tenant() -> None:
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def grant() -> None:
-    """Delegate your rights on keys to another principal.
+    """Delegate your permissions on keys to another principal.
 
     A grant expires after its --ttl.
 
@@ -63,7 +63,7 @@ def _quotas(command: Command) -> Command:
             metavar="PATTERN",
             help="Principals whose sessions count; may be repeated.",
         ),
-        click.option("--description", default=""),
+        click.option("--description", default="", help="Free text to store with the record."),
     ):
         command = option(command)
     return command
@@ -126,7 +126,13 @@ def list_tenants(settings: Settings) -> None:
 
 @grant.command("create")
 @click.argument("grantee")
-@click.option("--action", "actions", multiple=True, required=True, help="Such as crypto.decrypt; may be repeated.")
+@click.option(
+    "--action",
+    "actions",
+    multiple=True,
+    required=True,
+    help="Action to allow, such as crypto.decrypt; may be repeated.",
+)
 @click.option(
     "--key",
     "keys",
@@ -146,8 +152,8 @@ def list_tenants(settings: Settings) -> None:
 @options.request_id
 @options.common
 def create_grant(settings: Settings, grantee: str, ttl: float, request_id: UUID | None, **given: Any) -> None:
-    """Grant rights on keys to GRANTEE, a principal."""
-    # A repeated request must name the same grant.
+    """Grant permissions on keys to GRANTEE, a principal."""
+    # A retried request must name the same grant.
     request_id = request_id or uuid4()
     given["grant_id"] = given["grant_id"] or request_id
     with settings.client() as client:

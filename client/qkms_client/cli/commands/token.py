@@ -16,12 +16,12 @@ DAY_S = 86_400
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def token() -> None:
     """Manage access tokens.
 
-    A token stands for a principal where a protocol has no client certificates, such as Vault's API. Whoever has it
-    may do what the principal may, until it expires or is revoked.
+    A token authenticates a principal where a protocol has no client certificates, such as Vault's API. Whoever has
+    it may do what the principal may, until it expires or is revoked.
 
     \b
     Examples:
@@ -37,12 +37,12 @@ def token() -> None:
     type=Duration(1, 30 * DAY_S),
     default="1d",
     show_default=True,
-    help="Lifetime of the token, and the most that a renewal grants.",
+    help="Lifetime of the token, and the maximum that a renewal grants.",
 )
 @click.option(
     "--max-ttl",
     type=Duration(1, 3650 * DAY_S),
-    help="Longest total lifetime, renewals included. Default: it can be renewed for ever.",
+    help="Longest total lifetime, renewals included. Default: unlimited.",
 )
 @options.common
 def create_token(settings: Settings, principal: str, ttl: float, max_ttl: float | None) -> None:
@@ -51,7 +51,7 @@ def create_token(settings: Settings, principal: str, ttl: float, max_ttl: float 
     It cannot be shown again: the cluster keeps only its hash. A token for yourself also ends with your
     certificate or its CA.
     """
-    effects().again = "run the same command again; a token that nobody has seen only expires"
+    effects().retry_advice = "run the same command again; a token that nobody has seen only expires"
     with settings.client() as client:
         made = client.create_token(
             principal, ttl=timedelta(seconds=ttl), max_ttl=timedelta(seconds=max_ttl) if max_ttl else None

@@ -13,7 +13,7 @@ import pytest
 from agent_ends import JOINING, OFFERING, PERIOD_S, Clock, End, Memory, until
 from older_ends import OlderEnd
 from qkms_client.agent import installer
-from qkms_client.agent.events import Reports
+from qkms_client.agent.events import Reporter
 from qkms_client.agent.file import FileTarget
 from qkms_client.agent.rotation import (
     AgreedKey,
@@ -119,7 +119,7 @@ def test_the_offering_end_waits_for_a_late_peer(end: Callable[..., End]) -> None
         until(lambda: any("has not joined" in problem for problem in a.problems()))
         assert not a.target.keys
         # Once the peer has joined, the rest may take longer on a busy machine.
-        a.agent._attempt_s = a.agent._side._attempt_s = patient(20)
+        a.agent._attempt_s = a.agent._agreement._attempt_s = patient(20)
         with end("b", Memory()) as b:
             until(lambda: a.target.keys and b.target.keys)
     assert a.target.keys[0].key_id.endswith(".0"), "the same session that it had offered"
@@ -204,17 +204,17 @@ def test_a_key_removed_by_another_program_is_restored_and_reported(end: Callable
 
 
 def test_two_agents_that_overwrite_each_other_give_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(installer, "LOOK_S", 0.0)
-    monkeypatch.setattr(installer, "SOON_S", 0.0)
+    monkeypatch.setattr(installer, "CHECK_S", 0.0)
+    monkeypatch.setattr(installer, "SWITCHING_CHECK_S", 0.0)
     told: list[str] = []
-    keeper = installer.Keeper(
-        target := Memory(), Reports("t", lambda _, **fields: told.append(fields.get("problem", "")))
+    maintained = installer.Installer(
+        target := Memory(), Reporter("t", lambda _, **fields: told.append(fields.get("problem", "")))
     )
-    keeper.put(AgreedKey("t/1", bytes(32), "PQC"), Turn(1), begins=True)
+    maintained.install(AgreedKey("t/1", bytes(32), "PQC"), Turn(1), begins=True)
     target.keeps_losing, target.lost = True, "the interface had another key"
     for _ in range(9):
-        keeper.look()
-    assert len(target.keys) == 1 + installer.PUT_BACK
+        maintained.check()
+    assert len(target.keys) == 1 + installer.MAX_RESTORES
     assert "is a second agent running" in told[-1]
 
 

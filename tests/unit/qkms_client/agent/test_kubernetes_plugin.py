@@ -15,7 +15,7 @@ from qkms.kubernetes import kms_pb2_grpc
 from qkms_client import Rule, VersionState
 from qkms_client import errors as e
 from qkms_client.agent.kubernetes import wrapping_keys
-from qkms_client.agent.kubernetes.plugin import SocketTaken, serve
+from qkms_client.agent.kubernetes.plugin import SocketUnavailable, serve
 from qkms_client.agent.kubernetes.wrapping_keys import NotReady, WrappingKeys
 from qkms_client.testing.server import OPERATOR, MemoryServer
 from qkms_dev.cluster.waits import patient
@@ -56,7 +56,7 @@ class Clock:
 
 def sealed(keys, plaintext=b"seed"):
     ciphertext, used = keys.encrypt(plaintext)
-    return ciphertext, used.sealed
+    return ciphertext, used.wrapped
 
 
 def test_another_plugin_decrypts_and_nobody_else(server, kms):
@@ -83,7 +83,7 @@ def test_the_key_id_follows_a_rotation_once_all_nodes_have_it_and_never_returns(
     assert keys.key_id == f"{kms.name}/1", "another node may not have the new version yet"
     fresh = WrappingKeys(kms, kms.name, HOUR_S, clock)
     fresh.check()
-    assert "all nodes have it" in fresh.trouble
+    assert "all nodes have it" in fresh.problem
     clock.later_s = STALENESS.total_seconds() + 1
     for each in (keys, fresh):
         each.check()
@@ -227,7 +227,7 @@ def test_leases_follow_a_policy_without_derive(withdrawn):
         keys.check()
         operator.update_policy(OPERATOR, [allowed, Rule((withdrawn,), allow=False)])
         keys.check()
-        assert "PERMISSION_DENIED" in keys.trouble
+        assert "PERMISSION_DENIED" in keys.problem
         operator.update_policy(OPERATOR, [allowed])
         with outage(server, kms), pytest.raises(e.Retryable):
             keys.decrypt(*stored)
@@ -261,7 +261,7 @@ def test_a_disabled_key_ends_everything_at_the_next_check(kms):
     stored = sealed(keys)
     kms.disable_key(kms.name)
     keys.check()
-    assert "disabled" in keys.trouble
+    assert "disabled" in keys.problem
     with pytest.raises(NotReady):
         keys.encrypt(b"seed")
     with pytest.raises(e.KeyDisabled):
@@ -301,6 +301,6 @@ def test_an_api_server_finds_the_socket_and_what_it_expects(kms, tmp_path):
 def test_a_file_in_place_of_the_socket_is_kept(kms, tmp_path):
     taken = tmp_path / "notes"
     taken.write_text("mine")
-    with pytest.raises(SocketTaken, match="is no socket"):
+    with pytest.raises(SocketUnavailable, match="is not a socket"):
         serve(WrappingKeys(kms, kms.name, HOUR_S), taken, threading.Event())
     assert taken.read_text() == "mine"

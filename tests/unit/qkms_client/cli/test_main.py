@@ -18,7 +18,7 @@ from tests.unit.qkms_client.conftest import Drop, Refuse, ScriptedCluster, heade
 from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
 from qkms_client import errors
 from qkms_client.cli import failure
-from qkms_client.cli.main import PLACES, main
+from qkms_client.cli.main import COMMANDS, main
 from qkms_client.cli.output import plain, table
 from qkms_client.types import Grade
 from qkms_client.types.secret import DataKey
@@ -291,5 +291,5 @@ def test_a_table_marks_unknown_values() -> None:
 
 
 def test_the_list_of_commands_says_what_each_says_of_itself() -> None:
-    shown = {name: place.summary for name, place in PLACES.items()}
+    shown = {name: entry.summary for name, entry in COMMANDS.items()}
     assert shown == {name: command.get_short_help_str(200) for name, command in main.commands.items()}

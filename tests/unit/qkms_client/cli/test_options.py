@@ -13,7 +13,7 @@ from qkms_client.cli import options
 from qkms_client.cli.main import main
 from qkms_client.cli.options import Settings
 
-PLACES = ("in front", "between", "behind")
+COMMANDS = ("in front", "between", "behind")
 
 
 @pytest.fixture
@@ -22,11 +22,11 @@ def heard() -> tuple[click.Group, list[Settings]]:
     given: list[Settings] = []
 
     @click.group()
-    @options.in_front
+    @options.global_options
     def outer() -> None: ...
 
     @outer.group()
-    @options.in_front
+    @options.global_options
     def inner() -> None: ...
 
     @inner.command()
@@ -37,13 +37,13 @@ def heard() -> tuple[click.Group, list[Settings]]:
     return outer, given
 
 
-@pytest.mark.parametrize("places", [p for n in range(4) for p in itertools.combinations(PLACES, n)])
+@pytest.mark.parametrize("places", [p for n in range(4) for p in itertools.combinations(COMMANDS, n)])
 def test_the_nearest_option_wins(heard: tuple[click.Group, list[Settings]], places: tuple[str, ...]) -> None:
     outer, given = heard
     words: list[str] = []
-    for number, (place, name) in enumerate(zip(PLACES, ("inner", "command", ""), strict=True), start=1):
-        if place in places:
-            words += ["--profile", place, "--timeout", str(number), "--json"]
+    for number, (entry, name) in enumerate(zip(COMMANDS, ("inner", "command", ""), strict=True), start=1):
+        if entry in places:
+            words += ["--profile", entry, "--timeout", str(number), "--json"]
         words += [name] if name else []
     done = CliRunner().invoke(outer, words, catch_exceptions=False)
     assert done.exit_code == 0, done.output
@@ -51,7 +51,7 @@ def test_the_nearest_option_wins(heard: tuple[click.Group, list[Settings]], plac
     if nearest is None:
         assert given == [Settings(None, None, False)]
     else:
-        assert given == [Settings(Path(nearest), PLACES.index(nearest) + 1.0, True)]
+        assert given == [Settings(Path(nearest), COMMANDS.index(nearest) + 1.0, True)]
 
 
 def test_each_option_is_checked_separately(heard: tuple[click.Group, list[Settings]]) -> None:
@@ -87,9 +87,9 @@ def test_every_command_and_group_accepts_the_common_options(program: click.Group
 def test_common_options_before_a_command_take_effect(tmp_path: Path) -> None:
     profile = str(tmp_path / "no-such.toml")
     for words in (["status"], ["keys", "list"], ["links"], ["links", "alarms"], ["audit", "head"]):
-        for place in range(len(words) + 1):
-            done = CliRunner().invoke(main, [*words[:place], "--profile", profile, *words[place:]])
-            assert (done.exit_code, "no-such.toml" in done.stderr) == (2, True), (words, place, done.output)
+        for entry in range(len(words) + 1):
+            done = CliRunner().invoke(main, [*words[:entry], "--profile", profile, *words[entry:]])
+            assert (done.exit_code, "no-such.toml" in done.stderr) == (2, True), (words, entry, done.output)
 
 
 def test_node_option_before_a_subcommand_of_links_counts() -> None:

@@ -5,7 +5,7 @@ from itertools import combinations
 from xml.etree import ElementTree
 
 from qkms_client.console.drawing import cluster, versions
-from qkms_client.console.links import thinned
+from qkms_client.console.links import downsample
 from qkms_client.console.monitor import Point
 from qkms_client.errors import QkmsError
 from qkms_client.types import Grade, KeyVersion, Link, LinkState, VersionState
@@ -29,15 +29,15 @@ def version(number, state, activated=None, destroyed=None):
 
 
 def test_a_hundred_links_and_silent_nodes_are_drawn():
-    nodes = {f"node-{number}&<b>": QkmsError("no answer") for number in range(15)}
+    nodes = {f"node-{number}&<b>": QkmsError("no response") for number in range(15)}
     links = {pair: link(*pair) for pair in combinations(sorted(nodes), 2)}
     drawn = parsed(cluster(nodes, links, {}))
     assert len(drawn.findall("line")) == 105
-    assert {"node-3&<b>", "no answer"} <= {text.text for text in drawn.iter("text")}
+    assert {"node-3&<b>", "no response"} <= {text.text for text in drawn.iter("text")}
 
 
 def test_the_colour_of_a_link_follows_its_state():
-    nodes = dict.fromkeys(("a", "b"), QkmsError("no answer"))
+    nodes = dict.fromkeys(("a", "b"), QkmsError("no response"))
     found = []
     for one in (link("a", "b"), link("a", "b", qber=0.07), link("a", "b", LinkState.DOWN)):
         found.append(parsed(cluster(nodes, {("a", "b"): one}, {})).find("line").get("stroke"))
@@ -60,6 +60,6 @@ def test_a_version_is_used_until_the_next_one_is_active():
 
 def test_long_curves_keep_their_newest_point():
     points = [Point(NOW + timedelta(seconds=number), 0.03, None, None) for number in range(1_000)]
-    shown = thinned(points)
+    shown = downsample(points)
     assert (len(shown), shown[-1]) == (250, points[-1])
-    assert thinned(points[:10]) == points[:10]
+    assert downsample(points[:10]) == points[:10]

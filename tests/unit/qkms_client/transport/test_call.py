@@ -13,7 +13,7 @@ from qkms_client import errors as e
 from qkms_client.flows.batch import run
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Event, Flow, Pause, Send
-from qkms_client.transport.latency import PATIENCE, PATIENCE_S
+from qkms_client.transport.latency import FAILOVER_FACTOR, MIN_FAILOVER_S
 from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import FIRST_BACKOFF_S, Router
 from qkms_client.transport.status import NotSent, Rejected
@@ -315,7 +315,7 @@ def test_a_node_that_hangs_delays_one_call_a_little_and_is_then_avoided(usual: f
     for _ in range(20):
         read(stage, found, usual)
     times = [read(stage, hangs, usual) for _ in range(20)]
-    assert times[0] <= max(PATIENCE_S, PATIENCE * usual) + 2 * usual + FIRST_BACKOFF_S
+    assert times[0] <= max(MIN_FAILOVER_S, FAILOVER_FACTOR * usual) + 2 * usual + FIRST_BACKOFF_S
     assert max(times[1:]) == pytest.approx(usual)
 
 

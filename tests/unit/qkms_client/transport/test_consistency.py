@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from qkms.v1 import common_pb2
 from qkms_client.consistency import STALE_OK, at_least, bounded, linearizable
-from qkms_client.transport.methods import Fresh, RevisionToken
+from qkms_client.transport.methods import Freshness, RevisionToken
 
 
 def test_levels_on_the_wire() -> None:
@@ -42,22 +42,22 @@ def test_the_token_is_the_highest_revision_seen(revisions: list[int]) -> None:
 
 def test_a_metadata_read_carries_the_token_unless_asked_otherwise() -> None:
     token = RevisionToken(12)
-    assert token.consistency(None, Fresh.SEEN) == at_least(12)
-    assert token.consistency(STALE_OK, Fresh.SEEN) == STALE_OK
+    assert token.consistency(None, Freshness.SEEN) == at_least(12)
+    assert token.consistency(STALE_OK, Freshness.SEEN) == STALE_OK
 
 
 def test_before_the_first_answer_there_is_no_token() -> None:
-    assert RevisionToken().consistency(None, Fresh.SEEN) is None
+    assert RevisionToken().consistency(None, Freshness.SEEN) is None
 
 
 def test_using_keys_keeps_the_keys_own_staleness_bound() -> None:
     """AT_LEAST instead would let a partitioned node keep using a revoked version."""
-    assert RevisionToken(12).consistency(None, Fresh.CHECKED) is None
+    assert RevisionToken(12).consistency(None, Freshness.CHECKED) is None
 
 
 def test_a_stale_answer_is_detected_unless_the_caller_allowed_it() -> None:
     token = RevisionToken(12)
-    assert token.too_old(11, None, Fresh.CHECKED)
-    assert not token.too_old(12, None, Fresh.CHECKED)
-    assert not token.too_old(11, STALE_OK, Fresh.CHECKED)
-    assert not token.too_old(11, None, Fresh.OWN)
+    assert token.too_old(11, None, Freshness.CHECKED)
+    assert not token.too_old(12, None, Freshness.CHECKED)
+    assert not token.too_old(11, STALE_OK, Freshness.CHECKED)
+    assert not token.too_old(11, None, Freshness.OWN)

@@ -12,7 +12,7 @@ from tests.unit.qkms_client.conftest import Sdk
 from local_node import LocalNode, create_key, local_node
 from qkms.fs.atomic import replace_durably
 from qkms_client import batch
-from qkms_client.transport.crypto_channels import AFTER
+from qkms_client.transport.crypto_channels import MIN_RESPONSES
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.http2.calls import CryptoCalls
 from qkms_node.frontends.listener import Listener
@@ -21,7 +21,7 @@ from qkms_node.frontends.listener import Listener
 @pytest.fixture
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[LocalNode]:
     for runner in ("aio", "sync"):
-        monkeypatch.setattr(f"qkms_client.{runner}.runner.LOOK_S", patient(5))
+        monkeypatch.setattr(f"qkms_client.{runner}.runner.PROBE_S", patient(5))
     async with a_node(tmp_path) as made:
         yield made
 
@@ -49,7 +49,7 @@ def there(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 async def test_calls_move_there_after_some_answers(node: LocalNode, kind: str, there: list[str]) -> None:
     kms = Sdk(node.profile(), kind)
-    for _ in range(AFTER):
+    for _ in range(MIN_RESPONSES):
         sealed = await kms("encrypt", "cards", b"data")
     assert there == []
     assert (await kms("decrypt", "cards", sealed)).plaintext == b"data"
@@ -64,7 +64,7 @@ async def test_calls_never_move_to_a_weaker_connection(tmp_path, kind, there, mo
     monkeypatch.setattr("qkms_node.frontends.grpc.server.CRYPTO_GROUP", ("x", "y"))  # as a node of 0.1.0
     async with a_node(tmp_path) as node:
         kms = Sdk(node.profile(), kind)
-        for _ in range(2 * AFTER):
+        for _ in range(2 * MIN_RESPONSES):
             await kms("generate_data_key", "cards")
         await kms.close()
     assert there == []
@@ -72,7 +72,7 @@ async def test_calls_never_move_to_a_weaker_connection(tmp_path, kind, there, mo
 
 async def test_calls_return_when_it_is_gone(node: LocalNode, kind: str, there: list[str]) -> None:
     kms = Sdk(node.profile(), kind)
-    for _ in range(AFTER + 1):
+    for _ in range(MIN_RESPONSES + 1):
         await kms("encrypt", "cards", b"data")
     await node.node.listeners["crypto"].stop(0)
     for _ in range(3):
@@ -91,16 +91,16 @@ async def test_a_port_that_cannot_be_reached_is_left_alone(
     monkeypatch.setattr(Listener, "start", never)
     async with a_node(tmp_path) as node:
         kms = Sdk(node.profile(), kind)
-        for _ in range(AFTER + 2):
+        for _ in range(MIN_RESPONSES + 2):
             assert (await kms("encrypt", "cards", b"data")).version == 1
         await kms.close()
 
 
 async def test_client_that_only_calls_there_loads_a_renewed_certificate(node, kind, there, monkeypatch):
-    monkeypatch.setattr("qkms_client.transport.credentials.LOOK_EVERY_S", 0)
+    monkeypatch.setattr("qkms_client.transport.credentials.CHECK_INTERVAL_S", 0)
     profile = node.profile()
     kms = Sdk(profile, kind)
-    for _ in range(AFTER + 1):
+    for _ in range(MIN_RESPONSES + 1):
         await kms("encrypt", "cards", b"data")
     assert there == ["Encrypt"]
     replace_durably(profile.certificate, profile.certificate.read_bytes())

@@ -133,7 +133,7 @@ async def test_files_that_cannot_be_replaced_cause_one_warning(
     node: LocalNode, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("qkms_client.transport.expiry.RETRY_MAX", timedelta(0))
-    monkeypatch.setattr("qkms_client.transport.credentials.LOOK_EVERY_S", 0.0)
+    monkeypatch.setattr("qkms_client.transport.credentials.CHECK_INTERVAL_S", 0.0)
     profile = ending(node, ALICE, timedelta(days=20))
     both = tmp_path / "both.pem"
     both.write_bytes(profile.certificate.read_bytes() + profile.private_key.read_bytes())

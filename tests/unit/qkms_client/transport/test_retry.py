@@ -3,7 +3,7 @@
 import pytest
 
 from qkms_client import errors as e
-from qkms_client.transport.retry import Verdict, ended_unknown, settles, verdict
+from qkms_client.transport.retry import Verdict, build_outcome_unknown, settles, verdict
 from qkms_client.transport.status import NotSent
 
 REQUEST = "7f1c6d52-2b43-4d5f-8a86-0b1f5a5d9f01"
@@ -53,7 +53,7 @@ def test_a_refusal_of_the_ledger_settles_an_earlier_attempt() -> None:
 
 
 def test_an_unknown_outcome_names_the_request_to_repeat() -> None:
-    error = ended_unknown(REQUEST, "RotateKey", e.Unavailable("lost", retry_after=0.5))
+    error = build_outcome_unknown(REQUEST, "RotateKey", e.Unavailable("lost", retry_after=0.5))
     assert error.request_id == REQUEST
     assert error.metadata["request_id"] == REQUEST
     assert REQUEST in str(error)

@@ -1,11 +1,11 @@
 """`qkms keys` with the commands of all its modules."""
 
-from qkms_client.cli.commands.keys.import_export import TRANSPORT
+from qkms_client.cli.commands.keys.import_export import IMPORT_EXPORT
 from qkms_client.cli.commands.keys.lifecycle import LIFECYCLE
 from qkms_client.cli.commands.keys.manage import keys
 from qkms_client.cli.commands.keys.retire import retire
 
 __all__ = ["keys"]
 
-for command in (*LIFECYCLE, *TRANSPORT, retire):
+for command in (*LIFECYCLE, *IMPORT_EXPORT, retire):
     keys.add_command(command)

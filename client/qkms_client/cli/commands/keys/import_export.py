@@ -54,10 +54,10 @@ def import_parameters(settings: Settings, key: str, method: str, public_out: str
       name=$(qkms keys import-parameters codesign --method rsa-oaep-sha256-aes-kwp --public-out pub.der)
       openssl rand -out once 32
       openssl pkcs8 -topk8 -nocrypt -in key.pem -outform DER | openssl enc -id-aes256-wrap-pad \\
-        -iv A65959A6 -K $(od -An -v -tx1 once | tr -d ' \\n') -out sealed
+        -iv A65959A6 -K $(od -An -v -tx1 once | tr -d ' \\n') -out key.kwp
       openssl pkeyutl -encrypt -pubin -keyform DER -inkey pub.der -in once \\
         -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:sha256 -pkeyopt rsa_mgf1_md:sha256 |
-        cat - sealed > wrapped
+        cat - key.kwp > wrapped
       qkms keys import codesign --parameters "$name" --in wrapped
     """
     with Outputs() as outputs, settings.client() as client:
@@ -218,4 +218,4 @@ def _wrap_for_cloud(cloud: Cloud, wrapping_key: bytes, material: bytes, kid: str
     return wrap_for(cloud, wrapping_key, material, kid, chosen)
 
 
-TRANSPORT = (import_parameters, import_, export)
+IMPORT_EXPORT = (import_parameters, import_, export)

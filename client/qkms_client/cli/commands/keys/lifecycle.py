@@ -6,7 +6,7 @@ from uuid import UUID
 import click
 
 from qkms_client.cli import options
-from qkms_client.cli.commands.keys.settings import arguments, updates
+from qkms_client.cli.commands.keys.settings import arguments, update_options
 from qkms_client.cli.commands.keys.tables import show_keys, show_versions
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
@@ -19,7 +19,7 @@ _reason = click.option("--reason", default="", help="Reason to store with the ve
 @click.command()
 @click.argument("key")
 @click.option("--etag", default="", help="Refuse if the key's current etag is a different one.")
-@updates
+@update_options
 @options.request_id
 @options.common
 def update(settings: Settings, key: str, etag: str, yes: bool, request_id: UUID | None, **given: Any) -> None:
@@ -60,10 +60,10 @@ def delete(settings: Settings, key: str, etag: str, request_id: UUID | None) -> 
 def stage(settings: Settings, key: str, request_id: UUID | None) -> None:
     """Create a version that is not used before its activation.
 
-    Every node opens it in advance.
+    Every node unwraps it in advance.
 
     \b
-    Example; `activate` tells if it is still too early:
+    Example; `activate` reports if it is still too early:
       qkms keys create orders
       qkms keys stage orders
       qkms keys validate orders 2
@@ -81,7 +81,7 @@ def stage(settings: Settings, key: str, request_id: UUID | None) -> None:
 def validate(settings: Settings, key: str, version: int, request_id: UUID | None) -> None:
     """Mark a staged version as valid.
 
-    A quorum of nodes must have opened it.
+    A quorum of nodes must have unwrapped it.
     """
     with settings.client() as client:
         show_versions(settings, [client.validate_version(key, version, request_id=request_id)], single=True)
@@ -111,8 +111,8 @@ def activate(
     if settings.json:
         print_json(done)
         return
-    said = "was already the primary version" if done.already_active else "is the primary version"
-    click.echo(f"version {done.version.version} of {done.key.name} {said}")
+    state = "was already the primary version" if done.already_active else "is the primary version"
+    click.echo(f"version {done.version.version} of {done.key.name} {state}")
 
 
 @click.command()

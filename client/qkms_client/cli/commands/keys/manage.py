@@ -9,7 +9,7 @@ import click
 
 from qkms.cli.parameters import DiskPath, Duration
 from qkms_client.cli import options
-from qkms_client.cli.commands.keys.settings import arguments, creates
+from qkms_client.cli.commands.keys.settings import arguments, create_options
 from qkms_client.cli.commands.keys.tables import show_event, show_keys, show_versions
 from qkms_client.cli.data import pairs
 from qkms_client.cli.options import Settings
@@ -24,7 +24,7 @@ VERSION_STATES = {s.name.lower(): s for s in VersionState if s}
 
 
 @click.group()
-@options.in_front
+@options.global_options
 def keys() -> None:
     """Create, show, rotate and watch keys.
 
@@ -48,7 +48,7 @@ def keys() -> None:
     show_default=True,
     help="Determines what the key can do. Cannot be changed later.",
 )
-@creates
+@create_options
 @click.option(
     "--no-version", is_flag=True, help="Create the key without a version, to stage or import the first one."
 )
@@ -131,7 +131,13 @@ def list_(
 
 @keys.command()
 @click.argument("key")
-@click.option("--state", "states", multiple=True, type=click.Choice(list(VERSION_STATES)), help="May be repeated.")
+@click.option(
+    "--state",
+    "states",
+    multiple=True,
+    type=click.Choice(list(VERSION_STATES)),
+    help="Only versions in this state; may be repeated.",
+)
 @options.consistency
 @options.common
 def versions(settings: Settings, key: str, states: tuple[str, ...], consistency: Consistency | None) -> None:
@@ -153,7 +159,7 @@ def versions(settings: Settings, key: str, states: tuple[str, ...], consistency:
 def rotate(settings: Settings, key: str, expected_primary_version: int | None, request_id: UUID | None) -> None:
     """Create a new primary version; older ones still decrypt.
 
-    To repeat a rotation whose outcome is unknown, pass both options that the error shows.
+    To retry a rotation whose outcome is unknown, pass both options that the error shows.
     """
     with settings.client() as client:
         rotation = client.rotate_key(key, expected_primary_version=expected_primary_version, request_id=request_id)
@@ -199,7 +205,7 @@ def enable(settings: Settings, key: str, version: int | None, request_id: UUID |
 @click.argument("version", type=click.IntRange(1))
 @click.option(
     "--grace",
-    type=Duration(0, options.MOST),
+    type=Duration(0, options.MAX_UINT32),
     help="Time during which `restore` can undo it, such as 7d. Default: set by the cluster. 0: immediately.",
 )
 @click.option("--yes", is_flag=True, help="Accept a --grace under a day without asking.")

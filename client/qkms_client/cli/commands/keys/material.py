@@ -59,7 +59,7 @@ def check_material(client: Client, key: str, material: Material) -> None:
 
 
 def import_material(settings: Settings, client: Client, key: str, material: bytes, method: Method) -> KeyVersion:
-    """Imports material as a staged version. If the outcome is unknown, shows how to repeat it; exit code 5."""
+    """Imports material as a staged version. If the outcome is unknown, shows how to retry it; exit code 5."""
     try:
         parameters = client.get_import_parameters(key, method)
     except OutcomeUnknown as error:
@@ -72,14 +72,18 @@ def import_material(settings: Settings, client: Client, key: str, material: byte
     try:
         return client.import_wrapped(parameters, wrapped, request_id=request_id)
     except (OutcomeUnknown, KeyboardInterrupt) as error:
-        told = error if isinstance(error, OutcomeUnknown) else OutcomeUnknown("interrupted during ImportVersion")
-        told.request_id = None
-        click.echo(explanation(told).partition("\n  what to do")[0], err=True)
-        click.echo(f"  what to do: {_repetition(settings, key, parameters.name, wrapped, request_id)}", err=True)
+        unknown = (
+            error if isinstance(error, OutcomeUnknown) else OutcomeUnknown("interrupted during ImportVersion")
+        )
+        unknown.request_id = None
+        click.echo(explanation(unknown).partition("\n  what to do")[0], err=True)
+        click.echo(
+            f"  what to do: {_describe_retry(settings, key, parameters.name, wrapped, request_id)}", err=True
+        )
         raise click.exceptions.Exit(UNKNOWN) from None
 
 
-def _repetition(settings: Settings, key: str, parameters: str, wrapped: bytes, request_id: str) -> str:
+def _describe_retry(settings: Settings, key: str, parameters: str, wrapped: bytes, request_id: str) -> str:
     for folder in (Path(), Path(tempfile.gettempdir())):
         file = folder / f"import-{request_id}"
         with suppress(OSError, click.UsageError):

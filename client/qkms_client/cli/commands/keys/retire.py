@@ -12,7 +12,7 @@ from qkms_client.cli.periods import Period
 from qkms_client.retirement import QUIET, Retirement
 from qkms_client.types import VersionState
 
-WANTED = 3
+STILL_NEEDED = 3
 """Exit code if the version is still needed; the same as for other refusals."""
 
 
@@ -21,7 +21,7 @@ WANTED = 3
 @click.argument("version", type=click.IntRange(1))
 @click.option(
     "--quiet",
-    type=Period(0, options.MOST),
+    type=Period(0, options.MAX_UINT32),
     default=QUIET.total_seconds(),
     help="How long the version must go unused: longer than caches, transactions and nightly jobs. Default: 1d",
 )
@@ -42,12 +42,12 @@ def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
     if settings.json:
         print_json(done)
     else:
-        click.echo(told(done))
+        click.echo(describe_retirement(done))
     if done.wanted:
-        raise click.exceptions.Exit(WANTED)
+        raise click.exceptions.Exit(STILL_NEEDED)
 
 
-def told(done: Retirement) -> str:
+def describe_retirement(done: Retirement) -> str:
     """Describes what was done and what to do next."""
     name, number = done.version.name, done.version.version
     key = name.split("/")[1]

@@ -29,12 +29,12 @@ class Setting:
     value: Callable[[Any], object] = lambda given: given
 
 
-def creates(command: F) -> F:
+def create_options(command: F) -> F:
     """Adds the settings that a new key can have."""
     return _with([setting.create for setting in SETTINGS], command)
 
 
-def updates(command: F) -> F:
+def update_options(command: F) -> F:
     """Adds the settings that can change, and options that empty a list."""
     return _with([*(setting.update for setting in SETTINGS), *_CLEARS.values()], command)
 
@@ -64,7 +64,7 @@ def _flag(name: str, help_: str) -> Setting:
     return Setting(
         name,
         click.option(f"--{option}", is_flag=True, help=help_),
-        click.option(f"--{option}/--no-{option}", default=None, help="See `create`."),
+        click.option(f"--{option}/--no-{option}", default=None, help=help_),
     )
 
 
@@ -73,7 +73,7 @@ def _label(help_: str) -> Option:
 
 
 def _staleness(help_: str) -> Option:
-    return click.option("--max-staleness", type=Duration(0, options.MOST), help=help_)
+    return click.option("--max-staleness", type=Duration(0, options.MAX_UINT32), help=help_)
 
 
 def _to_timedelta(seconds: float | None) -> timedelta | None:
@@ -86,10 +86,12 @@ def _oldest(use: str) -> Setting:
     return Setting(name, None, click.option(f"--min-{use}-version", type=click.IntRange(0), help=text))
 
 
+_STALENESS_HELP = "How long a node without a quorum may keep using the key. 0: every use needs a quorum."
+
 SETTINGS = (
     Setting(
         "labels",
-        _label("May be repeated."),
+        _label("Label of the key; may be repeated."),
         _label("Replace all labels; may be repeated."),
         lambda given: pairs(given, "--label") or None,
     ),
@@ -99,14 +101,14 @@ SETTINGS = (
         options.required_grade,
         lambda name: GRADES[name] if name else None,
     ),
-    _flag("prefer_qkd", "If made while the root lacks QKD, rotate the key once QKD is back."),
+    _flag("prefer_qkd", "If a version is created while the root lacks QKD, rotate the key once QKD is back."),
     _flag("refuse_relays", "Refuse a root seeded with relayed QKD keys."),
     Setting("max_qber", options.max_qber, options.max_qber),
     Setting("required_context", options.required_context, options.required_context, lambda names: names or None),
     Setting(
         "max_staleness",
-        _staleness("How long a node without a quorum may keep using the key. 0: every use needs a quorum."),
-        _staleness("See `create`."),
+        _staleness(_STALENESS_HELP),
+        _staleness(_STALENESS_HELP),
         _to_timedelta,
     ),
     Setting("rotation_period", options.rotation_period, options.rotation_period, _to_timedelta),
@@ -120,7 +122,7 @@ SETTINGS = (
         None,
     ),
     _flag("deletion_protection", "Refuse to destroy the key's versions."),
-    _flag("allow_leases", "Let services hold the key for a while, to encrypt and decrypt by themselves."),
+    _flag("allow_leases", "Let services lease the key, to encrypt and decrypt locally."),
     _flag("allow_compromised_decrypt", "Let compromised versions still decrypt."),
 )
 

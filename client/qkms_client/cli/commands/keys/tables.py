@@ -66,7 +66,7 @@ def show_versions(settings: Settings, versions: list[KeyVersion], *, single: boo
             v.grade,
             v.root_epoch,
             "yes" if v.relayed else "no",
-            shown_qber(v.qber),
+            format_qber(v.qber),
             v.create_time,
             v.destroy_time,
             _note(v),
@@ -77,13 +77,13 @@ def show_versions(settings: Settings, versions: list[KeyVersion], *, single: boo
     click.echo(table(columns, rows))
 
 
-def shown_qber(qber: float) -> str | None:
+def format_qber(qber: float) -> str | None:
     """Formats the QBER of a root epoch as a percentage; None without QKD keys."""
     return "unknown" if qber == 1 else f"{qber:.2%}" if qber else None
 
 
 def _note(version: KeyVersion) -> str:
-    """Details beyond the state: how many nodes have opened a staged version, why one was aborted."""
+    """Details beyond the state: how many nodes have unwrapped a staged version, why one was aborted."""
     staging = version.staging
     if staging is not None and version.state is VersionState.PRE_ACTIVATION:
         opened = f"opened by {len(staging.confirmed)} of {len(staging.voters)}"

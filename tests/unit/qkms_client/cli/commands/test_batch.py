@@ -26,7 +26,7 @@ from qkms_client.cli.batch_lines import (
     LineInvalid,
     LineItem,
     line_id,
-    parsed,
+    parse_line,
     read_lines,
 )
 from qkms_client.cli.batch_runner import chunks
@@ -266,15 +266,15 @@ def test_chunks_fit_into_a_message() -> None:
 )
 def test_an_invalid_line_is_refused_without_quoting_it(line: bytes | None, problem: str) -> None:
     with pytest.raises(LineInvalid, match=problem) as refused:
-        parsed(line, ENCRYPT, {}, b"")
+        parse_line(line, ENCRYPT, {}, b"")
     assert refused.value.__cause__ is None
 
 
 def test_an_item_has_the_fields_of_its_line() -> None:
     line = b'{"ciphertext": "eA==", "version": 3, "grade": "PQC", "id": "n", "context": {"a": "b"}}'
-    assert parsed(line, DECRYPT, {"c": "d"}, b"aad") == LineItem(b"x", {"a": "b"}, b"aad", 3, {"id": "n"})
+    assert parse_line(line, DECRYPT, {"c": "d"}, b"aad") == LineItem(b"x", {"a": "b"}, b"aad", 3, {"id": "n"})
     for version in (b"0", b"true", b"4294967296", b'"1"'):
         with pytest.raises(LineInvalid, match="version"):
-            parsed(b'{"ciphertext": "", "version": ' + version + b"}", DECRYPT, {}, b"")
+            parse_line(b'{"ciphertext": "", "version": ' + version + b"}", DECRYPT, {}, b"")
     assert line_id(b'{"id": 7, "x": 1}') == {"id": 7}
     assert line_id(b"{") == line_id(None) == line_id(b'{"id": []}') == {}
