@@ -70,11 +70,6 @@ class Router:
         """All nodes in order of preference."""
         return tuple(self._health)
 
-    @property
-    def leader(self) -> str | None:
-        """The last known leader, if the profile has it."""
-        return self._leader
-
     def choose(self, now: float, *, mutation: bool, only: str | None = None) -> Choice:
         """The node to ask next. If none is ready, the first that will be, and how long to wait.
 

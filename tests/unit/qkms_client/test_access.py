@@ -177,7 +177,7 @@ async def test_a_tenant_has_quotas_and_usage(operator: Sdk, name: str) -> None:
         await operator("create_tenant", f"{name}.x")
 
 
-async def test_a_grant_delegates_only_rights_of_its_grantor(
+async def test_a_grant_delegates_only_permissions_of_its_grantor(
     operator: Sdk, payments: Sdk, report: Sdk, name: str
 ) -> None:
     await operator("create_key", name)

@@ -178,7 +178,7 @@ def test_an_old_version_verifies_and_another_does_not(
         owner.verify(key, MESSAGE, replace(before, version=99))
 
 
-def test_rsa_rotates_and_old_ciphertexts_open(owner: Client, keys: Mapping[str, str]) -> None:
+def test_rsa_rotates_and_old_ciphertexts_decrypt(owner: Client, keys: Mapping[str, str]) -> None:
     key = keys["RSA_3072_OAEP_SHA256"]
     public = cast(RSAPublicKey, load_der_public_key(owner.get_public_key(key).public_key))
     assert public.public_numbers().e == 65537
@@ -218,7 +218,9 @@ def test_macs_of_old_versions_verify(owner: Client, keys: Mapping[str, str], alg
 
 
 @pytest.mark.parametrize("algorithm", sorted(KEMS))
-def test_shared_secrets_of_old_versions_open(owner: Client, keys: Mapping[str, str], algorithm: str) -> None:
+def test_shared_secrets_of_old_versions_decapsulate(
+    owner: Client, keys: Mapping[str, str], algorithm: str
+) -> None:
     key = keys[algorithm]
     made, public = owner.encapsulate(key), owner.get_public_key(key)
     owner.rotate_key(key)

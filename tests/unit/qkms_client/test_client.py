@@ -47,7 +47,7 @@ async def rotate(client: AsyncClient) -> bool:
     return (await client.rotate_key("payments", expected_primary_version=1)).replayed
 
 
-async def test_a_lost_answer_is_recovered_with_the_same_request_id(
+async def test_a_lost_response_is_recovered_with_the_same_request_id(
     cluster: ScriptedCluster,
 ) -> None:
     ledger = Ledger()

@@ -1,4 +1,4 @@
-"""Every call of both clients against an in-memory node: requests are understood, answers are typed."""
+"""Every call of both clients against an in-memory node: requests are understood, responses are typed."""
 
 import asyncio
 import threading
@@ -77,7 +77,7 @@ async def test_a_version_needs_its_number(kms: Sdk) -> None:
         await kms("disable_version", "payments")
 
 
-async def test_a_repeated_rotation_is_replayed(kms: Sdk, key: str) -> None:
+async def test_a_retried_rotation_is_replayed(kms: Sdk, key: str) -> None:
     await kms("create_key", key)
     request = uuid4()
     first = await kms("rotate_key", key, request_id=request, expected_primary_version=1)
@@ -261,7 +261,7 @@ def test_leaving_a_client_closes_it(server: MemoryServer) -> None:
         client.get_key("any")
 
 
-async def test_members_are_recorded_once_and_only_the_first_answer_has_the_token(
+async def test_members_are_recorded_once_and_only_the_first_response_has_the_token(
     kms: Sdk, server: MemoryServer
 ) -> None:
     invitation = await kms("add_member", "node-4", "10.0.0.4:9101", "10.0.0.4:9201")

@@ -46,7 +46,7 @@ def calls(server: MemoryServer) -> list[str]:
         return [r.method.partition("/")[2] for r in records if r.method.startswith("CryptoService/")]
 
 
-def test_either_side_opens_what_the_other_sealed(server: MemoryServer, kms: Client) -> None:
+def test_either_side_decrypts_what_the_other_encrypted(server: MemoryServer, kms: Client) -> None:
     cards = kms.leased_key("cards")
     here = [cards.encrypt(b"%d" % n, context=CONTEXT, aad=b"row") for n in range(100)]
     there = kms.encrypt("cards", b"remote", context=CONTEXT, aad=b"row")

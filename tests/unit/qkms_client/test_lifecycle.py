@@ -228,7 +228,7 @@ async def test_wrapped_material_is_imported_as_a_first_version(kms: Sdk, key: st
     assert (await kms("export_version", key, 1)).material == MATERIAL
 
 
-async def test_a_wrapping_key_works_once_and_a_repeated_import_is_replayed(kms: Sdk, key: str) -> None:
+async def test_a_wrapping_key_works_once_and_a_retried_import_is_replayed(kms: Sdk, key: str) -> None:
     await kms("create_key", key)
     asked = uuid4()
     parameters = await kms("get_import_parameters", key, request_id=asked)

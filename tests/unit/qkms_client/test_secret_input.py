@@ -64,14 +64,14 @@ def save_like_first_release(server, content):
 
 
 @pytest.mark.parametrize("content", TEXT_FILES.values(), ids=TEXT_FILES)
-def test_backup_opens_with_typed_passphrase(qkms, content):
+def test_backup_decrypts_with_typed_passphrase(qkms, content):
     assert not run_backup(qkms, "save", content).stderr
     run_backup(qkms, "verify", TYPED)
     run_backup(qkms, "verify", TYPED.replace(" ", "\xa0") + " \n")
 
 
 @pytest.mark.parametrize("content", TEXT_FILES.values(), ids=TEXT_FILES)
-def test_old_backup_opens_with_file_and_typed_passphrase(server, qkms, content):
+def test_old_backup_decrypts_with_file_and_typed_passphrase(server, qkms, content):
     save_like_first_release(server, content)
     assert not run_backup(qkms, "verify", content).stderr
     run_backup(qkms, "verify", TYPED)
@@ -85,7 +85,7 @@ def test_binary_and_pem_passphrase_files_are_used_whole(qkms, content):
     run_backup(qkms, "verify", content.splitlines()[0], UNTRUSTED)
 
 
-def test_old_backup_with_truncated_passphrase_opens_with_warning(server, qkms):
+def test_old_backup_with_truncated_passphrase_decrypts_with_warning(server, qkms):
     save_like_first_release(server, BINARY)
     assert "save a new backup" in run_backup(qkms, "verify", BINARY).stderr
 

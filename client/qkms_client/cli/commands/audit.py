@@ -94,10 +94,10 @@ def query(
     end: datetime | None,
     limit: int,
 ) -> None:
-    """Print records, oldest first. In a PATTERN, `*` matches any text.
+    """Print the records of a chain, oldest first.
 
-    A record that breaks the chain is always printed, whatever the filters, and reported on stderr with its
-    file and line; the exit code is then 6.
+    In a PATTERN, `*` matches any text. A record that breaks the chain is always printed, whatever the filters, and
+    reported on stderr with its file and line; the exit code is then 6.
     """
     from qkms_client.types.access import AuditChain  # loads every type of the SDK
 

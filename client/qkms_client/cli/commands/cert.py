@@ -103,6 +103,7 @@ def issue(
 ) -> None:
     """Write a certificate, its key and a client profile into a new folder.
 
+    The certificate's principal is spiffe://DOMAIN/KIND/NAME, in the trust domain of your own certificate.
     The profile names the same nodes as yours. Permissions come from policies: see `qkms role create`.
 
     \b

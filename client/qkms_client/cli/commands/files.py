@@ -32,8 +32,8 @@ source_file = click.argument("source", type=options.FileName())
 def seal_file(settings: Settings, key: str, source: str, target: str | None, context: tuple[str, ...]) -> None:
     """Encrypt a file of any size under a key.
 
-    The file is encrypted locally, in the age format (age-encryption.org). Only the file key (16 bytes) goes to the
-    cluster, which wraps it. `open-file` and `age -d -j qkms` decrypt it.
+    SOURCE (- for stdin) is encrypted locally, in the age format (age-encryption.org). Only the file key (16 bytes)
+    goes to the cluster, which wraps it. `open-file` and `age -d -j qkms` decrypt it.
 
     \b
     Examples:
@@ -61,8 +61,8 @@ def seal_file(settings: Settings, key: str, source: str, target: str | None, con
 def open_file(settings: Settings, source: str, target: str | None, context: tuple[str, ...]) -> None:
     """Decrypt a file that `seal-file` or `age` encrypted under a key.
 
-    The file names the key. A truncated or altered file writes nothing to --out. With stdout, discard the output
-    unless the exit code is 0.
+    SOURCE (- for stdin) names the key. A truncated or altered file writes nothing to --out. With stdout, discard
+    the output unless the exit code is 0.
 
     \b
     Examples:

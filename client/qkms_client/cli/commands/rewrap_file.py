@@ -52,7 +52,7 @@ def rewrap_file(
 ) -> None:
     """Re-encrypt a file of ciphertexts with the primary version.
 
-    The file has one ciphertext per line, in base64. The output keeps the order; ciphertexts of the primary
+    SOURCE has one ciphertext per line, in base64. The output keeps the order; ciphertexts of the primary
     version are copied. Progress goes to stderr. If the command is interrupted, run it again with --resume.
 
     \b

@@ -40,7 +40,7 @@ def role() -> None:
 @options.request_id
 @options.common
 def create_role(settings: Settings, role_id: str, request_id: UUID | None, **given: Any) -> None:
-    """Create a role."""
+    """Create a role, which assigns policies to the matching principals."""
     with settings.client() as client:
         made = client.create_role(role_id, request_id=request_id, **given)
     _show_roles(settings, [made], single=True)

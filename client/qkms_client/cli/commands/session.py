@@ -113,7 +113,10 @@ def join(
     key_out: str | None,
     wait: float,
 ) -> None:
-    """Join a session that another service has offered to you."""
+    """Join a session that another service has offered to you.
+
+    SESSION_ID is the id that `qkms session open` showed at the other end. Waits until both ends have the key.
+    """
     _warn_about_timeout(settings)
     with Outputs() as outputs, settings.client() as client:
         files = outputs.named(key=key_out)

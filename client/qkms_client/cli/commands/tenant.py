@@ -166,7 +166,10 @@ def create_grant(settings: Settings, grantee: str, ttl: float, request_id: UUID 
 @options.request_id
 @options.common
 def revoke_grant(settings: Settings, grant_id: str, request_id: UUID | None) -> None:
-    """Revoke a grant before it expires."""
+    """Revoke a grant before it expires.
+
+    `qkms grant list` shows the GRANT_ID.
+    """
     with settings.client() as client:
         client.revoke_grant(grant_id, request_id=request_id)
     _done(settings, "revoked", f"grants/{grant_id.removeprefix('grants/')}")

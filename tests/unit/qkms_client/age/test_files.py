@@ -1,4 +1,4 @@
-"""Files in the age format: `age` itself opens what the SDK and `qkms` sealed, and the other way round."""
+"""Files in the age format: `age` decrypts what the SDK and `qkms` encrypted, and the other way round."""
 
 import io
 import os
@@ -92,7 +92,7 @@ def test_a_context_is_needed_again(kms: Client) -> None:
 
 
 @pytest.mark.skipif(shutil.which("age") is None, reason="needs age: make test-tools")
-def test_age_opens_our_files_and_we_open_its(
+def test_age_and_the_sdk_decrypt_each_others_files(
     server: MemoryServer, kms: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plugin = tmp_path / "bin" / "age-plugin-qkms"
@@ -131,7 +131,7 @@ def test_age_opens_our_files_and_we_open_its(
     assert b"absent.toml: no such file" in refused.stderr, refused.stderr
 
 
-def test_commands_seal_and_open_files(server: MemoryServer, kms: Client, tmp_path: Path) -> None:
+def test_commands_encrypt_and_decrypt_files(server: MemoryServer, kms: Client, tmp_path: Path) -> None:
     profile = str(write_profile(server.profile("backups"), tmp_path / "profile.toml"))
 
     def run(*arguments: str, given: bytes = b"") -> tuple[int, bytes]:

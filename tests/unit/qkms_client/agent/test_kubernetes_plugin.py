@@ -140,7 +140,7 @@ def test_an_outage_is_bridged_for_a_limited_time(server, kms):
     assert events == ["ready", "offline", "unhealthy", "ready"]
 
 
-def test_offline_zero_works_while_the_cluster_answers(kms):
+def test_offline_zero_works_while_the_cluster_responds(kms):
     keys = WrappingKeys(kms, kms.name, 0)
     keys.check()
     assert keys.decrypt(*sealed(keys)) == b"seed"

@@ -220,7 +220,7 @@ async def test_a_watch_prints_events_and_resumes(qkms: Line, cluster: ScriptedCl
     assert [r.resume_token for r in sent if isinstance(r, key_pb2.WatchKeysRequest)] == ["", "token-0"]
 
 
-async def test_status_shows_the_nodes_that_answer_and_those_that_do_not(
+async def test_status_shows_the_nodes_that_respond_and_those_that_do_not(
     qkms: Line, cluster: ScriptedCluster
 ) -> None:
     def told(request: Message, number: int) -> Message:
@@ -240,7 +240,7 @@ async def test_status_shows_the_nodes_that_answer_and_those_that_do_not(
     assert "abababababab" in (await qkms("status", "--timeout", str(patient(1)))).stdout
 
 
-async def test_status_without_any_answer_fails(qkms: Line, cluster: ScriptedCluster) -> None:
+async def test_status_without_any_response_fails(qkms: Line, cluster: ScriptedCluster) -> None:
     for node_id in cluster.nodes:
         await cluster.stop(node_id)
     assert (await qkms("status", "--timeout", str(patient(1)))).exit_code == failure.UNAVAILABLE

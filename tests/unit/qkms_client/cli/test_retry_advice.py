@@ -1,4 +1,4 @@
-"""If an answer is lost, the command that qkms suggests works as printed and has no second effect."""
+"""If a response is lost, the command that qkms suggests works as printed and has no second effect."""
 
 import re
 import shlex
@@ -134,7 +134,7 @@ def test_the_suggested_command_has_no_second_effect(
 
 
 @pytest.mark.parametrize("interrupt", [None, KeyboardInterrupt], ids=["lost", "interrupted"])
-def test_an_import_is_repeated_with_the_same_wrapped_material(
+def test_an_import_is_retried_with_the_same_wrapped_material(
     qkms: Run,
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
@@ -152,7 +152,7 @@ def test_an_import_is_repeated_with_the_same_wrapped_material(
     assert len(qkms(f"keys versions {name}").stdout.splitlines()) == 2
 
 
-def test_a_repeated_add_creates_a_new_token_but_no_second_member(qkms: Run) -> None:
+def test_a_retried_add_creates_a_new_token_but_no_second_member(qkms: Run) -> None:
     add = "cluster add node-9 --raft-address 127.0.0.1:1 --rpc-address 127.0.0.1:2 --no-wait"
     with lost("AddMember"):
         first = qkms(f"{add} --timeout {patient(0.5)}")
@@ -161,14 +161,14 @@ def test_a_repeated_add_creates_a_new_token_but_no_second_member(qkms: Run) -> N
     assert "The token: node-9." in qkms(add).stdout
 
 
-def test_an_add_that_the_client_itself_repeated_shows_its_token(qkms: Run) -> None:
+def test_retried_add_returns_token(qkms: Run) -> None:
     with lost("AddMember", times=1):
         added = qkms("cluster add node-8 --raft-address 127.0.0.1:3 --rpc-address 127.0.0.1:4 --no-wait")
     assert added.exit_code == failure.DONE, added.output
     assert "The token: node-8." in added.stdout
 
 
-def test_an_import_without_a_wrapping_key_can_be_repeated(qkms: Run) -> None:
+def test_an_import_without_a_wrapping_key_can_be_retried(qkms: Run) -> None:
     name = f"k{uuid4().hex[:12]}"
     assert qkms(f"keys create {name} --no-version").exit_code == failure.DONE
     with lost("GetImportParameters"):

@@ -1,4 +1,4 @@
-"""What is too large for a node is told before it is sent, in the node's own words."""
+"""What is too large for a node is refused before it is sent, in the node's own words."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""Material for clouds, opened as their HSMs do it: by openssl, which shares no code with the wrapping."""
+"""Material for clouds, unwrapped as their HSMs do it: by openssl, which shares no code with the wrapping."""
 
 import json
 import subprocess
@@ -46,7 +46,7 @@ def unwrapped(kek, wrapped, digest):
 
 @pytest.mark.parametrize("material", [SYMMETRIC, PRIVATE], ids=["symmetric", "private"])
 @pytest.mark.parametrize("cloud", Cloud)
-def test_openssl_opens_what_a_cloud_gets(kek, cloud, material):
+def test_openssl_unwraps_what_a_cloud_gets(kek, cloud, material):
     wrapped = wrap_for(cloud, kek[1].read_bytes(), material, KID)
     if cloud is Cloud.AZURE:
         blob = json.loads(wrapped)

@@ -63,7 +63,7 @@ def agreed(relay: Relay, **options: Any) -> tuple[End, End]:
 
 
 @pytest.mark.parametrize("lost_answers", range(8))
-def test_both_ends_authenticate_despite_lost_answers(lost_answers: int) -> None:
+def test_both_ends_authenticate_despite_lost_responses(lost_answers: int) -> None:
     for end in agreed(Relay(lost_answers=lost_answers), require_authentication=True):
         assert end.result is not None, end.error
         assert end.result.authenticated

@@ -16,7 +16,7 @@ from session_relay import LEDGER, PAYMENTS, Alter, Relay, both, joining, opening
 
 
 @pytest.mark.parametrize("lost_answers", range(8))
-def test_both_ends_get_the_same_keys_despite_lost_answers(lost_answers: int) -> None:
+def test_both_ends_get_the_same_keys_despite_lost_responses(lost_answers: int) -> None:
     initiator, responder = both(Relay(lost_answers=lost_answers))
     assert initiator.result is not None
     assert responder.result is not None
@@ -203,7 +203,7 @@ def test_a_session_confirmed_and_closed_between_two_polls_is_established() -> No
 
 
 @pytest.mark.parametrize("cut_off", [PAYMENTS, LEDGER])
-def test_an_interrupted_end_can_repeat_its_call_after_the_peer_has_closed(cut_off: str) -> None:
+def test_an_interrupted_end_can_retry_its_call_after_the_peer_has_closed(cut_off: str) -> None:
     relay, identifier = Relay(), uuid4()
     ends = {PAYMENTS: opening, LEDGER: joining}
     pending = {name: PendingSession(identifier) for name in ends}

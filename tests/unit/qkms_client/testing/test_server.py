@@ -68,7 +68,7 @@ def test_a_session_may_be_announced_with_the_same_client(payments: Client) -> No
         )
 
 
-def test_both_parts_of_a_session_can_be_repeated_after_it_was_closed(
+def test_both_parts_of_a_session_can_be_retried_after_it_was_closed(
     server: MemoryServer, payments: Client
 ) -> None:
     opening = PendingSession()

@@ -76,7 +76,7 @@ def head(revision: int, leader: str = "", term: int = 1) -> common_pb2.ResponseH
     return common_pb2.ResponseHeader(revision=revision, leader_id=leader, term=term)
 
 
-def test_a_mutation_is_repeated_unchanged_at_other_nodes() -> None:
+def test_a_mutation_is_retried_unchanged_at_other_nodes() -> None:
     stage = Stage()
     answer = stage.rotate(lambda _, n: e.Unavailable("lost") if n < 2 else rotated(replayed=True))
     assert isinstance(answer, key_pb2.RotateKeyResponse)
@@ -153,7 +153,7 @@ def test_a_refusal_without_effect_is_not_replaced_by_an_unknown_outcome(timeout:
 
 @pytest.mark.parametrize("timeout", [0.5, 1.0, 3.0])
 @pytest.mark.parametrize("hanging", [1, 2])
-def test_a_short_timeout_is_enough_for_the_nodes_that_answer(timeout: float, hanging: int) -> None:
+def test_a_short_timeout_is_enough_for_the_nodes_that_respond(timeout: float, hanging: int) -> None:
     stage = Stage()
     stage.rules.timeout = timeout
 
@@ -192,7 +192,7 @@ def test_a_refused_certificate_is_preferred_to_a_later_timeout() -> None:
     assert len(stage.attempts) > 1
 
 
-def test_a_refusal_from_outside_the_ledger_leaves_a_lost_answer_unknown() -> None:
+def test_a_refusal_from_outside_the_ledger_leaves_a_lost_response_unknown() -> None:
     """A node that refuses by its access rules has not checked whether the first attempt took effect."""
     stage = Stage()
     with pytest.raises(e.OutcomeUnknown):
@@ -200,13 +200,13 @@ def test_a_refusal_from_outside_the_ledger_leaves_a_lost_answer_unknown() -> Non
     assert len(stage.attempts) == 2
 
 
-def test_a_refusal_of_the_ledger_after_a_lost_answer_is_definite() -> None:
+def test_a_refusal_of_the_ledger_after_a_lost_response_is_definite() -> None:
     stage = Stage()
     with pytest.raises(e.VersionConflict):
         stage.rotate(lambda _, n: e.Unavailable("lost") if n == 0 else e.VersionConflict("no"))
 
 
-def test_a_read_without_an_answer_has_no_unknown_outcome() -> None:
+def test_a_read_without_a_response_has_no_unknown_outcome() -> None:
     stage = Stage()
     flow = call(stage.rules, key_pb2.GetKeyRequest(name="keys/payments"), key_pb2.GetKeyResponse)
     with pytest.raises(e.Unavailable):
@@ -258,7 +258,7 @@ def test_the_leader_named_in_an_error_is_asked_next() -> None:
     assert [endpoint for endpoint, _ in stage.attempts] == ["node-1", "node-3"]
 
 
-def test_the_leader_named_in_an_answer_is_asked_first_next_time() -> None:
+def test_the_leader_named_in_a_response_is_asked_first_next_time() -> None:
     stage = Stage()
     flow = call(stage.rules, key_pb2.GetKeyRequest(name="keys/payments"), key_pb2.GetKeyResponse)
     stage.play(flow, lambda _s, _n: key_pb2.GetKeyResponse(header=head(3, leader="node-2", term=4)))
@@ -319,7 +319,7 @@ def test_a_node_that_hangs_delays_one_call_a_little_and_is_then_avoided(usual: f
     assert max(times[1:]) == pytest.approx(usual)
 
 
-def test_a_slow_node_is_left_although_it_answers() -> None:
+def test_a_slow_node_is_left_although_it_responds() -> None:
     stage = Stage()
 
     def slower(send: Send, n: int) -> Reply:
@@ -346,7 +346,7 @@ def test_a_request_slow_at_every_node_is_sent_once_more_at_most() -> None:
     assert len(stage.attempts) - before == 2
 
 
-def test_a_node_without_a_leader_is_left_although_it_answers() -> None:
+def test_a_node_without_a_leader_is_left_although_it_responds() -> None:
     """It may have lost contact to the others, and soon refuses what is not allowed to be old."""
     stage = Stage()
 
@@ -361,7 +361,7 @@ def test_a_node_without_a_leader_is_left_although_it_answers() -> None:
     assert [endpoint for endpoint, _ in stage.attempts] == ["node-1", "node-1", "node-2", "node-2"]
 
 
-def test_an_answer_may_be_older_than_what_concurrent_calls_have_seen() -> None:
+def test_a_response_may_be_older_than_what_concurrent_calls_have_seen() -> None:
     stage = Stage()
     stage.rotate(lambda _s, _n: rotated(revision=41))
 

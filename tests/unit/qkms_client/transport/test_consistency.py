@@ -46,7 +46,7 @@ def test_a_metadata_read_carries_the_token_unless_asked_otherwise() -> None:
     assert token.consistency(STALE_OK, Freshness.SEEN) == STALE_OK
 
 
-def test_before_the_first_answer_there_is_no_token() -> None:
+def test_before_the_first_response_there_is_no_token() -> None:
     assert RevisionToken().consistency(None, Freshness.SEEN) is None
 
 
@@ -55,7 +55,7 @@ def test_using_keys_keeps_the_keys_own_staleness_bound() -> None:
     assert RevisionToken(12).consistency(None, Freshness.CHECKED) is None
 
 
-def test_a_stale_answer_is_detected_unless_the_caller_allowed_it() -> None:
+def test_a_stale_response_is_detected_unless_the_caller_allowed_it() -> None:
     token = RevisionToken(12)
     assert token.too_old(11, None, Freshness.CHECKED)
     assert not token.too_old(12, None, Freshness.CHECKED)

@@ -47,7 +47,7 @@ def there(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return arrived
 
 
-async def test_calls_move_there_after_some_answers(node: LocalNode, kind: str, there: list[str]) -> None:
+async def test_calls_move_there_after_some_responses(node: LocalNode, kind: str, there: list[str]) -> None:
     kms = Sdk(node.profile(), kind)
     for _ in range(MIN_RESPONSES):
         sealed = await kms("encrypt", "cards", b"data")

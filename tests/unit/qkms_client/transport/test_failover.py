@@ -57,7 +57,7 @@ class Ledger:
         return created(request, replayed=replayed)
 
 
-async def test_a_lost_answer_is_requested_again_with_the_same_request_id(
+async def test_a_lost_response_is_requested_again_with_the_same_request_id(
     cluster: ScriptedCluster, sdk: Sdk
 ) -> None:
     ledger = Ledger(lost_answers=2)

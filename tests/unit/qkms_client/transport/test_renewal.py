@@ -203,7 +203,7 @@ async def test_the_list_includes_members_that_the_profile_lacks(node: LocalNode,
     assert nodes == [*proxied.endpoints.values(), node.address]
 
 
-async def test_without_the_right_to_see_members_the_list_says_what_it_lacks(
+async def test_without_permission_to_see_members_the_list_says_what_it_lacks(
     node: LocalNode, tmp_path: Path
 ) -> None:
     path = write_profile(node.profile(BOB), tmp_path / "profile.toml")

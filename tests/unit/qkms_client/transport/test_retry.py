@@ -52,7 +52,7 @@ def test_a_refusal_of_the_ledger_settles_an_earlier_attempt() -> None:
     assert settles(e.VersionConflict("expected 1, actual 2"))
 
 
-def test_an_unknown_outcome_names_the_request_to_repeat() -> None:
+def test_an_unknown_outcome_names_the_request_to_retry() -> None:
     error = build_outcome_unknown(REQUEST, "RotateKey", e.Unavailable("lost", retry_after=0.5))
     assert error.request_id == REQUEST
     assert error.metadata["request_id"] == REQUEST

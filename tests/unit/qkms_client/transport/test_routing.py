@@ -36,7 +36,7 @@ def test_a_lost_leader_is_forgotten_until_named_again() -> None:
     routes = router()
     routes.record_leader("node-3", 5)
     routes.forget_leader("node-3")
-    assert routes.leader is None
+    assert routes._leader is None
     routes.record_leader("node-2", 6)
     assert routes.choose(0.0, mutation=True).endpoint == "node-2"
 
@@ -46,13 +46,13 @@ def test_an_older_term_is_ignored() -> None:
     routes = router()
     routes.record_leader("node-2", 6)
     routes.record_leader("node-3", 5)
-    assert routes.leader == "node-2"
+    assert routes._leader == "node-2"
 
 
 def test_a_leader_outside_the_profile_is_never_dialled() -> None:
     routes = router()
     routes.record_leader("stranger", 9)
-    assert routes.leader is None
+    assert routes._leader is None
     assert routes.choose(0.0, mutation=True).endpoint in NODES
 
 
@@ -114,7 +114,7 @@ def test_one_call_tries_a_failed_node_again_before_the_others_follow() -> None:
     assert routes.choose(now + 0.01, mutation=False).endpoint == "node-1"
 
 
-def test_a_node_that_keeps_answering_slowly_is_left_until_it_is_well() -> None:
+def test_a_node_that_keeps_responding_slowly_is_left_until_it_is_healthy() -> None:
     routes, now = router(), 100.0
     while routes.choose(now, mutation=False).endpoint == "node-1":
         routes.record_response("node-1", now, now + 1, 50.0)
@@ -134,7 +134,7 @@ def test_a_slow_leader_is_not_asked_first() -> None:
     routes.record_leader("node-3", 5)
     for now in (1.0, 2.0):
         routes.record_response("node-3", now, now, 50.0)
-    assert routes.leader == "node-3"
+    assert routes._leader == "node-3"
     assert routes.choose(2.0, mutation=True).endpoint == "node-1"
 
 
@@ -146,7 +146,7 @@ def test_the_least_slow_node_is_asked_while_none_is_well() -> None:
     assert routes.choose(9.0, mutation=False).endpoint == "node-2"
 
 
-def test_an_answer_to_an_earlier_call_does_not_clear_a_failed_node() -> None:
+def test_a_response_to_an_earlier_call_does_not_clear_a_failed_node() -> None:
     routes = router()
     routes.record_failure("node-1", 5.0, 5.0, spread=0.0)
     routes.record_response("node-1", 4.0, 6.0)
@@ -160,7 +160,7 @@ def test_calls_that_fail_together_count_once() -> None:
     assert routes.choose(2.0, mutation=False).wait == pytest.approx(FIRST_BACKOFF_S)
 
 
-def test_a_node_that_hangs_is_left_at_once_but_not_one_that_answers_other_calls() -> None:
+def test_a_node_that_hangs_is_left_at_once_but_not_one_that_serves_other_calls() -> None:
     routes = router()
     routes.record_response("node-1", 1.0, 1.5)
     routes.record_timeout("node-1", 1.0, 1.9)

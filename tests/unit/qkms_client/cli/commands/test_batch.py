@@ -164,7 +164,7 @@ def test_plaintexts_over_the_limit_are_refused(qkms: Run) -> None:
 
 
 @pytest.mark.cluster
-def test_a_slow_producer_gets_each_answer_at_once(profile: Path) -> None:
+def test_a_slow_producer_gets_each_response_at_once(profile: Path) -> None:
     command = [str(Path(sys.executable).parent / "qkms"), "encrypt", "rows", "--batch"]
     environment = {**os.environ, "QKMS_PROFILE": str(profile)}
     with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
