@@ -17,10 +17,10 @@ from typing import BinaryIO
 from qkms_client.age import bech32
 from qkms_client.age.files import AAD, STANZA
 from qkms_client.age.stanzas import Stanza, read_stanza
-from qkms_client.codec.names import key_name
 from qkms_client.errors import QkmsError
 from qkms_client.profile import VARIABLE
 from qkms_client.sync.client import Client
+from qkms_client.types.names import key_name
 
 PREFIX = f"age1{STANZA}"
 USAGE = """age-plugin-qkms KEY prints the recipient with which `age -r` encrypts to a key of the cluster:

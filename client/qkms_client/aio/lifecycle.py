@@ -6,7 +6,6 @@ from uuid import UUID
 from qkms.crypto.wrapping import Method
 from qkms.v1 import key_pb2 as pb
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.codec.names import key_name, version_name
 from qkms_client.consistency import Consistency
 from qkms_client.errors import PermissionDenied, PrivateKeyInvalid
 from qkms_client.flows import import_export
@@ -15,6 +14,7 @@ from qkms_client.formats.private_keys import is_der, to_pkcs8
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Activation, ImportParameters, Key, KeyVersion
 from qkms_client.types.arguments import Octets
+from qkms_client.types.names import key_name, version_name
 from qkms_client.types.secret import ExportedMaterial
 
 

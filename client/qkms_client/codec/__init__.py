@@ -1,1 +1,1 @@
-"""Checks arguments, and converts between the SDK's records and protocol messages."""
+"""Validates requests, and converts between the SDK's records and protocol messages."""

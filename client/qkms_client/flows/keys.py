@@ -9,12 +9,12 @@ from google.protobuf.message import Message
 from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode
 from qkms_client.codec.mapping import fill
-from qkms_client.codec.names import key_name, version_name
 from qkms_client.consistency import Consistency
 from qkms_client.errors import AnswerNotUnderstood, OutcomeUnknown, VersionConflict
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Activation, Algorithm, Key, KeyState, KeyVersion, Rotation, VersionState
+from qkms_client.types.names import key_name, version_name
 
 
 def create_key(

@@ -10,12 +10,12 @@ from qkms.access_patterns import PAIRS
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.codec import decode_access as decode
 from qkms_client.codec.decode import header
-from qkms_client.codec.names import key_name
 from qkms_client.consistency import Consistency
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow
 from qkms_client.types import access as t
 from qkms_client.types.enums import Grade
+from qkms_client.types.names import key_name
 
 R = TypeVar("R")
 

@@ -6,7 +6,6 @@ Each call reads the state from the cluster and takes the next step if it is due,
 from datetime import datetime, timedelta
 
 from qkms.v1 import key_pb2 as pb
-from qkms_client.codec.names import version_name
 from qkms_client.errors import AuditUnavailable, VersionIsPrimary, VersionNotFound
 from qkms_client.flows.audit import audit_filter, audit_page
 from qkms_client.flows.keys import change_version, get_key, list_versions
@@ -15,6 +14,7 @@ from qkms_client.transport.call import Rules
 from qkms_client.transport.flow import Flow
 from qkms_client.types import Key, KeyVersion, VersionState
 from qkms_client.types.access import AuditChain, AuditRecord
+from qkms_client.types.names import version_name
 
 _PAGE = 1000
 _DESTROYING = (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)

@@ -17,7 +17,6 @@ from qkms.crypto.kem import KemRejected
 from qkms.crypto.session import Parameters, Party
 from qkms.v1 import session_pb2 as pb
 from qkms_client.codec import decode, mapping
-from qkms_client.codec.names import session_id as canonical
 from qkms_client.consistency import duration
 from qkms_client.errors import SessionNotFound, SessionRejected
 from qkms_client.flows import key_confirmation
@@ -26,6 +25,7 @@ from qkms_client.sessions.authentication import Authenticator, runs_older_releas
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Callback, Flow
 from qkms_client.types import Grade, Session
+from qkms_client.types.names import session_id as canonical
 from qkms_client.types.pending import Agreed, PendingSession
 from qkms_client.types.secret import EstablishedSession
 

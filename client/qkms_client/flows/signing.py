@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import errors as e
 from qkms_client.codec import decode
-from qkms_client.codec.names import key_name, needed_version
 from qkms_client.consistency import Consistency
 from qkms_client.errors import VersionConflict
 from qkms_client.flows import batch
@@ -15,6 +14,7 @@ from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Key, Mac, PublicKey, Signature, Verification, VersionState
 from qkms_client.types.arguments import Octets
+from qkms_client.types.names import key_name, needed_version
 from qkms_client.types.secret import Decapsulated, Encapsulated
 
 

@@ -1,1 +1,1 @@
-"""What each end of a session checks itself, without trusting the cluster."""
+"""Checks that each end of a session makes itself, without trusting the cluster."""

@@ -8,9 +8,9 @@ from typing import BinaryIO
 
 from qkms_client.age import files
 from qkms_client.age.payload import FILE_KEY_BYTES
-from qkms_client.codec.names import key_name
 from qkms_client.sync.crypto import CryptoCalls
 from qkms_client.types import Key
+from qkms_client.types.names import key_name
 
 
 class FileCalls(CryptoCalls):

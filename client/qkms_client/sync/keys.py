@@ -6,7 +6,6 @@ from datetime import timedelta
 from uuid import UUID
 
 from qkms.v1 import key_pb2 as pb
-from qkms_client.codec.names import key_name, version_name
 from qkms_client.consistency import Consistency, duration
 from qkms_client.flows import keys as flows
 from qkms_client.flows.watch import WatchState
@@ -14,6 +13,7 @@ from qkms_client.sync.runner import Runner
 from qkms_client.sync.watch import KeyWatch
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Algorithm, Grade, Key, KeyState, KeyVersion, Rotation, VersionState
+from qkms_client.types.names import key_name, version_name
 
 
 class KeyCalls(Runner):

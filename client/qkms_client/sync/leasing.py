@@ -11,7 +11,6 @@ from qkms.crypto import ciphertext as wire
 from qkms.v1.crypto_pb2 import LeaseKeyResponse
 from qkms_client import errors as e
 from qkms_client.batch import Item
-from qkms_client.codec.names import key_name
 from qkms_client.flows import leasing as flows
 from qkms_client.lease_book import Context, Lease, LeaseBook, Uses, context_of
 from qkms_client.sync.batch import BatchCalls
@@ -19,6 +18,7 @@ from qkms_client.sync.crypto import CryptoCalls
 from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.types import Encrypted, Grade, Key
 from qkms_client.types.arguments import Octets, checked_calls
+from qkms_client.types.names import key_name
 from qkms_client.types.secret import Decrypted
 
 MAX_BYTES = 65_536

@@ -6,12 +6,12 @@ from datetime import timedelta
 from uuid import UUID, uuid4
 
 from qkms.v1 import policy_pb2 as pb
-from qkms_client.codec import names
 from qkms_client.codec.validation import validate_principal, validate_principals
 from qkms_client.consistency import Consistency, duration
 from qkms_client.flows import policy as flows
 from qkms_client.sync.runner import Runner
 from qkms_client.transport.client_state import new_request_id
+from qkms_client.types import names
 from qkms_client.types.access import Explanation, Grant, Tenant
 from qkms_client.types.enums import Grade
 

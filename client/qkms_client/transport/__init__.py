@@ -1,1 +1,1 @@
-"""Takes a call to a node: routing, retries, deadlines, channels and their credentials."""
+"""Delivers a call to a node: routing, retries, deadlines, channels and their credentials."""

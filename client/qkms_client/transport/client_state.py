@@ -4,12 +4,12 @@ import random
 from functools import partial
 from uuid import UUID, uuid4
 
-from qkms_client.codec import names
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
 from qkms_client.transport.call import Rules
 from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
+from qkms_client.types import names
 
 
 class ClientState:

@@ -20,8 +20,8 @@ from qkms.crypto.session import (
     SessionKeys,
     signer_nonce,
 )
-from qkms_client.codec.names import session_id as canonical
 from qkms_client.errors import SessionRejected
+from qkms_client.types.names import session_id as canonical
 
 
 @dataclass(frozen=True, repr=False, eq=False)

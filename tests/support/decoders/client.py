@@ -28,7 +28,7 @@ from qkms_client.cli.commands import policy_rules, rewrap_file
 from qkms_client.cli.commands.audit import TimeType
 from qkms_client.cli.commands.keys import manage
 from qkms_client.cli.options import ConsistencyType
-from qkms_client.codec import decode, decode_access, names
+from qkms_client.codec import decode, decode_access
 from qkms_client.errors import (
     AnswerNotUnderstood,
     BackupInvalid,
@@ -45,6 +45,7 @@ from qkms_client.formats import audit_export, backup_file, jwk, private_keys
 from qkms_client.profile import Profile, load_profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport import credentials, status
+from qkms_client.types import names
 from qkms_client.types.access import AuditAnchor, AuditHeads, AuditKey
 
 PRIVATE_P256 = ec.generate_private_key(ec.SECP256R1())
@@ -484,7 +485,7 @@ DECODERS = (
     ),
     Decoder(
         "session id given to the SDK",
-        ("qkms_client.codec.names",),
+        ("qkms_client.types.names",),
         text(names.session_id),
         b"sessions/0d782086-1a5f-4d1b-8d5a-0c3a4d1c5b11",
         (ValueError,),

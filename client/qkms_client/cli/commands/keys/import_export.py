@@ -14,9 +14,9 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.output_files import STREAM, Outputs
 from qkms_client.cli.secrets import SecretCommand, passphrase_file
-from qkms_client.codec.names import key_name
 from qkms_client.formats.cloud_imports import Cloud, list_methods, wrap_for
 from qkms_client.formats.key_material import Format
+from qkms_client.types.names import key_name
 
 METHODS = {method.name.lower().replace("_", "-"): method for method in Method}
 

@@ -2,7 +2,7 @@
 
 from uuid import UUID
 
-from qkms_client.types import Key, KeyVersion
+from qkms_client.types.keys import Key, KeyVersion
 
 
 def key_name(key: str | Key) -> str:
