@@ -130,7 +130,7 @@ class Delivery:
         return await relaying.draw(caller.sae, demand, disjoint_routes)
 
     async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> Delivered:
-        """Collects the keys of these ids that `master` drew for the caller. Raises RefusedError, StrangerError."""
+        """Collects these keys, which `master` drew for the caller. Raises RefusedError, StrangerError."""
         self._kme_of(caller.sae, master)
         try:
             return Delivered(
