@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 from tests.unit.qkms_node.consensus.conftest import MakeCluster
-from tests.unit.qkms_node.consensus.test_replica_cluster import UNHURRIED
 from tests.unit.qkms_node.consensus.toy_cluster import ToyMember
 
+import unhurried
 from eventually import eventually
 from relays import Relays
 
@@ -61,7 +61,7 @@ async def test_a_member_catches_up(
     reset: bool,
     limits: dict[str, int],
 ) -> None:
-    cluster = make_cluster(relays=relays, timing=UNHURRIED, **limits)
+    cluster = make_cluster(relays=relays, timing=unhurried.TIMING, **limits)
     await cluster.start()
     leader = await cluster.leader()
     away = cluster.besides(leader)[0]

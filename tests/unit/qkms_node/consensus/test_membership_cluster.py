@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 from tests.unit.qkms_node.consensus.conftest import Authority, MakeCluster
-from tests.unit.qkms_node.consensus.test_replica_cluster import UNHURRIED
 from tests.unit.qkms_node.consensus.toy_cluster import LONG_S, Refused, ToyCluster, ToyMember
 from tests.unit.qkms_node.consensus.toy_load import Load, check_truth
 
+import unhurried
 from eventually import eventually
 from qkms_dev.cluster.ports import free_ports
 
@@ -46,7 +46,7 @@ async def test_members_are_replaced_one_by_one_under_load(
 ) -> None:
     """New machines replace all old ones. No acknowledged write is lost, even after a restart."""
     # Only a transfer makes another member the leader: it could be the one to be removed, which is refused.
-    cluster = make_cluster(timing=UNHURRIED, snapshot_after_entries=50, keep_entries=10)
+    cluster = make_cluster(timing=unhurried.TIMING, snapshot_after_entries=50, keep_entries=10)
     await cluster.start()
     load = Load(cluster)
     running = asyncio.create_task(load.run(clients=3))
@@ -80,7 +80,7 @@ async def test_members_are_replaced_one_by_one_under_load(
 async def test_a_learner_serves_reads_but_does_not_count_for_a_quorum(
     make_cluster: MakeCluster, authority: Authority, tmp_path: Path
 ) -> None:
-    cluster = make_cluster(timing=UNHURRIED)
+    cluster = make_cluster(timing=unhurried.TIMING)
     await cluster.start()
     learner, address = joiner(cluster, authority, tmp_path, "node-4")
     leader = await cluster.leader()
@@ -101,7 +101,7 @@ async def test_a_learner_serves_reads_but_does_not_count_for_a_quorum(
 async def test_a_removed_member_is_not_readmitted_and_causes_no_election(
     make_cluster: MakeCluster,
 ) -> None:
-    cluster = make_cluster(timing=UNHURRIED)
+    cluster = make_cluster(timing=unhurried.TIMING)
     await cluster.start()
     leader = await cluster.leader()
     removed = next(member for member in cluster.alive if member is not leader)

@@ -9,20 +9,17 @@ from tests.unit.qkms_node.consensus.conftest import MakeCluster
 from tests.unit.qkms_node.consensus.toy_cluster import LONG_S, ToyCluster, ToyMember
 from tests.unit.qkms_node.consensus.toy_load import Load, check_truth, code_of
 
+import unhurried
 from eventually import eventually
 from qkms_dev.cluster.waits import patient
 
 pytestmark = pytest.mark.cluster
 
-# For tests in which every proposal must succeed: if a leader is deposed because it stood still, the outcome of
-# proposals that were forwarded to it is unknown.
-UNHURRIED = {"election_timeout_min_s": 3.0, "election_timeout_max_s": 5.0, "leader_fallback_s": 3.0}
-
 
 async def test_every_member_takes_proposals_and_serves_reads(
     make_cluster: MakeCluster,
 ) -> None:
-    cluster = make_cluster(timing=UNHURRIED)
+    cluster = make_cluster(timing=unhurried.TIMING)
     await cluster.start()
     await takes_proposals_and_reads_its_own_writes(cluster)
     await a_barrier_covers_what_was_acknowledged_elsewhere(cluster)
@@ -96,7 +93,7 @@ async def test_all_killed_at_once_and_restarted_have_the_same_state(make_cluster
 
 
 async def test_a_member_without_a_majority_refuses_in_time(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(timing=UNHURRIED)
+    cluster = make_cluster(timing=unhurried.TIMING)
     await cluster.start()
     leader = await cluster.leader()
     await leader.propose("before")
@@ -122,7 +119,7 @@ async def test_a_member_without_a_majority_refuses_in_time(make_cluster: MakeClu
 
 
 async def test_a_resumed_leader_does_not_answer_stale_reads(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(timing=UNHURRIED)
+    cluster = make_cluster(timing=unhurried.TIMING)
     await cluster.start()
     sleeper = await cluster.leader()
     await sleeper.propose("before")
@@ -144,7 +141,7 @@ async def test_a_resumed_leader_does_not_answer_stale_reads(make_cluster: MakeCl
 @pytest.mark.slow
 async def test_a_member_that_was_away_too_long_gets_a_snapshot(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(
-        timing=UNHURRIED,
+        timing=unhurried.TIMING,
         snapshot_after_entries=40,
         keep_entries=10,
         snapshot_chunk_bytes=1000,
@@ -169,7 +166,7 @@ async def test_a_member_that_was_away_too_long_gets_a_snapshot(make_cluster: Mak
 
 
 async def test_leadership_is_transferred_under_load(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(timing=UNHURRIED)
+    cluster = make_cluster(timing=unhurried.TIMING)
     await cluster.start()
     load = Load(cluster)
     running = asyncio.create_task(load.run(clients=8))
@@ -188,7 +185,7 @@ async def test_leadership_is_transferred_under_load(make_cluster: MakeCluster) -
 async def test_an_exception_in_apply_stops_the_member(make_cluster: MakeCluster) -> None:
     """Defect O: an exception in `apply` is not retried."""
     # A successor would commit the command first and stop. The old leader alone could never commit it.
-    cluster = make_cluster(timing=UNHURRIED)
+    cluster = make_cluster(timing=unhurried.TIMING)
     await cluster.start()
     leader = await cluster.leader()
     assert await code_of(leader.propose("fault")) in {"OUTCOME_UNKNOWN", "GONE"}

@@ -1,7 +1,7 @@
 """Disks that are low on space: the cluster takes writes as long as one voter has enough."""
 
 from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_of
-from tests.unit.qkms_node.consensus.test_consensus_world import others, write
+from tests.unit.qkms_node.consensus.test_simulated_faults import others, write
 
 FULL, SHORT = 999, 3_999  # the floor of these worlds is 1,000 bytes
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.qkms_node.consensus.test_consensus_mesh import Recorder, run
+from tests.unit.qkms_node.consensus.net.test_mesh import Recorder, run
 
 from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.messages import Forward, Hello, KeyAnswer, KeyOffer, Message, Probe

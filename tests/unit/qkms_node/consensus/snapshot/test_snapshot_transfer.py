@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import pytest
+from tests.unit.qkms_node.consensus.raft.test_raft_rules import Member, entry
 from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_of
-from tests.unit.qkms_node.consensus.test_consensus_rules import Member, entry
-from tests.unit.qkms_node.consensus.test_consensus_world import others, term_of, write
+from tests.unit.qkms_node.consensus.test_simulated_faults import others, term_of, write
 from tests.unit.qkms_node.consensus.world_parts import History, Machine
 
 from qkms_node.consensus.model.messages import Append, AppendAnswer, SnapshotAnswer, SnapshotChunk

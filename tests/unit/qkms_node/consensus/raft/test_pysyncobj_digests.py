@@ -2,7 +2,7 @@
 
 If this test fails, read the changed method and compare it with the code that overrides or calls it. The
 docstring of the override names the defects it fixes (see
-docs/internals/decisions/consensus-fixes-to-pysyncobj.md). Then update the digest.
+docs/internals/decisions/pysyncobj.md). Then update the digest.
 """
 
 import hashlib

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from tests.unit.qkms_node.consensus.conftest import Clock
-from tests.unit.qkms_node.consensus.test_consensus_rules import Member, entry
+from tests.unit.qkms_node.consensus.raft.test_raft_rules import Member, entry
 
 from qkms_node.consensus.model.messages import (
     Append,

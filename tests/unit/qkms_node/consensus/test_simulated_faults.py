@@ -1,7 +1,7 @@
 """Engines under faults, in one thread with a simulated clock and network.
 
 Some scenarios provoke defects of PySyncObj, named by the letters of
-docs/internals/decisions/consensus-fixes-to-pysyncobj.md. The others run random schedules: each seed replays
+docs/internals/decisions/pysyncobj.md. The others run random schedules: each seed replays
 exactly, and WORLD_SEEDS=12,34 selects other seeds. `make soak` simulates thousands of new ones.
 """
 

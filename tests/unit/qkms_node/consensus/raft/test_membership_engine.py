@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from tests.unit.qkms_node.consensus.test_consensus_rules import Member, entry
+from tests.unit.qkms_node.consensus.raft.test_raft_rules import Member, entry
 
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Configuration

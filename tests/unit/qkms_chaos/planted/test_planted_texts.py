@@ -20,7 +20,7 @@ def test_a_bug_can_be_planted(name: str) -> None:
 
 
 def test_the_table_has_every_bug_and_its_scenario() -> None:
-    table = (Path(__file__).parents[3] / "chaos" / "BUGS.md").read_text()
+    table = (Path(__file__).parents[4] / "chaos" / "BUGS.md").read_text()
     for name, bug in BUGS.items():
         [row] = [line for line in table.splitlines() if line.startswith(f"| `{name}` |")]
         assert row == f"| `{name}` | {bug.breaks} | `{bug.scenario}` |"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_of
-from tests.unit.qkms_node.consensus.test_consensus_world import write
+from tests.unit.qkms_node.consensus.test_simulated_faults import write
 
 from qkms_node.consensus.journal.newcomer import accept_loss
 from qkms_node.consensus.journal.starts import Starts
