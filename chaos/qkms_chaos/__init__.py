@@ -1,3 +1,3 @@
-"""Local clusters of real processes and fault experiments for qkms."""
+"""Fault injection, history checkers, deterministic simulation and benchmarks for qkms."""
 
 import qkms  # noqa: F401  Installs `qkms.aliases`.

@@ -38,7 +38,6 @@ DIGEST_EVERY_S = 0.2
 OLDER, NEWER = 500_000, 1_000_000  # log indexes of the two ledgers on disk
 TERM = 1
 NEVER = {"snapshot_after_entries": 1 << 40, "snapshot_after_bytes": 1 << 40}  # only on demand
-KEYS_PER_RECORD = 1 / 8
 MIB = 1 << 20
 
 

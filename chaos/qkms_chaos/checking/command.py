@@ -8,7 +8,7 @@ import click
 from qkms.cli.arguments import describe_input
 from qkms.cli.parameters import Duration
 from qkms_chaos.checking.history import HistoryInvalid, parse
-from qkms_chaos.checking.judgements import judgements
+from qkms_chaos.checking.invariants import judgements
 from qkms_chaos.checking.linearizability import BUDGET
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import FileName

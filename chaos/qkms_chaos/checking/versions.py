@@ -1,4 +1,4 @@
-"""Checks that versions are numbered without gaps, created once and validated, and request ids honoured. Pure."""
+"""Checks how key versions are created: once per request, without gaps, validated, under fresh roots. Pure."""
 
 from collections.abc import Sequence
 
@@ -108,3 +108,41 @@ def _begun(own: Sequence[Op]) -> dict[int, float]:
                 since = min((one.start for one in activations), default=float("inf"))
             begun[told(op)] = min(since, begun.get(told(op), since))
     return begun
+
+
+def one_body(ops: Sequence[Op]) -> list[str]:
+    """Pairs of successful operations with the same request id and different bodies.
+
+    A successful request binds its id to its body: call, key and arguments. Requests that were refused or have an
+    unknown outcome bind nothing.
+    """
+    first: dict[object, Op] = {}
+    found = []
+    for op in sorted(ops, key=lambda op: op.start):
+        identifier = op.args.get("request_id")
+        if identifier is None or op.outcome is not Outcome.OK:
+            continue
+        bound = first.setdefault(identifier, op)
+        if (bound.call, bound.key, bound.args) != (op.call, op.key, op.args):
+            found.append(f"two different requests succeeded under one request id: {bound} and {op}")
+    return found
+
+
+def seeding_once(ops: Sequence[Op]) -> list[str]:
+    """No QKD key belongs to two root epochs.
+
+    The evidence comes from rotations, which return the epoch of the new version and the QKD keys of that epoch.
+    Epochs without a rotation, and abandoned epochs, are not covered.
+    """
+    first: dict[str, Op] = {}
+    found: dict[tuple[str, int], str] = {}
+    for op in ops:
+        if op.call != "rotate" or op.outcome is not Outcome.OK:
+            continue
+        epoch = number(op.answer.get("epoch"))
+        for key_id in str(op.answer.get("qkd_keys") or "").split():
+            before = number(first.setdefault(key_id, op).answer.get("epoch"))
+            if before != epoch:
+                words = f"QKD key {key_id} seeded root epochs {before} and {epoch}: {first[key_id]}; {op}"
+                found.setdefault((key_id, epoch), words)
+    return list(found.values())

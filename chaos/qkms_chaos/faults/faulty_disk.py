@@ -1,11 +1,15 @@
-"""A disk that fails on demand for single processes, through a C shim that intercepts their system calls.
+"""Disk faults: system calls that fail on demand, and folders that are reverted to an earlier image.
 
+A C shim intercepts the system calls of single processes.
 `disk_shim/shim.h` describes the rules, which may change while the process runs.
 """
 
 import shutil
 import subprocess
 from pathlib import Path
+
+from qkms_chaos.faults.network import Unsupported
+from qkms_dev.cluster.layout import Layout
 
 SOURCES = Path(__file__).with_name("disk_shim")
 
@@ -58,3 +62,27 @@ class FaultyDisk:
         """The recorded calls in order: name of the call and path of the file."""
         lines = self._trace.read_text().splitlines()
         return [(call, Path(path)) for call, _, path in (line.partition(" ") for line in lines)]
+
+
+class DiskImages:
+    """Saves node folders and restores them later, like a virtual machine that is reverted to a snapshot.
+
+    One image per node. The node must be down while its image is saved or restored.
+    """
+
+    def __init__(self, layout: Layout) -> None:
+        self._layout = layout
+
+    def keep(self, node: str) -> None:
+        """Saves the current contents of the node's folder."""
+        image = self._layout.folder / "images" / node
+        shutil.rmtree(image, ignore_errors=True)
+        shutil.copytree(self._layout.home(node), image)
+
+    def put_back(self, node: str) -> None:
+        """Restores the saved folder of the node. Raises Unsupported if there is none."""
+        image = self._layout.folder / "images" / node
+        if not image.exists():
+            raise Unsupported(f"there is no saved disk image of {node}")
+        shutil.rmtree(self._layout.home(node))
+        shutil.copytree(image, self._layout.home(node))

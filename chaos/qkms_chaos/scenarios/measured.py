@@ -9,7 +9,7 @@ from math import inf
 from pathlib import Path
 
 from qkms_chaos.checking.history import Recorder
-from qkms_chaos.checking.judgement import Judgement
+from qkms_chaos.checking.invariants import Judgement
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.faults.opening import NETWORKS
 from qkms_chaos.scenarios.report import REPORT, replay_command, report

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from qkms_chaos.canary import Hit, search, search_tree
 from qkms_chaos.capture import Capture, CaptureNotAllowedError
-from qkms_chaos.checking.judgement import Judgement
+from qkms_chaos.checking.invariants import Judgement
 from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.canaries import CANARY_KEY, Canaries, make_canaries
 from qkms_dev.cluster.layout import Layout

@@ -6,8 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from qkms_chaos.checking.history import Op
-from qkms_chaos.checking.judgement import Judgement
-from qkms_chaos.checking.judgements import judgements, without_watches
+from qkms_chaos.checking.invariants import Judgement, judgements, without_watches
 from qkms_chaos.faults.nemesis import Happened
 from qkms_chaos.scenarios.scenario import Scenario
 from qkms_chaos.workload.faulted import FaultedRun

@@ -1,0 +1,1 @@
+"""Deterministic simulation of the consensus engine: simulated time, network and disks under one seed."""

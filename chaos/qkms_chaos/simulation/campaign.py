@@ -1,14 +1,15 @@
-"""Runs many simulations on all cores and tallies the results by profile."""
+"""Runs many simulations on all cores, tallies the results by profile, and shrinks failing runs."""
 
 import os
 from collections.abc import Callable, Iterable
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from multiprocessing import get_context
 
 from qkms_chaos.simulation.run import Outcome, Task, run
 
 _CHUNK = 4
+_MOST_RUNS = 80
 
 
 @dataclass
@@ -46,3 +47,24 @@ def run_all(todo: list[Task], workers: int | None, finished: Callable[[Outcome],
             tallies[outcome.task.profile].add(outcome)
             finished(outcome)
     return tallies
+
+
+def shrink(failed: Outcome, run: Callable[[Task], Outcome]) -> Outcome:
+    """Leaves out episodes while the same rule is still broken; returns the shortest failing run.
+
+    That may be `failed` itself. `run` must be deterministic.
+    """
+    assert failed.violation is not None
+    best, runs = failed, 0
+    shorter = True
+    while shorter and runs < _MOST_RUNS:
+        shorter = False
+        episodes = sorted({fault.episode for fault in best.faults})
+        for left_out in episodes:
+            only = tuple(episode for episode in episodes if episode != left_out)
+            outcome = run(replace(failed.task, only=only))
+            runs += 1
+            if outcome.violation is not None and outcome.violation.oracle == failed.violation.oracle:
+                best, shorter = outcome, True
+                break
+    return best

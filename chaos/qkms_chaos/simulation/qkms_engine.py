@@ -21,7 +21,7 @@ from qkms_node.consensus.model.messages import Hello, KeyAnswer, KeyOffer, Messa
 from qkms_node.consensus.model.replica import Role
 from qkms_node.consensus.model.settings import Timing
 from qkms_node.consensus.net.frames import FrameReader, frame
-from qkms_node.consensus.raft.proposal_book import Proposal
+from qkms_node.consensus.raft.proposals import Proposal
 from qkms_node.consensus.raft.raft import Environment, Raft
 from qkms_node.consensus.raft.reads import Waiter
 from qkms_node.consensus.raft.snapshots import Pause

@@ -6,11 +6,10 @@ from dataclasses import dataclass
 
 from qkms_chaos.simulation.clients import Clients
 from qkms_chaos.simulation.faults import HEALED_AT_S, PROFILES, Fault, Profile, plan_faults
-from qkms_chaos.simulation.library import simulated
 from qkms_chaos.simulation.nemesis import Nemesis
 from qkms_chaos.simulation.oracles import Violation
 from qkms_chaos.simulation.qkms_engine import MendedNode
-from qkms_chaos.simulation.world import MakeNode, Said, World
+from qkms_chaos.simulation.world import MakeNode, Said, World, simulated
 from qkms_node.consensus.model.settings import Limits
 
 CONVERGED_WITHIN_S = 6.0

@@ -3,6 +3,10 @@
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import ModuleType
+from typing import Any
+
+from pysyncobj import syncobj
 
 from qkms_chaos.simulation.agenda import Agenda, NodeClock
 from qkms_chaos.simulation.disk import Disk
@@ -10,10 +14,15 @@ from qkms_chaos.simulation.network import Network
 from qkms_chaos.simulation.node import Node
 from qkms_chaos.simulation.oracles import Oracles
 from qkms_chaos.simulation.system_calls import SystemCalls
+from qkms_node.consensus.journal import segments
+from qkms_node.consensus.model import files
 from qkms_node.consensus.model.settings import Limits
+from qkms_node.consensus.raft import snapshot_sending
+from qkms_node.consensus.snapshot import snapshot_file, snapshot_store
 
 Said = tuple[float, int, str, str, str]  # (time, step, who, what, details)
 MakeNode = Callable[["World", str, Disk, NodeClock], Node]
+_ON_DISK = (files, segments, snapshot_file, snapshot_sending, snapshot_store)
 
 
 class World:
@@ -103,3 +112,19 @@ class World:
         """Adds a line to the timeline, if tracing is on."""
         if self._trace:
             self.said.append((self.agenda.now, self.oracles.step, who, what, details))
+
+
+@contextmanager
+def simulated(world: World) -> Iterator[None]:
+    """Gives the engine the time and disks of `world` within the context. One world at a time per process."""
+    replaced: list[tuple[ModuleType, str, Any]] = [(module, "os", world.calls) for module in _ON_DISK]
+    replaced.append((syncobj, "monotonicTime", world.local_time))
+    replaced.append((syncobj, "random", random.Random(f"{world.seed} library")))  # noqa: S311
+    before = [(module, name, vars(module)[name]) for module, name, _ in replaced]
+    for module, name, substitute in replaced:
+        setattr(module, name, substitute)
+    try:
+        yield
+    finally:
+        for module, name, original in before:
+            setattr(module, name, original)

@@ -15,8 +15,7 @@ from qkms_chaos.faults.nemesis import Happened, Nemesis
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.workload.clients import create_keys, last_looks, run_clients, watchers_of
 from qkms_chaos.workload.load import Load
-from qkms_chaos.workload.records import read_records
-from qkms_chaos.workload.root_steps import RootStep, root_steps
+from qkms_chaos.workload.records import RootStep, read_records, root_steps
 from qkms_chaos.workload.watching import Watcher, begin_all, finish_all
 from qkms_client import load_profile
 from qkms_client.types import Grade, NodeStatus

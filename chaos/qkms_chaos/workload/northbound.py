@@ -17,7 +17,7 @@ from qkms_chaos.faults.nemesis import Happened, Nemesis
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.workload.deliveries import Attempt, breaches
 from qkms_chaos.workload.encryptors import Encryptor, allow, encryptor_of
-from qkms_chaos.workload.root_steps import ACTIVATED, root_steps
+from qkms_chaos.workload.records import ACTIVATED, root_steps
 from qkms_client import Rule
 from qkms_dev.cluster.waits import patient
 from qkms_dev.cluster.world import World

@@ -1,12 +1,14 @@
-"""Reads the audit and the members from every node at the end of a run, into its history."""
+"""Reads the cluster's own records at the end of a run: audit, members, and the steps of root epochs."""
 
 import time
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from qkms_chaos.checking.history import Op, Outcome, Recorder
 from qkms_client import AuditChain, Client
 from qkms_client.errors import QkmsError
 from qkms_dev.cluster.waits import NotYet, WaitExpired, wait_for
+from qkms_dev.cluster.world import World
 
 PAGE = 1000
 SETTLED_S = 10.0
@@ -55,3 +57,31 @@ def _members(operator: Client, node: str) -> dict[str, str]:
         return {m.id: f"{m.role.name} acts {m.acting_role.name}" for m in operator.list_members(node)}
     except QkmsError as error:
         return {node: f"UNKNOWN acts {error.reason}"}
+
+
+ACTIVATED, ABORTED, REJECTED, REPLACED = "activate_root", "abort_root", "reject_share", "replace_share"
+FELL_BACK, RESUMED = "qkd_fell_back", "qkd_resumed"
+
+
+@dataclass(frozen=True)
+class RootStep:
+    """One step of an epoch; `what` is one of the names above, or another command of the root."""
+
+    at: float
+    what: str
+    epoch: int
+
+
+def root_steps(world: World) -> list[RootStep]:
+    """All steps of all root epochs, from the mutation audit, in the order of the ledger. Raises QkmsError.
+
+    Converts the leader's timestamps, which come from this machine's clock, to monotonic times. The audit does not
+    say which node confirmed or rejected a root envelope.
+    """
+    ahead_s = time.time() - time.monotonic()
+    records = world.operator.query_audit(AuditChain.MUTATIONS, resource="rootEpochs/*")
+    return [
+        RootStep(record.time.timestamp() - ahead_s, record.method, int(record.resource.partition("/")[2]))
+        for record in records
+        if record.time is not None
+    ]

@@ -26,7 +26,7 @@ from qkms_node.consensus.model.replica import (
 from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing, Tls
 from qkms_node.consensus.net.peer_keys import PeerKeys
 from qkms_node.consensus.raft.core import Core
-from qkms_node.consensus.raft.proposal_book import Proposal
+from qkms_node.consensus.raft.proposals import Proposal
 from qkms_node.consensus.raft.raft import Raft
 from qkms_node.consensus.raft.reads import Waiter
 from qkms_node.consensus.tick_thread import Member, TickThread

@@ -1,0 +1,1 @@
+"""A member's durable state: log, term, vote, and the detection of lost or reverted disks."""

@@ -1,0 +1,1 @@
+"""Types, settings and file operations that all parts of consensus share."""

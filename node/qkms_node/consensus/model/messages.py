@@ -11,7 +11,6 @@ import msgspec
 
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Placed
-from qkms_node.consensus.model.entries import Entry
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 
@@ -256,8 +255,3 @@ SINCE: dict[type, int] = {Clock: 2, Started: 2, Room: 2}
 
 LinkMessage = KeyOffer | KeyAnswer
 Received = Hello | Message | LinkMessage
-
-
-def append_entries(message: Append) -> list[Entry]:
-    """Returns the entries as the log stores them: (command, index, term)."""
-    return list(message.entries)

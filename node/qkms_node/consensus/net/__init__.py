@@ -1,0 +1,1 @@
+"""Connections between members: mutual TLS, frames, and encryption under QKD keys."""

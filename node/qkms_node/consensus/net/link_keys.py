@@ -30,7 +30,7 @@ from typing import Protocol
 from qkms_node.consensus.model.messages import KeyAnswer, KeyOffer, LinkMessage
 from qkms_node.consensus.model.settings import LinkSealing
 from qkms_node.consensus.net.connection import Connection
-from qkms_node.consensus.net.dialling import Backoff
+from qkms_node.consensus.net.dialing import Backoff
 from qkms_node.consensus.net.identity import PeerRefused
 from qkms_node.consensus.net.peer_keys import Drawn, PeerKeys
 from qkms_node.keys.node_link import NONCE_BYTES, LinkCipher, key_proof

@@ -12,6 +12,7 @@ import math
 import random
 import socket
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -28,17 +29,46 @@ from qkms_node.consensus.model.messages import (
 )
 from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing, Tls
 from qkms_node.consensus.net.connection import Connection, ConnectionLost
-from qkms_node.consensus.net.dialling import Backoff, Resolver
+from qkms_node.consensus.net.dialing import Backoff, Resolver
 from qkms_node.consensus.net.identity import PeerRefused, follow_files, peer_id, require_member
 from qkms_node.consensus.net.link_keys import LinkKeys
 from qkms_node.consensus.net.peer_keys import PeerKeys
-from qkms_node.consensus.net.report_limit import ReportLimit
 from qkms_node.consensus.net.sockets import Sockets
 
 _MAX_STRANGERS = 32
 _MAX_EARLY_MESSAGES = 1024
 _TRUST_CHECK_S = 1.0
 _UNTRUSTED = "the CA file no longer trusts the peer's certificate"
+
+
+LINES = 30
+WINDOW_S = 60.0
+
+
+class ReportLimit:
+    """Limits the log lines that peers can cause by failing to connect.
+
+    Passes on at most LINES reports of each event in WINDOW_S. The next one has the number `suppressed`.
+    """
+
+    def __init__(self, report: Callable[..., None]) -> None:
+        self._report = report
+        self._window_ends = 0.0
+        self._passed: Counter[str] = Counter()
+        self._suppressed: Counter[str] = Counter()
+
+    def report(self, event: str, now: float, **fields: object) -> None:
+        """Reports or counts the event."""
+        if now >= self._window_ends:
+            self._window_ends = now + WINDOW_S
+            self._passed.clear()
+        if self._passed[event] >= LINES:
+            self._suppressed[event] += 1
+            return
+        self._passed[event] += 1
+        if suppressed := self._suppressed.pop(event, 0):
+            fields["suppressed"] = suppressed
+        self._report(event, **fields)
 
 
 class Events(Protocol):

@@ -15,7 +15,7 @@ from qkms.addresses import split_address
 from qkms.tls import Context
 from qkms_node.consensus.model.messages import Received
 from qkms_node.consensus.net.connection import Connection, ConnectionLost
-from qkms_node.consensus.net.dialling import SocketAddress
+from qkms_node.consensus.net.dialing import SocketAddress
 
 _KEEPALIVE_PROBES = 2
 

@@ -1,0 +1,1 @@
+"""The Raft protocol: elections, replication, reads, membership changes and log compaction."""

@@ -22,8 +22,7 @@ from qkms_node.consensus.model.messages import ChangeAnswer, ChangeRequest, Know
 from qkms_node.consensus.model.replica import ChangeRefused, NotCommitted, OutcomeUnknown, Role
 from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.raft.leading import Leading
-from qkms_node.consensus.raft.proposal_book import Proposal
-from qkms_node.consensus.raft.proposals import Proposals
+from qkms_node.consensus.raft.proposals import Proposal, Proposals
 
 Admit = Callable[[Mapping[str, str]], None]
 

@@ -12,12 +12,13 @@ are waiting in one message. Both hold back while enough is in transit, so that t
 import heapq
 from collections import deque
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from itertools import count
 
+from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.messages import Forward, ForwardAnswer
 from qkms_node.consensus.model.replica import ConsensusError, NoQuorum, NotCommitted, OutcomeUnknown, Role
 from qkms_node.consensus.raft.core import Core
-from qkms_node.consensus.raft.proposal_book import Book, Group, Proposal
 
 NOT_LEADER = "NOT_LEADER"
 QUEUE_FULL = "QUEUE_FULL"
@@ -26,6 +27,38 @@ _REFUSALS = {
     QUEUE_FULL: "the leader has too many waiting proposals; try again later",
     DISK_FULL: "the leader's disk is almost full (RESOURCE_EXHAUSTED); free space there",
 }
+
+
+@dataclass(eq=False, slots=True)
+class Proposal:
+    """A command or a membership change from a caller of this node. `result` is set when it has ended."""
+
+    command: bytes
+    deadline: float
+    ticket: object
+    change: Change | None = None
+    left_queue: bool = False
+    result: bytes | ConsensusError | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """Commands that enter the log together. `origin`: follower and sequence number; None for this node's own."""
+
+    commands: list[bytes]
+    own: list[Proposal]
+    origin: tuple[str, int] | None
+
+
+@dataclass
+class Book:
+    """Pending proposals: queued, forwarded (by sequence number), or in the log (by index)."""
+
+    queue: deque[Proposal] = field(default_factory=deque)
+    queued_bytes: int = 0
+    received: deque[Group] = field(default_factory=deque)
+    forwarded: dict[int, tuple[str, list[Proposal]]] = field(default_factory=dict)
+    logged: dict[int, list[tuple[int, int, list[Proposal]]]] = field(default_factory=dict)
 
 
 class Proposals:

@@ -2,7 +2,7 @@
 
 The library still provides the tick, the start of an election, the commit rule and check-quorum. Each method
 below that overrides a library method (`_SyncObj__name` is its private `__name`) names the defects it fixes by
-the letters of docs/internals/decisions/consensus-fixes-to-pysyncobj.md. A test keeps digests of the originals, so
+the letters of docs/internals/decisions/pysyncobj.md. A test keeps digests of the originals, so
 that an upgrade forces a review.
 
 All methods are called on one thread. In each tick, messages and proposals have already been taken in; the
@@ -40,8 +40,7 @@ from qkms_node.consensus.raft.following import Following
 from qkms_node.consensus.raft.leading import Leading
 from qkms_node.consensus.raft.members import node_of
 from qkms_node.consensus.raft.outbox import Network, Outbox
-from qkms_node.consensus.raft.proposal_book import Proposal
-from qkms_node.consensus.raft.proposals import Proposals
+from qkms_node.consensus.raft.proposals import Proposal, Proposals
 from qkms_node.consensus.raft.reads import Reads
 from qkms_node.consensus.raft.snapshot_sending import SnapshotSending
 from qkms_node.consensus.raft.snapshots import Background, Snapshots

@@ -6,9 +6,9 @@ from functools import partial
 import pytest
 
 from histories import busy_key
-from qkms_chaos.checking import last_looks, root_keys, sessions, staleness, uses, versions
+from qkms_chaos.checking import final_reads, sessions, staleness, uses, versions
 from qkms_chaos.checking.history import Op, Outcome, Value
-from qkms_chaos.checking.judgements import judgements
+from qkms_chaos.checking.invariants import judgements
 
 BOUND_S = 2.0
 OK, REFUSED, UNKNOWN = Outcome.OK, Outcome.REFUSED, Outcome.UNKNOWN
@@ -207,7 +207,7 @@ PLANTED = [
         id="past the bound of the call",
     ),
     pytest.param(
-        root_keys.seeding_once,
+        versions.seeding_once,
         [rotated_under(1, 2, "q1", "q2"), rotated_under(2, 3, "q2", "q3"), rotated_under(3, 3, "q2", "q3")],
         "q2 seeded root epochs 2 and 3",
         id="a reused QKD key",
@@ -229,10 +229,10 @@ PLANTED = [
         id="enabled long before",
     ),
     pytest.param(
-        last_looks.lasting, [CREATED, rotate(1, 2), get("end@n1", 3, 1)], "the last primary is 1", id="lost"
+        final_reads.lasting, [CREATED, rotate(1, 2), get("end@n1", 3, 1)], "the last primary is 1", id="lost"
     ),
     pytest.param(
-        last_looks.lasting,
+        final_reads.lasting,
         [CREATED, get("end@n1", 3, 2, level="stale_ok"), get("end@n2", 4, 1)],
         "n1: 2, n2: 1",
         id="nodes differ",
@@ -318,12 +318,12 @@ NEAR = [
     ),
     pytest.param(DECRYPTABLE, [decrypt("a", 1, 1, "UNAVAILABLE")], id="refused for another reason"),
     pytest.param(
-        root_keys.seeding_once,
+        versions.seeding_once,
         [rotated_under(1, 2, "q1"), rotated_under(2, 2, "q1"), rotated_under(3, 3), rotated_under(4, 4, "q2")],
         id="each QKD key in one epoch, and an epoch without",
     ),
     pytest.param(
-        last_looks.lasting,
+        final_reads.lasting,
         [CREATED, rotate(1, None, expected=1), get("end@n1", 3, 1), get("end@n2", 4, 1)],
         id="an unknown rotation did not come",
     ),
@@ -343,9 +343,9 @@ def test_a_similar_but_correct_history_passes(checker: Checker, ops: list[Op]) -
 
 def test_a_node_without_final_reads_leaves_the_result_undecided() -> None:
     silent = op("end@n2", "get", 4, 5, {}, {}, REFUSED, "UNAVAILABLE")
-    assert last_looks.unseen([CREATED]) == "there are no final reads"
-    assert last_looks.unseen([get("end@n1", 3, 1), silent]) == "end@n2 could not read keys/k1"
-    assert last_looks.unseen([get("end@n1", 3, 1), silent, get("end@n2", 6, 1)]) == ""
+    assert final_reads.unseen([CREATED]) == "there are no final reads"
+    assert final_reads.unseen([get("end@n1", 3, 1), silent]) == "end@n2 could not read keys/k1"
+    assert final_reads.unseen([get("end@n1", 3, 1), silent, get("end@n2", 6, 1)]) == ""
 
 
 def test_a_history_of_the_ledger_passes_every_check() -> None:

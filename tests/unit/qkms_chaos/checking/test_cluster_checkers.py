@@ -8,7 +8,7 @@ import pytest
 from qkms.audit import MUTATIONS_GENESIS, Head, append
 from qkms_chaos.checking import audit, membership, watches
 from qkms_chaos.checking.history import Op, Outcome, Value
-from qkms_chaos.checking.judgements import judgements
+from qkms_chaos.checking.invariants import judgements
 
 OK, REFUSED, UNKNOWN = Outcome.OK, Outcome.REFUSED, Outcome.UNKNOWN
 ME = "spiffe://qkms.dev/service/payments"

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from qkms_chaos.checking.history import Op, Outcome, Value
-from qkms_chaos.checking.request_bodies import breaches
+from qkms_chaos.checking.versions import one_body
 
 
 @dataclass(frozen=True)
@@ -29,7 +29,7 @@ def history(second: Second) -> list[Op]:
 
 @pytest.mark.parametrize("second", [Second(version=2), Second(key="other"), Second(call="enable")])
 def test_a_successful_request_with_another_body_is_found(second: Second) -> None:
-    [words] = breaches(history(second))
+    [words] = one_body(history(second))
     assert "c1 disable k" in words
     assert f"c2 {second.call} {second.key}" in words
 
@@ -44,4 +44,4 @@ def test_a_successful_request_with_another_body_is_found(second: Second) -> None
     ],
 )
 def test_a_similar_but_correct_history_passes(second: Second) -> None:
-    assert breaches(history(second)) == []
+    assert one_body(history(second)) == []

@@ -6,10 +6,10 @@ import pytest
 
 from qkms_chaos.faults.kinds import KillKme, KmeLies, QuantumFault, Revive, Slow
 from qkms_chaos.faults.schedule import Step, decode, encode
-from qkms_chaos.scenarios import lies, network, processes, quantum
+from qkms_chaos.scenarios import network, processes, qkd
 from qkms_chaos.scenarios.running import Order, plan_of
 
-SCENARIOS = {**network.SCENARIOS, **processes.SCENARIOS, **quantum.SCENARIOS, **lies.SCENARIOS}
+SCENARIOS = {**network.SCENARIOS, **processes.SCENARIOS, **qkd.SCENARIOS}
 SEEDS = 40
 
 

@@ -16,13 +16,12 @@ from pysyncobj import pickle as library_pickle
 from pysyncobj.node import Node as LibraryNode
 from pysyncobj.transport import Transport
 
-from qkms_chaos.simulation.library import simulated
 from qkms_chaos.simulation.node import Ended, Node, OnBarrier, OnChanged, OnEnded
 from qkms_chaos.simulation.oracles import LogEntry
 from qkms_chaos.simulation.run import Engine
 from qkms_chaos.simulation.state import Command, decode_answer, encode
 from qkms_chaos.simulation.system_calls import ROOT, OpenFile, SystemCalls
-from qkms_chaos.simulation.world import World
+from qkms_chaos.simulation.world import World, simulated
 from qkms_node.consensus.model.change_rules import Change
 
 _DEFINITE = {

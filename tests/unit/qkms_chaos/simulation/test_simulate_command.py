@@ -8,9 +8,8 @@ from tests.unit.qkms_chaos.simulation.stock_pysyncobj import STOCK
 
 from qkms_chaos.__main__ import main
 from qkms_chaos.simulation import command
-from qkms_chaos.simulation.campaign import Tally
+from qkms_chaos.simulation.campaign import Tally, shrink
 from qkms_chaos.simulation.run import Outcome, Task, run
-from qkms_chaos.simulation.shrink import shrink
 
 
 def _run_stock(task: Task, *, trace: bool = False) -> Outcome:

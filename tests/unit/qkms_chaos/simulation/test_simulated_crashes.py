@@ -6,10 +6,9 @@ from collections.abc import Iterator
 import pytest
 
 from qkms_chaos.simulation.disk import Killed
-from qkms_chaos.simulation.library import simulated
 from qkms_chaos.simulation.qkms_engine import MendedNode
 from qkms_chaos.simulation.system_calls import SimulatedPath, path_on
-from qkms_chaos.simulation.world import World
+from qkms_chaos.simulation.world import World, simulated
 from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.model.settings import Limits
 from qkms_node.consensus.snapshot.snapshot_file import Meta

@@ -8,8 +8,8 @@ from random import SystemRandom
 import pytest
 
 from qkms_chaos.simulation.campaign import Tally, run_all, tasks
+from qkms_chaos.simulation.command import replay_command
 from qkms_chaos.simulation.faults import PROFILES
-from qkms_chaos.simulation.report import replay_command
 from qkms_chaos.simulation.run import Task, run
 
 SEEDS_PER_PROFILE = {"3": 6, "5": 2}

@@ -18,7 +18,7 @@ from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.model.messages import Append, Message, SnapshotChunk
 from qkms_node.consensus.model.replica import OutcomeUnknown, Role
 from qkms_node.consensus.model.settings import Timing
-from qkms_node.consensus.raft.proposal_book import Proposal
+from qkms_node.consensus.raft.proposals import Proposal
 from qkms_node.consensus.raft.raft import Environment, Raft
 from qkms_node.consensus.raft.reads import Waiter
 from qkms_node.consensus.raft.snapshots import Pause

@@ -12,7 +12,7 @@ import pytest
 from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_of
 
 from qkms_node.consensus.model.replica import NoQuorum, OutcomeUnknown, Role
-from qkms_node.consensus.raft.proposal_book import Proposal
+from qkms_node.consensus.raft.proposals import Proposal
 
 SEEDS = [int(seed) for seed in os.environ.get("WORLD_SEEDS", "").split(",") if seed] or range(10)
 

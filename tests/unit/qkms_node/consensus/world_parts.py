@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from qkms_node.consensus.model.settings import Limits
-from qkms_node.consensus.raft.proposal_book import Proposal
+from qkms_node.consensus.raft.proposals import Proposal
 from qkms_node.consensus.raft.raft import Raft
 from qkms_node.consensus.raft.reads import Waiter
 

@@ -17,8 +17,7 @@ from qkms_node.consensus.model.messages import Forward, Hello, Message, Probe
 from qkms_node.consensus.model.settings import Limits, Timing, Tls
 from qkms_node.consensus.net.frames import frame
 from qkms_node.consensus.net.identity import PeerRefused, node_id
-from qkms_node.consensus.net.mesh import Mesh
-from qkms_node.consensus.net.report_limit import LINES, WINDOW_S, ReportLimit
+from qkms_node.consensus.net.mesh import LINES, WINDOW_S, Mesh, ReportLimit
 from qkms_node.consensus.net.sockets import Sockets
 
 TIMING = Timing(handshake_s=patient(1), reconnect_max_s=0.2, idle_s=patient(2))

@@ -10,7 +10,7 @@ from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.entries import Entry, encode_configuration
 from qkms_node.consensus.model.messages import Append, AppendAnswer, ChangeAnswer, ChangeRequest, TimeoutNow, Vote
 from qkms_node.consensus.model.replica import ChangeRefused, NotCommitted, Role
-from qkms_node.consensus.raft.proposal_book import Proposal
+from qkms_node.consensus.raft.proposals import Proposal
 
 pytestmark = pytest.mark.usefixtures("clock")
 

@@ -19,7 +19,7 @@ from qkms_node.consensus.model.messages import (
 )
 from qkms_node.consensus.model.replica import OutcomeUnknown, Role
 from qkms_node.consensus.model.settings import Timing
-from qkms_node.consensus.raft.proposal_book import Proposal
+from qkms_node.consensus.raft.proposals import Proposal
 
 pytestmark = pytest.mark.usefixtures("clock")
 

@@ -25,7 +25,7 @@ from qkms_node.consensus.model.replica import NotCommitted, Role
 from qkms_node.consensus.model.settings import Limits, SettingsRejected, Timing
 from qkms_node.consensus.raft.core import ProtocolBroken
 from qkms_node.consensus.raft.progress import Mode, Progress
-from qkms_node.consensus.raft.proposal_book import Proposal
+from qkms_node.consensus.raft.proposals import Proposal
 from qkms_node.consensus.raft.raft import Environment, Raft
 from qkms_node.consensus.raft.snapshots import Pause
 from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore

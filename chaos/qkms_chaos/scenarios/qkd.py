@@ -1,20 +1,15 @@
-"""The scenario of a faulty KME: wrong keys, no keys, late keys, repeated keys, or a wrong clock.
-
-The cluster needs keys while the KME is faulty: the operator requests new roots, and nodes replace their link keys
-every second. For repeated keys all KMEs are faulty at once, since otherwise the other end would no longer have the
-key, and the root is requested twice.
-"""
+"""Scenarios with faults of the QKD network: cut links, KMEs that are down or faulty, an eavesdropper."""
 
 import random
 from collections import Counter
 
 from qkms_chaos.checking.history import CHANGES, Outcome
-from qkms_chaos.faults.kinds import FOLLOWER, LEADER, AskRoot, HonestKmes, KmeLies
+from qkms_chaos.faults.kinds import FOLLOWER, LEADER, AskRoot, HonestKmes, KillKme, KmeLies, QuantumFault, Revive
 from qkms_chaos.faults.random_faults import LIES
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.scenarios.scenario import NODES, Finding, Plan, Scenario
 from qkms_chaos.workload.faulted import FaultedRun
-from qkms_chaos.workload.root_steps import ABORTED, ACTIVATED, FELL_BACK, REJECTED, REPLACED, RESUMED, RootStep
+from qkms_chaos.workload.records import ABORTED, ACTIVATED, FELL_BACK, REJECTED, REPLACED, RESUMED, RootStep
 
 WRONG_S, OTHER_S = 4.0, 4.0
 """Duration of the wrong keys, and the minimum duration of each other fault."""
@@ -35,8 +30,34 @@ SOON = {
 }
 
 
-def _plan(rng: random.Random, seconds: float) -> Plan:
-    """Wrong keys first, then as many other faults as fit, with all KMEs honest in between."""
+def _cut(rng: random.Random, seconds: float) -> Plan:
+    one, other = rng.sample(NODES, 2)
+    steps = [
+        Step(2.0, QuantumFault(one, other, {"cut": True})),
+        Step(round(seconds * 0.4, 2), KillKme(rng.choice(NODES))),
+        # KMEs first: one that is down cannot be told that its link works again.
+        Step(round(seconds * 0.6, 2), Revive()),
+        Step(round(seconds * 0.6 + 0.1, 2), QuantumFault(one, other, {})),
+    ]
+    return Plan(steps)
+
+
+def _eavesdropper(rng: random.Random, seconds: float) -> Plan:
+    one, other = rng.sample(NODES, 2)
+    steps = [
+        Step(2.0, QuantumFault(one, other, {"intercept_resend": 0.6})),
+        Step(round(seconds * 0.6, 2), QuantumFault(one, other, {})),
+    ]
+    return Plan(steps)
+
+
+def _kme_lies(rng: random.Random, seconds: float) -> Plan:
+    """Wrong keys first, then as many other faults as fit, with all KMEs honest in between.
+
+    The cluster needs keys while the KME is faulty: the operator requests new roots, and nodes replace their link
+    keys every second. For repeated keys all KMEs are faulty at once, since otherwise the other end would no longer
+    have the key, and the root is requested twice.
+    """
     wrong, *others = LIES
     rest = seconds - WRONG_S - 2.0
     steps = [
@@ -118,11 +139,18 @@ def _without_writes(run: FaultedRun) -> list[str]:
 
 
 SCENARIOS = {
+    "qkd-cut-and-heal": Scenario(
+        "When a quantum link is cut and a KME dies, keys in use keep working and answers do not change.", _cut
+    ),
+    "eavesdropper": Scenario(
+        "When a link is eavesdropped, no root is seeded from its keys, and keys in use keep working.",
+        _eavesdropper,
+    ),
     "kme-lies": Scenario(
         "A faulty KME (wrong, missing, late or repeated keys, a wrong clock) brings no root epoch into use whose "
         "keys differ between nodes or seeded another epoch. The cluster follows its policy, loses no acknowledged "
         "change, and uses QKD again once the KME works again.",
-        _plan,
+        _kme_lies,
         _honest_root,
         seconds=40.0,
     ),

@@ -1,22 +1,20 @@
-"""Runs every check on a history. Pure."""
+"""Checks every invariant on a history. Pure."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 
-from qkms_chaos.checking import (
-    audit,
-    last_looks,
-    membership,
-    request_bodies,
-    root_keys,
-    sessions,
-    staleness,
-    uses,
-    versions,
-    watches,
-)
+from qkms_chaos.checking import audit, final_reads, membership, sessions, staleness, uses, versions, watches
 from qkms_chaos.checking.history import CHANGES, READS, Op, by_key
-from qkms_chaos.checking.judgement import Judgement
 from qkms_chaos.checking.linearizability import BUDGET, Result, check_key
+
+
+@dataclass(frozen=True)
+class Judgement:
+    """One invariant, its breaches, and in `undecided` the reason why it could not be checked."""
+
+    name: str
+    breaches: list[str] = field(default_factory=list)
+    undecided: str = ""
 
 
 def judgements(ops: Sequence[Op], max_staleness_s: float, budget: int = BUDGET) -> list[Judgement]:
@@ -38,15 +36,15 @@ def _of_keys(ops: Sequence[Op], max_staleness_s: float, budget: int) -> list[Jud
         Judgement("answers are labelled with their level and age", staleness.labels(ops, max_staleness_s)),
         Judgement("no answer is older than it says", staleness.ages(ops)),
         Judgement("one request, one answer", versions.one_answer(ops)),
-        Judgement("one request id, one request", request_bodies.breaches(ops)),
+        Judgement("one request id, one request", versions.one_body(ops)),
         Judgement("versions are numbered without gaps", versions.contiguous(ops)),
         Judgement("no version is used before it is created", versions.used_once_made(ops)),
         Judgement("no version is activated before it is validated", versions.validated(ops)),
         Judgement("a disabled version is not used past the bound", uses.revoked(ops, max_staleness_s)),
-        Judgement("a QKD key seeds one root epoch", root_keys.seeding_once(ops)),
+        Judgement("a QKD key seeds one root epoch", versions.seeding_once(ops)),
         Judgement("decryption returns the original plaintext", uses.plaintexts(ops)),
         Judgement("versions that nobody disabled decrypt", uses.decryptable(ops, max_staleness_s)),
-        Judgement("acknowledged versions exist at the end", last_looks.lasting(ops), last_looks.unseen(ops)),
+        Judgement("acknowledged versions exist at the end", final_reads.lasting(ops), final_reads.unseen(ops)),
     ]
 
 

@@ -10,7 +10,7 @@ from qkms_chaos.faults.nemesis import Happened
 from qkms_chaos.scenarios.command import SCENARIOS
 from qkms_chaos.scenarios.scenario import Scenario
 from qkms_chaos.workload.faulted import FaultedRun
-from qkms_chaos.workload.root_steps import ABORTED, ACTIVATED, REJECTED, RootStep
+from qkms_chaos.workload.records import ABORTED, ACTIVATED, REJECTED, RootStep
 
 SEEN_THROUGH = (RootStep(2.0, REJECTED, 2), RootStep(2.1, ABORTED, 2), RootStep(3.0, ACTIVATED, 3))
 
