@@ -21,7 +21,7 @@ from qkms_node.consensus.model.entries import (
     encode_batch,
     encode_configuration,
 )
-from qkms_node.consensus.model.files import lock_folder
+from qkms_node.consensus.model.files import lock_data_dir
 from qkms_node.consensus.model.settings import Limits
 from qkms_node.consensus.snapshot.snapshot_file import Meta
 from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
@@ -57,7 +57,7 @@ class Survivor:
         self._id = node_id
         if not (data_dir / "journal").is_dir():
             raise NotASurvivor(f"{data_dir} has no journal: this node has never run here")
-        self._lock = lock_folder(data_dir)
+        self._lock = lock_data_dir(data_dir)
         try:
             self._journal = DurableJournal(data_dir / "journal", cluster_id, node_id, Limits().segment_bytes)
             snapshot = _newest(SnapshotStore(data_dir / "snapshots", cluster_id))

@@ -19,7 +19,7 @@ from typing import NamedTuple, TypeVar
 
 from qkms_node.consensus.journal.journal import DurableJournal
 from qkms_node.consensus.model.configuration import NOBODY, Configuration
-from qkms_node.consensus.model.files import DiskFault, lock_folder
+from qkms_node.consensus.model.files import DiskFault, lock_data_dir
 from qkms_node.consensus.model.messages import Message
 from qkms_node.consensus.model.replica import Role, StateMachine
 from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing, Tls
@@ -136,7 +136,7 @@ class TickThread(threading.Thread):
         member = self._member
         lock: int | None = None
         try:
-            lock = lock_folder(member.data_dir)
+            lock = lock_data_dir(member.data_dir)
             self._mesh = mesh = Mesh(
                 member.node_id,
                 member.cluster_id,

@@ -6,10 +6,11 @@ fsync could succeed without having stored it.
 """
 
 import errno
-import fcntl
 import os
 from contextlib import suppress
 from pathlib import Path
+
+from qkms.fs.lock import FolderInUse, lock_folder
 
 
 class DiskFault(Exception):
@@ -18,7 +19,7 @@ class DiskFault(Exception):
     code = "DISK_FAULT"
 
 
-class DataDirInUse(Exception):
+class DataDirInUse(FolderInUse):
     """Another process is using the data directory."""
 
     code = "DATA_DIR_IN_USE"
@@ -108,14 +109,7 @@ def free_bytes(folder: Path) -> int:
     return stat.f_bavail * stat.f_frsize
 
 
-def lock_folder(folder: Path) -> int:
-    """Locks the folder for this process until the returned descriptor is closed. Raises DataDirInUse."""
+def lock_data_dir(folder: Path) -> int:
+    """Creates the folder durably and locks it until the returned descriptor is closed. Raises DataDirInUse."""
     make_folder(folder)
-    descriptor = os.open(folder / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        with suppress(OSError):
-            os.close(descriptor)
-        raise DataDirInUse(f"{folder} is in use by another process; stop it or use another data_dir") from error
-    return descriptor
+    return lock_folder(folder, DataDirInUse)
