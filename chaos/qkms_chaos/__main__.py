@@ -19,10 +19,10 @@ from qkms_chaos.planted.command import planted_command
 from qkms_chaos.scenarios.cap_command import cap_table_command
 from qkms_chaos.scenarios.command import list_command, run_all_command, run_command
 from qkms_chaos.simulation.command import simulate
-from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.layout import MAX_NODES
 from qkms_dev.demo.run import demo as run_demo
-from qkms_dev.demo.steps import DoesNotHold
+from qkms_dev.demo.steps import StepFailed
 from qkms_dev.up import up as run_up
 
 DEFAULT_FOLDER = Path("var/cluster")
@@ -31,7 +31,14 @@ EXIT_INTERRUPTED = 130
 
 @click.group("qkms-chaos", cls=Program, styled=True, context_settings={"help_option_names": ["-h", "--help"]})
 def main() -> None:
-    """Local clusters of real qkms processes, and simulated ones."""
+    """Run local qkms clusters, inject faults, simulate consensus and measure performance.
+
+    \b
+    examples:
+      qkms-chaos demo
+      qkms-chaos run split-brain-writes
+      qkms-chaos simulate --seeds 0:20
+    """
 
 
 main.add_command(simulate)
@@ -74,16 +81,23 @@ def up(folder: Path, nodes: int | None) -> None:
     type=DiskPath(dir_okay=False),
     default=Path("var/demo.html"),
     show_default=True,
-    help="File for a page about the tour.",
+    help="Write an HTML report of the demo to this file.",
 )
 def demo(page: Path) -> None:
-    """Tour a fresh cluster. Exits 0 only if every step succeeded."""
+    """Demonstrate a temporary three-node cluster, and check every step.
+
+    Encrypts, rotates a key, kills the leader, and cuts and heals QKD links. Exits with status 0 only if every
+    step succeeded.
+
+    \b
+    example:  qkms-chaos demo --page var/demo.html
+    """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     console = Console()
     try:
         run_demo(console, page)
-    except (*FAILURES, DoesNotHold) as error:
-        end_with(console, error)
+    except (*FAILURES, StepFailed) as error:
+        exit_with_error(console, error)
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
 

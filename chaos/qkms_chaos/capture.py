@@ -29,7 +29,7 @@ _BUFFER_BYTES = 16 * 1024 * 1024
 _LONGEST = 65_536
 _NUMBERS = 1 << 32
 _SYN = 0x02
-_LOOK_UP_S = 0.1
+_POLL_S = 0.1
 _CATCHES_UP_S = 1.0
 """How long to go on reading after the end while packets keep coming."""
 
@@ -82,7 +82,7 @@ class Capture:
             self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
         except PermissionError:  # needs CAP_NET_ADMIN; otherwise net.core.rmem_max is the limit, often 200 kB
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
-        self._socket.settimeout(_LOOK_UP_S)
+        self._socket.settimeout(_POLL_S)
         self._folder.mkdir(parents=True, exist_ok=True)
         self._thread.start()
         return self

@@ -77,20 +77,20 @@ def _link_table(view: View) -> Table:
 
 def lines(view: View) -> list[str]:
     """One line per node and link, with the values that change rarely enough for a log."""
-    said = []
+    result = []
     for node in view.nodes:
         status = view.statuses.get(node)
         if status is None:
-            said.append(f"{node}: no answer")
+            result.append(f"{node}: no answer")
             continue
         root = status.root
         words = f"{root.epoch} {root.state.name.lower()}, grade {root.grade}" if root else "none"
         waits = f"; waiting for: {status.seeding}" if status.seeding else ""
-        said.append(f"{node}: {status.role.name.lower()} in term {status.term}; root epoch {words}{waits}")
+        result.append(f"{node}: {status.role.name.lower()} in term {status.term}; root epoch {words}{waits}")
     for link in view.one_way_links():
         trouble = f"; {link.error}" if link.error else ""
-        said.append(f"link {link_name(link)}: {_state(link)}{trouble}")
-    return said
+        result.append(f"link {link_name(link)}: {_state(link)}{trouble}")
+    return result
 
 
 def link_name(link: Link) -> str:

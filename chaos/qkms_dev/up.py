@@ -15,14 +15,14 @@ from rich.live import Live
 
 from qkms.cli.signals import set_on_signals
 from qkms_dev.cluster.driver import Cluster
-from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.frontends import write_faces
 from qkms_dev.cluster.layout import open_layout, with_free_ports
 from qkms_dev.cluster.observe import Observer
 from qkms_dev.cluster.world import world_of
 from qkms_dev.status_table import View, lines, render
 
-LOOK_EVERY_S = 1.0
+SAMPLE_EVERY_S = 1.0
 
 
 def up(folder: Path, nodes: int | None) -> None:
@@ -32,7 +32,7 @@ def up(folder: Path, nodes: int | None) -> None:
     try:
         _run(console, folder, nodes)
     except FAILURES as error:
-        end_with(console, error)
+        exit_with_error(console, error)
 
 
 def _run(console: Console, folder: Path, nodes: int | None) -> None:
@@ -47,19 +47,21 @@ def _run(console: Console, folder: Path, nodes: int | None) -> None:
             cluster.start(lambda what: console.print(f"{what} …", highlight=False))
             say_how_to_reach(console, cluster)
             with world_of(cluster) as world:
-                faces = write_faces(layout, cluster.network, cluster.authority, world.operator)
-                if faces is not None:
-                    console.print(f"others:    {faces} for Vault, AWS, KMIP and encryptors\n", highlight=False)
-                _show(console, cluster, world.observer, _stop_asked())
+                endpoints_file = write_faces(layout, cluster.network, cluster.authority, world.operator)
+                if endpoints_file is not None:
+                    console.print(
+                        f"others:    {endpoints_file} for Vault, AWS, KMIP and encryptors\n", highlight=False
+                    )
+                _show(console, cluster, world.observer, _stop_requested())
         except KeyboardInterrupt:
-            _stop_asked()
+            _stop_requested()
         console.print("Stopping every process …", highlight=False)
         codes = cluster.stop()
     ends = ", ".join(f"{name} ({code})" for name, code in codes.items())
     console.print(f"All processes are stopped: {ends}", highlight=False, soft_wrap=True)
 
 
-def _stop_asked() -> threading.Event:
+def _stop_requested() -> threading.Event:
     """An event that SIGINT and SIGTERM set from now on, instead of interrupting the program.
 
     An exception raised while the cluster is being queried could get lost in a library or leave it in a state that
@@ -94,22 +96,22 @@ def _show(console: Console, cluster: Cluster, observer: Observer, stop: threadin
     title = f"qkms cluster in {cluster.layout.folder}(Ctrl-C stops it)"
     with Live(console=console, auto_refresh=False, transient=True) as live:
         while not stop.is_set():
-            live.update(render(look(observer), title), refresh=True)
-            stop.wait(LOOK_EVERY_S)
+            live.update(render(sample_cluster(observer), title), refresh=True)
+            stop.wait(SAMPLE_EVERY_S)
 
 
 def _show_changes(console: Console, observer: Observer, stop: threading.Event) -> None:
     known: set[str] = set()
     while not stop.is_set():
-        now = lines(look(observer))
+        now = lines(sample_cluster(observer))
         for line in now:
             if line not in known:
                 console.print(line, highlight=False, soft_wrap=True)
         known = set(now)
-        stop.wait(LOOK_EVERY_S)
+        stop.wait(SAMPLE_EVERY_S)
 
 
-def look(observer: Observer) -> View:
+def sample_cluster(observer: Observer) -> View:
     """Queries the status and links of all nodes at the same time."""
     with ThreadPoolExecutor(max_workers=len(observer.nodes)) as pool:
         links = pool.map(observer.links, observer.nodes)

@@ -26,7 +26,7 @@ from qkms_chaos.bench.api_work import DATA, KEYS, WORK
 from qkms_chaos.bench.figures import Cost, median_cost
 from qkms_chaos.bench.load import CallsRefused
 from qkms_chaos.bench.vault import Vault, VaultFailed, installed
-from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.failures import FAILURES, exit_with_error
 
 CLUSTER = "cluster"
 PARTS = (*WORK, CLUSTER)
@@ -64,18 +64,28 @@ Rows = dict[str, dict[str, Cell]]
 
 @click.command("bench-api")
 @click.option("--json", "as_json", is_flag=True, help="Print the figures as JSON; progress goes to stderr.")
-@click.option("--seconds", type=Duration(0.1, 60), default=2.0, show_default=True, help="Length of each load.")
-@click.option("--repetitions", type=click.IntRange(1), default=3, show_default=True, help="Loads per figure.")
+@click.option("--seconds", type=Duration(0.1, 60), default=2.0, show_default=True, help="Duration of each load.")
+@click.option(
+    "--repetitions",
+    type=click.IntRange(1),
+    default=3,
+    show_default=True,
+    help="Number of loads per figure; the median is reported.",
+)
 @click.option("--only", multiple=True, type=click.Choice(PARTS), help="Run only this part; repeatable.")
 @click.option("--no-cluster", is_flag=True, help="Skip the part that needs three nodes.")
 @click.option(
     "--target",
     multiple=True,
     type=click.Choice(TARGETS),
-    help="Load only this listener; repeatable. vault: the peer.",
+    help="Load only this listener; repeatable. `vault` is the installed Vault or OpenBao.",
 )
 @click.option(
-    "--connections", type=click.IntRange(1, 500), default=32, show_default=True, help="One call on each."
+    "--connections",
+    type=click.IntRange(1, 500),
+    default=32,
+    show_default=True,
+    help="Number of connections, each with one call in flight.",
 )
 @click.option(
     "--profile",
@@ -110,7 +120,7 @@ def bench_api_command(
         with tempfile.TemporaryDirectory(prefix="qkms-bench-") as folder:
             single, cluster = bench_api(Path(folder), settings, peer, progress.print)
     except (*FAILURES, VaultFailed, CallsRefused, profiling.ProfileFailed) as error:
-        end_with(progress, error)
+        exit_with_error(progress, error)
     if as_json:
         work = {
             title: {"ours": asdict(row[OURS].cost), "theirs": asdict(row[PEER].cost) if PEER in row else None}

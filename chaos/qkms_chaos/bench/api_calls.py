@@ -1,6 +1,6 @@
 """Makes calls of several kinds to a cluster of three real nodes, and measures their cost.
 
-The caller is an `AsyncClient` in this process, which competes with the nodes for the same processors.
+The caller is an `AsyncClient` in this process, which competes with the nodes for the same cores.
 """
 
 import asyncio

@@ -37,7 +37,7 @@ ROWS = 10
 class Row:
     """Cost after `count` records.
 
-    `memory_bytes`: memory per record; `apply_us`: processor time per record since the last row, in microseconds.
+    `memory_bytes`: memory per record; `apply_us`: CPU time per record since the last row, in microseconds.
     """
 
     kind: str
@@ -101,9 +101,13 @@ def _resident() -> int:
 @click.command("bench-capacity")
 @click.option("--json", "as_json", is_flag=True, help="Print the rows as JSON; progress goes to stderr.")
 @click.option(
-    "--records", type=click.IntRange(100), default=100_000, show_default=True, help="Records of each kind."
+    "--records",
+    type=click.IntRange(100),
+    default=100_000,
+    show_default=True,
+    help="Number of records of each kind.",
 )
-@click.option("--only", type=click.Choice(list(KINDS)), help="Measure only this kind.")
+@click.option("--only", type=click.Choice(list(KINDS)), help="Measure only this kind of record.")
 def bench_capacity_command(as_json: bool, records: int, only: str | None) -> None:
     """Measure a node's memory per key, session and remembered request as their number grows.
 

@@ -19,7 +19,7 @@ from qkms_chaos.bench.measurements import NotReplicated
 from qkms_chaos.bench.members import MemberFailed
 from qkms_chaos.bench.report import goals, show
 from qkms_chaos.bench.snapshots import bench_snapshots
-from qkms_dev.cluster.failures import end_with
+from qkms_dev.cluster.failures import exit_with_error
 from qkms_dev.cluster.process import ProcessDied
 from qkms_dev.cluster.waits import WaitExpired
 
@@ -31,7 +31,9 @@ EXIT_INTERRUPTED = 130
 
 @click.command("bench-consensus")
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON; progress goes to stderr.")
-@click.option("--seconds", type=Duration(0.1, 60), default=SECONDS, show_default=True, help="Length of each load.")
+@click.option(
+    "--seconds", type=Duration(0.1, 60), default=SECONDS, show_default=True, help="Duration of each load."
+)
 @click.option("--only", multiple=True, type=click.Choice(PARTS), help="Run only this part; repeatable.")
 def bench_consensus_command(as_json: bool, seconds: float, only: tuple[Part, ...]) -> None:
     """Measure consensus of three members on loopback, next to three etcd nodes if etcd is installed.
@@ -42,7 +44,7 @@ def bench_consensus_command(as_json: bool, seconds: float, only: tuple[Part, ...
     example:  qkms-chaos bench-consensus --only writes --only etcd
     """
     progress = Console(stderr=True)
-    with _ending_well(progress):
+    with _exit_on_failure(progress):
         result = bench_consensus(progress, seconds, only or PARTS)
     if as_json:
         click.echo(json.dumps({**asdict(result), "goals": [asdict(goal) for goal in goals(result)]}, indent=2))
@@ -53,7 +55,11 @@ def bench_consensus_command(as_json: bool, seconds: float, only: tuple[Part, ...
 @click.command("bench-snapshots")
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON; progress goes to stderr.")
 @click.option(
-    "--records", type=click.IntRange(1000), default=RECORDS, show_default=True, help="Size of the ledger."
+    "--records",
+    type=click.IntRange(1000),
+    default=RECORDS,
+    show_default=True,
+    help="Number of records in the ledger.",
 )
 def bench_snapshots_command(as_json: bool, records: int) -> None:
     """Measure how long snapshots of a large ledger block a member, and how much memory they take.
@@ -64,7 +70,7 @@ def bench_snapshots_command(as_json: bool, records: int) -> None:
     example:  qkms-chaos bench-snapshots --records 100000
     """
     progress = Console(stderr=True)
-    with _ending_well(progress):
+    with _exit_on_failure(progress):
         result = bench_snapshots(progress, records)
     if as_json:
         reached = [asdict(goal) for goal in snapshot_report.goals(result)]
@@ -74,12 +80,12 @@ def bench_snapshots_command(as_json: bool, records: int) -> None:
 
 
 @contextmanager
-def _ending_well(progress: Console) -> Iterator[None]:
+def _exit_on_failure(progress: Console) -> Iterator[None]:
     """Cleans up and exits with a message after a failure or an interruption."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield
     except FAILURES as error:
-        end_with(progress, error)
+        exit_with_error(progress, error)
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)

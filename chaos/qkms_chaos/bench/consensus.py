@@ -47,16 +47,14 @@ def bench_consensus(
     if "etcd" in wanted and (lacking := etcd.missing()):
         wanted.remove("etcd")
         result.notes.append(f"no comparison with etcd: {' and '.join(lacking)} not installed")
-    processors = machine.Processors()
+    cpu_meter = machine.CpuMeter()
     with tempfile.TemporaryDirectory(prefix=".bench-", dir=folder or Path.cwd()) as name:
         run = _Run(result, Path(name), Narrator(console, 1 + len(wanted) - ({"writes", "etcd"} <= set(wanted))))
         run.disk()
         run.on_one_cluster(wanted, seconds)
         if "recovery" in wanted:
             run.recovery()
-    result.machine["others"] = (
-        f"{processors.used_by_others():.2f} of {os.cpu_count()} cores, averaged over the run"
-    )
+    result.machine["others"] = f"{cpu_meter.used_by_others():.2f} of {os.cpu_count()} cores, averaged over the run"
     return result
 
 
@@ -103,7 +101,7 @@ class _Run:
             for repetition in range(1, REPETITIONS + 1):
                 for n in OUTSTANDING:
                     for side in sides:
-                        self._narrator.told(f"{side}, {n} outstanding, {repetition} of {REPETITIONS}")
+                        self._narrator.on_progress(f"{side}, {n} outstanding, {repetition} of {REPETITIONS}")
                         found[side][n].append(run[side](n))
             for side in sides:
                 medians = {n: median_load(loads) for n, loads in found[side].items()}
@@ -113,7 +111,7 @@ class _Run:
     def _reads(self, members: Members, seconds: float) -> None:
         with self._narrator.step("read barriers") as say:
             for n in WAITING:
-                self._narrator.told(f"{n} waiting")
+                self._narrator.on_progress(f"{n} waiting")
                 self._result.reads[n] = median_load(
                     [measurements.reads(members, n, seconds) for _ in range(REPETITIONS)]
                 )
@@ -121,7 +119,7 @@ class _Run:
 
     def _failover(self, members: Members) -> None:
         with self._narrator.step(f"failover, {KILLS} kills -9 of the leader") as say:
-            spread = measurements.failover(members, KILLS, COMMAND_BYTES, self._narrator.told)
+            spread = measurements.failover(members, KILLS, COMMAND_BYTES, self._narrator.on_progress)
             self._result.failover = spread
             say(f"p50 {spread.p50_ms:.0f} ms, p95 {spread.p95_ms:.0f} ms, max {spread.max_ms:.0f} ms")
 
@@ -131,7 +129,7 @@ class _Run:
             Members(self._folder / "recovery", NO_COMPACTION) as members,
         ):
             for backlog in BACKLOGS_MIB:
-                self._narrator.told(f"{backlog} MiB")
+                self._narrator.on_progress(f"{backlog} MiB")
                 found = measurements.recovery(members, backlog)
                 self._result.recovery.append(found)
                 say(f"{found.backlog_mib:.0f} MiB in {found.recover_s:.1f} s")

@@ -40,10 +40,10 @@ def missing() -> list[str]:
 
 def versions() -> dict[str, str]:
     """The first line of each program's --version output."""
-    said = {
+    outputs = {
         program: subprocess.run([program, "--version"], capture_output=True, text=True) for program in PROGRAMS
     }
-    return {program: done.stdout.split("\n")[0] for program, done in said.items()}
+    return {program: done.stdout.split("\n")[0] for program, done in outputs.items()}
 
 
 class Etcd:

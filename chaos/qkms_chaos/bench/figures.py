@@ -20,7 +20,7 @@ class Load:
 
 @dataclass(frozen=True)
 class Cost:
-    """Answers per second, and the servers' processor time in microseconds per answer."""
+    """Answers per second, and the servers' CPU time in microseconds per answer."""
 
     per_s: float
     cpu_us: float

@@ -17,7 +17,7 @@ WIDEN_AFTER = 1 << 20
 
 
 class Link(asyncio.Protocol):
-    """A connection. `ended` is told of each call whether it succeeded; `lost` that the connection is closed."""
+    """A connection. Calls `ended` with the success of each call, and `lost` when it is closed."""
 
     def __init__(self, ended: Callable[["Link", bool], None], lost: Callable[[], None]) -> None:
         self._ended, self._lost = ended, lost

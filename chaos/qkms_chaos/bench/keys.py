@@ -22,7 +22,7 @@ from qkms_chaos.bench.figures import Latencies, latencies_of
 from qkms_chaos.bench.machine import describe, memory
 from qkms_client import AsyncClient, load_profile
 from qkms_dev.cluster.driver import Cluster
-from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.waits import NotYet, wait_for
 from qkms_dev.cluster.world import World, world_of
@@ -65,7 +65,13 @@ class KeysResult:
 
 
 @click.command("bench-keys")
-@click.option("--keys", type=click.IntRange(10), default=100_000, show_default=True, help="Each has 3 versions.")
+@click.option(
+    "--keys",
+    type=click.IntRange(10),
+    default=100_000,
+    show_default=True,
+    help="Number of keys, each with three versions.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def bench_keys_command(keys: int, as_json: bool) -> None:
     """Measure a cluster of three nodes with many keys of three versions each.
@@ -82,7 +88,7 @@ def bench_keys_command(keys: int, as_json: bool) -> None:
         ):
             result = bench_keys(Path(folder) / "cluster", keys, progress)
     except FAILURES as error:
-        end_with(Console(stderr=True), error)
+        exit_with_error(Console(stderr=True), error)
     if as_json:
         click.echo(json.dumps(asdict(result), indent=2))
     else:

@@ -31,7 +31,7 @@ class Node:
 
 
 @dataclass(frozen=True)
-class Plan:
+class HolderSettings:
     """What one process simulates: `count` services, spread over `nodes`, which renew a key every `period_s`."""
 
     count: int
@@ -59,7 +59,7 @@ class Tally:
         self.lost += 1
 
 
-def simulate(plan: Plan, pipe: Pipe) -> None:
+def simulate(plan: HolderSettings, pipe: Pipe) -> None:
     """Runs in its own process: sends a Tally when all are connected, and another after the renewals.
 
     In between, it waits for the number of seconds for which they renew.
@@ -68,7 +68,7 @@ def simulate(plan: Plan, pipe: Pipe) -> None:
     uvloop.run(_simulate(plan, pipe))
 
 
-async def _simulate(plan: Plan, pipe: Pipe) -> None:
+async def _simulate(plan: HolderSettings, pipe: Pipe) -> None:
     loop, tally, free = asyncio.get_running_loop(), Tally(), asyncio.Semaphore(AT_ONCE)
     tls = tls_of(plan.profile)
 

@@ -138,11 +138,11 @@ class LedgerMember:
         """Waits until the engine has no background work left."""
         busy: list[bool] = [True]
 
-        def look(raft: Raft) -> None:
+        def probe(raft: Raft) -> None:
             busy.append(raft.snapshots.busy)
 
         while busy[-1]:
-            self._submit(look)
+            self._submit(probe)
             await asyncio.sleep(POLL_S)
 
     async def _keep_loading(self, keys: int) -> None:

@@ -1,4 +1,4 @@
-"""Describes the benchmark's machine: processor, versions, sync times of this disk, resources used by processes.
+"""Describes the benchmark's machine: CPU, versions, sync times of this disk, resources used by processes.
 
 Reads /proc, so it works on Linux only.
 """
@@ -70,8 +70,8 @@ def reset_peak(pid: int) -> None:
     Path(f"/proc/{pid}/clear_refs").write_text("5")
 
 
-class Processors:
-    """Measures, from its creation on, the processor time that other programs use on this machine."""
+class CpuMeter:
+    """Measures, from its creation on, the CPU time that other programs use on this machine."""
 
     def __init__(self) -> None:
         self._begun, self._busy, self._own = time.monotonic(), _busy_s(), _own_s()

@@ -1,20 +1,18 @@
 """Measurements on a cluster of members. Each one leaves the cluster settled and complete."""
 
 import time
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from qkms_chaos.bench.figures import Load, Spread, spread_of
 from qkms_chaos.bench.machine import cpu_s
 from qkms_chaos.bench.members import Members
+from qkms_dev.cluster.waits import OnProgress
 
 MIB = 1 << 20
 FIRST_WRITE_S = 20.0
 FILL_S = 45.0
 SETTLE_S = 120.0
 WARM_UP_S = 0.3
-
-Told = Callable[[str], None]
 
 
 class NotReplicated(Exception):
@@ -64,7 +62,7 @@ def idle_cpu(members: Members, seconds: float) -> list[float]:
     return [100 * (cpu_s(m.pid) - used) / elapsed for m, used in zip(members.all, before, strict=True)]
 
 
-def failover(members: Members, kills: int, size: int, told: Told) -> Spread:
+def failover(members: Members, kills: int, size: int, on_progress: OnProgress) -> Spread:
     """Times from kill -9 of the leader to the first write acknowledged by a survivor; both keep trying."""
     durations = []
     for number in range(1, kills + 1):
@@ -76,7 +74,7 @@ def failover(members: Members, kills: int, size: int, told: Told) -> Spread:
             member.ask("first_write", bytes=size, within_s=FIRST_WRITE_S)
         durations.append(min(member.answer()["at"] for member in survivors) - killed_at)
         leader.start()
-        told(f"{number} of {kills} kills, last {durations[-1] * 1000:.0f} ms")
+        on_progress(f"{number} of {kills} kills, last {durations[-1] * 1000:.0f} ms")
     members.settled(SETTLE_S)
     return spread_of(durations)
 

@@ -175,7 +175,7 @@ class Members:
         All of them follow it and have applied the same entries.
         """
 
-        def look() -> Member:
+        def probe() -> Member:
             alive = self.alive
             for member in alive:
                 member.ask("status")
@@ -189,7 +189,7 @@ class Members:
                 raise NotYet(str(seen))
             return leader
 
-        return wait_for("the members to agree", look, within_s, POLL_S)
+        return wait_for("the members to agree", probe, within_s, POLL_S)
 
 
 def _read(child: subprocess.Popen[str], answers: "queue.SimpleQueue[str]") -> None:

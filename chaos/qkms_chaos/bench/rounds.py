@@ -1,7 +1,7 @@
 """Measures the time between two rounds of the engine's thread, from inside, and the reasons for delays.
 
 A thread of its own asks for a round every two milliseconds, so the engine never waits longer by choice. Any longer
-gap is a stall: a long round, the interpreter held by another thread, a sync of the disk, or the processor given to
+gap is a stall: a long round, the interpreter held by another thread, a sync of the disk, or the CPU given to
 another process. The last two depend on the machine more than on the engine, so they are measured separately: the
 time in fsync and fdatasync on the engine's thread, and the kernel's count of how long a thread was runnable but
 not running. The longest such wait of any thread in the process counts, since any of them may have held the
@@ -26,17 +26,17 @@ Submit = Callable[[Callable[[Any], None]], None]
 
 @dataclass(frozen=True)
 class Gap:
-    """One gap in seconds; `end` is a monotonic time. `processor` and `disk`: time spent waiting for each."""
+    """One gap in seconds; `end` is a monotonic time. `cpu_wait` and `disk`: time spent waiting for each."""
 
     end: float
     length: float
-    processor: float
+    cpu_wait: float
     disk: float
 
     @property
     def own(self) -> float:
-        """The gap without the waits for processor and disk."""
-        return max(0.0, self.length - self.processor - self.disk)
+        """The gap without the waits for CPU and disk."""
+        return max(0.0, self.length - self.cpu_wait - self.disk)
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,7 @@
 import json
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from multiprocessing import get_context
 from pathlib import Path
@@ -13,14 +13,15 @@ from rich.console import Console
 from rich.table import Table
 
 from qkms.cli.parameters import Duration
-from qkms_chaos.bench.lease_holders import Node, Plan, Tally, simulate
+from qkms_chaos.bench.lease_holders import HolderSettings, Node, Tally, simulate
 from qkms_chaos.bench.machine import cpu_s, memory
 from qkms_client import load_profile
 from qkms_dev.cluster.driver import Cluster
-from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import OnProgress
 from qkms_dev.cluster.world import world_of
 
 PROCESSES = 2
@@ -31,7 +32,7 @@ PERIOD_S = 15.0
 
 @dataclass(frozen=True)
 class ServicesResult:
-    """Figures for all nodes together. `cores`: processor time per second while all services renew."""
+    """Figures for all nodes together. `cores`: CPU time per second while all services renew."""
 
     services: int
     bytes_per_service: float
@@ -45,9 +46,15 @@ class ServicesResult:
 
 @click.command("bench-services")
 @click.option(
-    "--services", type=click.IntRange(10), default=10_000, show_default=True, help="How many to simulate."
+    "--services", type=click.IntRange(10), default=10_000, show_default=True, help="Number of simulated services."
 )
-@click.option("--seconds", type=Duration(1, 600), default=30.0, show_default=True, help="How long they renew.")
+@click.option(
+    "--seconds",
+    type=Duration(1, 600),
+    default=30.0,
+    show_default=True,
+    help="How long the services renew their leases.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the figures as JSON; progress goes to stderr.")
 def bench_services_command(services: int, seconds: float, as_json: bool) -> None:
     """Measure what services with leased keys cost a cluster of three nodes.
@@ -62,14 +69,14 @@ def bench_services_command(services: int, seconds: float, as_json: bool) -> None
         with tempfile.TemporaryDirectory(prefix="qkms-bench-") as folder:
             result = bench_services(Path(folder) / "cluster", services, seconds, progress.print)
     except FAILURES as error:
-        end_with(progress, error)
+        exit_with_error(progress, error)
     if as_json:
         click.echo(json.dumps(asdict(result), indent=2))
     else:
         _show(result)
 
 
-def bench_services(folder: Path, services: int, seconds: float, tell: Callable[[str], None]) -> ServicesResult:
+def bench_services(folder: Path, services: int, seconds: float, on_progress: OnProgress) -> ServicesResult:
     """Runs the benchmark on a new cluster in `folder`."""
     layout = open_layout(folder)
     ports = dict(zip(layout.nodes, free_ports(len(layout.nodes)), strict=True))
@@ -82,12 +89,14 @@ def bench_services(folder: Path, services: int, seconds: float, tell: Callable[[
             world.payments.create_key(KEY, allow_leases=True)
         profile = load_profile(layout.service_profile("payments"))
         nodes = [Node(profile.endpoints[node], f"{HOST}:{port}") for node, port in ports.items()]
-        plan = Plan(services // PROCESSES, nodes, profile, KEY, PERIOD_S)
-        tell(f"connecting {plan.count * PROCESSES} services")
-        return _measured(plan, seconds, [cluster.member(node).pid for node in cluster.nodes], tell)
+        plan = HolderSettings(services // PROCESSES, nodes, profile, KEY, PERIOD_S)
+        on_progress(f"connecting {plan.count * PROCESSES} services")
+        return _measured(plan, seconds, [cluster.member(node).pid for node in cluster.nodes], on_progress)
 
 
-def _measured(plan: Plan, seconds: float, pids: Sequence[int], tell: Callable[[str], None]) -> ServicesResult:
+def _measured(
+    plan: HolderSettings, seconds: float, pids: Sequence[int], on_progress: OnProgress
+) -> ServicesResult:
     def used() -> tuple[float, float, int]:
         return time.monotonic(), sum(map(cpu_s, pids)), sum(memory(pid).resident_bytes for pid in pids)
 
@@ -105,7 +114,7 @@ def _measured(plan: Plan, seconds: float, pids: Sequence[int], tell: Callable[[s
     connected = used()
     time.sleep(min(seconds, PERIOD_S))
     rested = used()
-    tell(f"connected within {connected[0] - begun[0]:.0f} s; renewing for {seconds:.0f} s")
+    on_progress(f"connected within {connected[0] - begun[0]:.0f} s; renewing for {seconds:.0f} s")
     for ours, _ in pipes:
         ours.send(seconds)
     tallies: list[Tally] = [ours.recv() for ours, _ in pipes]
@@ -125,9 +134,9 @@ def _measured(plan: Plan, seconds: float, pids: Sequence[int], tell: Callable[[s
 def _show(result: ServicesResult) -> None:
     table = Table("all nodes together", f"{result.services:,} services")
     table.add_row("memory", f"{result.bytes_per_service * result.services / 1e6:,.0f} MB")
-    table.add_row("processor time to connect them", f"{result.connect_ms * result.services / 1000:,.0f} s")
-    table.add_row("processor, connected and idle", f"{result.idle_cores:.2f} cores")
-    table.add_row("processor, while they renew", f"{result.cores:.2f} cores")
+    table.add_row("CPU time to connect them", f"{result.connect_ms * result.services / 1000:,.0f} s")
+    table.add_row("CPU, connected and idle", f"{result.idle_cores:.2f} cores")
+    table.add_row("CPU, while they renew", f"{result.cores:.2f} cores")
     table.add_row("renewals", f"{result.renewed_per_s:,.0f}/s, {result.refused} refused")
     table.add_row("lost connections", f"{result.lost}")
     Console().print(table)

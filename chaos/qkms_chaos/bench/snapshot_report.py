@@ -52,7 +52,7 @@ class SnapshotResult:
 def goals(result: SnapshotResult) -> list[Goal]:
     """The engine causes no gap over 50 ms.
 
-    Waits for processor and disk, which other processes share, do not count.
+    Waits for CPU and disk, which other processes share, do not count.
     """
     return [
         Goal(p.what, f"<= {MAX_GAP_MS:g} ms", f"{p.gaps.own_max_ms:.1f} ms", p.gaps.own_max_ms <= MAX_GAP_MS)

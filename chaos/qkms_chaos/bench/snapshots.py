@@ -47,7 +47,7 @@ def bench_snapshots(console: Console, records: int, folder: Path | None = None) 
     Progress goes to `console`. Raises MemberFailed, WaitExpired, OSError; leaves no process or file behind.
     """
     result = SnapshotResult(shlex.join([Path(sys.argv[0]).name, *sys.argv[1:]]), machine.describe())
-    processors = machine.Processors()
+    cpu_meter = machine.CpuMeter()
     with tempfile.TemporaryDirectory(prefix=".bench-", dir=folder or Path.cwd()) as name:
         run = _Run(result, Path(name), Narrator(console, 5))
         run.fill(records)
@@ -55,9 +55,7 @@ def bench_snapshots(console: Console, records: int, folder: Path | None = None) 
             run.alone(running)
         with ExitStack() as running:
             run.three(running)
-    result.machine["others"] = (
-        f"{processors.used_by_others():.2f} of {os.cpu_count()} cores, averaged over the run"
-    )
+    result.machine["others"] = f"{cpu_meter.used_by_others():.2f} of {os.cpu_count()} cores, averaged over the run"
     return result
 
 
@@ -166,12 +164,12 @@ class _Run:
         member.call("about", PATIENCE_S)
 
     def _seed(self, members: Members, member: Member, index: int) -> None:
-        """Writes the disk of a founding member that compacted its log at `index`."""
+        """Writes the disk of an initial member that compacted its log at `index`."""
         data = members.folder / member.name
         journal = DurableJournal(data / "journal", CLUSTER, member.name, Limits().segment_bytes)
         journal.setCurrentTerm(TERM, None)
         journal.reset(index, TERM)
-        journal.newcomer.founded()
+        journal.newcomer.bootstrapped()
         journal.flush()
         journal._destroy()
         (data / "snapshots").mkdir()

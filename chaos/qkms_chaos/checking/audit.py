@@ -74,8 +74,8 @@ def effects(ops: Sequence[Op]) -> list[str]:
     for node, own in entries(ops).items():
         times = Counter(entry.request_id for entry in own if entry.request_id)
         for identifier, calls in asked.items():
-            least, most = _expected(calls)
-            if not least <= times[identifier] <= most:
+            minimum, maximum = _expected(calls)
+            if not minimum <= times[identifier] <= maximum:
                 found.append(f"{node}: {times[identifier]} audit entries for {calls[0]}")
         found += [
             f"{node}: an effect without a request: record {entry.number}, {entry.method} {entry.resource}"

@@ -8,7 +8,7 @@ import click
 from qkms.cli.arguments import describe_input
 from qkms.cli.parameters import Duration
 from qkms_chaos.checking.history import HistoryInvalid, parse
-from qkms_chaos.checking.invariants import judgements
+from qkms_chaos.checking.invariants import check_history
 from qkms_chaos.checking.linearizability import BUDGET
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import FileName
@@ -20,15 +20,15 @@ EXIT_BROKEN, EXIT_UNDECIDED = 1, 4
 @click.argument("history", type=FileName())
 @click.option(
     "--max-staleness", type=Duration(min_open=True), default=2.0, show_default=True,
-    help="max_staleness of the keys in the history.",
+    help="The max_staleness of the keys in the history.",
 )  # fmt: skip
 @click.option(
     "--budget", type=click.IntRange(min=1), default=BUDGET, show_default=True,
-    help="Configurations to search per key before giving up as undecided.",
+    help="Limit of the linearizability search, in states per key; beyond it the result is undecided.",
 )  # fmt: skip
-@click.option("--json", "as_json", is_flag=True, help="Print the judgements as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result of each invariant as JSON.")
 def check_command(history: str, max_staleness: float, budget: int, as_json: bool) -> None:
-    """Check a history saved by a run.
+    """Check the invariants on HISTORY, the history.jsonl that a run saved.
 
     \b
     Exit status: 0 held, 1 broken, 2 invalid history, 4 undecided.
@@ -39,7 +39,7 @@ def check_command(history: str, max_staleness: float, budget: int, as_json: bool
         ops = parse(read_data(history, encoded=False))
     except HistoryInvalid as error:
         raise click.UsageError(f"{describe_input(history)}: {error.code}: {error}") from error
-    found = judgements(ops, max_staleness, budget)
+    found = check_history(ops, max_staleness, budget)
     if as_json:
         plain = {one.name: {"breaches": one.breaches, "undecided": one.undecided} for one in found}
         click.echo(json.dumps({"operations": len(ops), "invariants": plain}, indent=2))

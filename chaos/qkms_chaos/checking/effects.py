@@ -34,7 +34,7 @@ def latest(op: Op) -> float:
     return math.inf if op.end is None or op.outcome is Outcome.UNKNOWN else op.end
 
 
-def told(op: Op) -> int:
+def reported_version(op: Op) -> int:
     """The version or primary version in an answer, or 0."""
     return number(op.answer.get("primary") or op.answer.get("version"))
 
@@ -42,7 +42,7 @@ def told(op: Op) -> int:
 def acknowledged(ops: Sequence[Op]) -> list[tuple[float, str, int]]:
     """Primary versions acknowledged to callers, as (time, key, version) in order of time."""
     return sorted(
-        (op.end, op.key, told(op))
+        (op.end, op.key, reported_version(op))
         for op in ops
         if op.outcome is Outcome.OK and op.end is not None and op.call in ("create", "rotate", "activate")
     )

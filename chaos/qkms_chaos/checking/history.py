@@ -92,8 +92,8 @@ class Op(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=
         until = "never answered" if self.end is None else f"{self.end:.3f}"
         args = ", ".join(f"{name}={value}" for name, value in self.args.items() if value is not None)
         answer = ", ".join(f"{name}={value}" for name, value in self.answer.items() if value is not None)
-        told = f"{self.outcome} {self.reason}".strip() + (f" ({answer})" if answer else "")
-        return f"[{self.start:.3f} to {until}] {self.process} {self.call} {self.key} ({args}): {told}"
+        result_text = f"{self.outcome} {self.reason}".strip() + (f" ({answer})" if answer else "")
+        return f"[{self.start:.3f} to {until}] {self.process} {self.call} {self.key} ({args}): {result_text}"
 
 
 def fingerprint(secret: bytes) -> str:

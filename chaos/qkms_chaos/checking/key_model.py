@@ -103,7 +103,7 @@ def calls(ops: Iterable[Op]) -> list[tuple[Op, Call]]:
     """
     ops = list(ops)
     ids = Counter(op.args.get("request_id") for op in ops)
-    return [(op, _call(op, ids[op.args.get("request_id")] > 1)) for op in ops if _says_something(op)]
+    return [(op, _call(op, ids[op.args.get("request_id")] > 1)) for op in ops if _constrains_order(op)]
 
 
 def watched(of: Iterable[Call]) -> Watched:
@@ -121,12 +121,12 @@ def step(state: State, call: Call, seen: Watched) -> State | None:
     if call.name in READS:
         return state if _reads(state, call) else None
     if _remembered(state, call):
-        told = not call.answered or (call.request_id, call.answered) in state.done
-        return state if told and not call.fresh else None
+        reported = not call.answered or (call.request_id, call.answered) in state.done
+        return state if reported and not call.fresh else None
     after = _after(state, call, seen)
     if after is None or not call.repeated or _forgotten(state, call, seen):
         return after
-    answer = call.request_id, call.answered or _told(call.name, after)
+    answer = call.request_id, call.answered or _expected_version(call.name, after)
     return after._replace(done=after.done | {call.request_id, answer})
 
 
@@ -137,7 +137,7 @@ def inert(state: State, call: Call, seen: Watched) -> bool:
     return _remembered(state, call) or _forgotten(state, call, seen)
 
 
-def _says_something(op: Op) -> bool:
+def _constrains_order(op: Op) -> bool:
     if op.outcome is Outcome.REFUSED:
         asked = op.call not in READS or op.args.get("level") == LINEARIZABLE
         return asked and op.reason in _DECIDED_BY_STATE.get(op.call, ())
@@ -147,13 +147,13 @@ def _says_something(op: Op) -> bool:
 
 
 def _call(op: Op, repeated: bool) -> Call:
-    told = op.answer.get("version", op.answer.get("primary"))
+    reported = op.answer.get("version", op.answer.get("primary"))
     return Call(
         name=op.call,
         version=number(op.args.get("version")),
         expected=number(op.args.get("expected")),
         request_id=str(op.args.get("request_id")),
-        answered=number(told),
+        answered=number(reported),
         refused=op.reason if op.outcome is Outcome.REFUSED else "",
         fresh=op.answer.get("replayed") is False,
         fixed=op.outcome is not Outcome.UNKNOWN and op.end is not None,
@@ -170,18 +170,18 @@ def _remembered(state: State, call: Call) -> bool:
     return call.repeated and call.request_id in state.done
 
 
-def _told(name: str, state: State) -> int:
+def _expected_version(name: str, state: State) -> int:
     return state.newest if name in ("create", "rotate", "stage") else state.primary if name == "activate" else 0
 
 
 def _reads(state: State, call: Call) -> bool:
     if call.name == "decrypt":
-        return _opens(state, call.version)
+        return _decrypts(state, call.version)
     usable = call.name == "get" or state.primary not in state.suspended | state.gone
     return state.primary > 0 and call.answered == state.primary and usable
 
 
-def _opens(state: State, version: int) -> bool:
+def _decrypts(state: State, version: int) -> bool:
     closed = version == state.staged or version in state.suspended or version in state.gone
     return 1 <= version <= state.newest and not closed
 

@@ -35,7 +35,7 @@ class Result(StrEnum):
     UNDECIDED = "undecided"
 
 
-class Found(NamedTuple):
+class SearchResult(NamedTuple):
     """`words`: where every order fails, or why the result is undecided."""
 
     result: Result
@@ -84,7 +84,7 @@ class _Level(NamedTuple):
     choices: Iterator[_Choice]
 
 
-def check_key(key: str, ops: Sequence[Op], budget: int = BUDGET) -> Found:
+def check_key(key: str, ops: Sequence[Op], budget: int = BUDGET) -> SearchResult:
     """Searches for an order of the operations on one key, whose creation must be among them.
 
     Otherwise the initial state of the key is unknown and the result undecided, as it is when the search meets more
@@ -92,7 +92,7 @@ def check_key(key: str, ops: Sequence[Op], budget: int = BUDGET) -> Found:
     """
     search = _Search(key, ops)
     if search.begins_before_the_history:
-        return Found(Result.UNDECIDED, f"keys/{key} is not created in this history", 0)
+        return SearchResult(Result.UNDECIDED, f"keys/{key} is not created in this history", 0)
     return search.run(budget)
 
 
@@ -125,7 +125,7 @@ class _Search:
         self._furthest, self._furthest_state = _Placed(), State()
         self._latest: Op | None = None
 
-    def run(self, budget: int) -> Found:
+    def run(self, budget: int) -> SearchResult:
         """Depth-first search with one level for each operation that changes the state."""
         known: set[tuple[_Placed, State]] = set()
         levels: list[_Level] = []
@@ -137,20 +137,20 @@ class _Search:
                 self._lift(entry)
             placed = self._take_inert(placed, state)
             if self._next[_HEAD] == _HEAD:
-                return Found(Result.LINEARIZABLE, "", len(known))
+                return SearchResult(Result.LINEARIZABLE, "", len(known))
             if (placed, state) in known:
                 self._put_back(mark)
             else:
                 known.add((placed, state))
                 if len(known) > budget:
                     words = f"keys/{self._key}: no order found within {budget:,} configurations"
-                    return Found(Result.UNDECIDED, words, len(known))
+                    return SearchResult(Result.UNDECIDED, words, len(known))
                 if placed.size > self._furthest.size or self._latest is None:
                     self._furthest, self._furthest_state, self._latest = placed, state, latest
                 levels.append(_Level(mark, self._choices(placed, state)))
             choice = self._next_choice(levels)
             if choice is None:
-                return Found(Result.BROKEN, self._explanation(), len(known))
+                return SearchResult(Result.BROKEN, self._explanation(), len(known))
             entry, placed, state, latest = choice.entry, choice.placed, choice.state, choice.op
 
     def _next_choice(self, levels: list[_Level]) -> _Choice | None:

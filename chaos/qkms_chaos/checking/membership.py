@@ -1,6 +1,6 @@
 """Checks the members: all nodes agree at the end, and members change one step at a time. Pure.
 
-A history does not contain the founding members; they follow from the lists that nodes report at the end.
+A history does not contain the initial members; they follow from the lists that nodes report at the end.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,16 +15,16 @@ LEARNER, VOTER = 1, 2
 
 def agreed(ops: Sequence[Op]) -> list[str]:
     """All nodes report the same members and roles, and each member acts in its role."""
-    looks = [op for op in ops if op.call == "members" and op.outcome is Outcome.OK]
+    reports = [op for op in ops if op.call == "members" and op.outcome is Outcome.OK]
     found = [
         f"{op.node} says that {member} is {part}"
-        for op in looks
+        for op in reports
         for member, part in op.answer.items()
         if len(set(str(part).split(" acts "))) > 1
     ]
-    told = {op.node: dict(sorted(op.answer.items())) for op in looks}
-    if len({str(members) for members in told.values()}) > 1:
-        found.append(f"the nodes report different members: {told}")
+    by_node = {op.node: dict(sorted(op.answer.items())) for op in reports}
+    if len({str(members) for members in by_node.values()}) > 1:
+        found.append(f"the nodes report different members: {by_node}")
     return found
 
 

@@ -6,7 +6,7 @@ the caller itself requested BOUNDED or STALE_OK may be older and are not checked
 
 from collections.abc import Iterator, Sequence
 
-from qkms_chaos.checking.effects import Changes, told
+from qkms_chaos.checking.effects import Changes, reported_version
 from qkms_chaos.checking.history import Op, Outcome, by_process
 from qkms_chaos.checking.key_model import number
 
@@ -37,7 +37,7 @@ def own_writes(ops: Sequence[Op]) -> list[str]:
         for op in _answered(own):
             match op.call:
                 case "create" | "rotate" | "activate":
-                    if op.key not in made or told(op) > told(made[op.key]):
+                    if op.key not in made or reported_version(op) > reported_version(made[op.key]):
                         made[op.key] = op
                 case "disable":
                     disabled[op.key, number(op.args.get("version"))] = op
@@ -52,8 +52,9 @@ def _answered(ops: Sequence[Op]) -> Iterator[Op]:
 
 def _unseen(op: Op, made: dict[str, Op], disabled: dict[tuple[str, int], Op], changes: Changes) -> Iterator[str]:
     own = made.get(op.key)
-    if op.call != "decrypt" and own is not None and told(op) < told(own):
-        yield f"a client that had created version {told(own)} was shown version {told(op)}: {op}"
+    if op.call != "decrypt" and own is not None and reported_version(op) < reported_version(own):
+        created, shown = reported_version(own), reported_version(op)
+        yield f"a client that had created version {created} was shown version {shown}: {op}"
     used = number(op.args.get("version") if op.call == "decrypt" else op.answer.get("version"))
     change = disabled.get((op.key, used))
     if op.call != "get" and change is not None and not changes.maybe_after(change, "enable"):

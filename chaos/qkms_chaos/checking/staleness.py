@@ -7,7 +7,7 @@ node checks the age earlier, so the stated age may exceed the bound by the durat
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 
-from qkms_chaos.checking.effects import acknowledged, told
+from qkms_chaos.checking.effects import acknowledged, reported_version
 from qkms_chaos.checking.history import READS, Op, Outcome
 from qkms_chaos.checking.key_model import LINEARIZABLE
 
@@ -46,7 +46,7 @@ def ages(ops: Sequence[Op]) -> list[str]:
             continue
         times, newest = made[op.key]
         before = bisect_left(times, op.start - back_s)
-        if before and told(op) < newest[before - 1]:
+        if before and reported_version(op) < newest[before - 1]:
             found.append(
                 f"version {newest[before - 1]} was acknowledged {op.start - times[before - 1]:.3f} s before, "
                 f"the age is at most {back_s:.3f} s: {op}"

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from qkms_chaos.checking.effects import MAKING, Changes, latest, told
+from qkms_chaos.checking.effects import MAKING, Changes, latest, reported_version
 from qkms_chaos.checking.history import Op, Outcome, by_key
 from qkms_chaos.checking.key_model import number
 
@@ -14,12 +14,14 @@ def one_answer(ops: Sequence[Op]) -> list[str]:
         of_request: dict[str, Op] = {}
         of_version: dict[int, Op] = {}
         for op in own:
-            identifier, answer = op.args.get("request_id"), told(op)
+            identifier, answer = op.args.get("request_id"), reported_version(op)
             if op.outcome is not Outcome.OK or identifier is None or not answer:
                 continue
             first = of_request.setdefault(str(identifier), op)
-            if told(first) != answer:
-                found.append(f"one request returned versions {told(first)} and {answer} of {key}: {op}")
+            if reported_version(first) != answer:
+                found.append(
+                    f"one request returned versions {reported_version(first)} and {answer} of {key}: {op}"
+                )
             if op.call in MAKING:
                 other = of_version.setdefault(answer, op)
                 if other.args.get("request_id") != identifier:
@@ -31,10 +33,10 @@ def contiguous(ops: Sequence[Op]) -> list[str]:
     """Each version up to the newest was returned to a caller, or may come from a request of unknown outcome."""
     found = []
     for key, own in by_key(list(ops)).items():
-        given = {told(op) for op in own if op.call in MAKING and op.outcome is Outcome.OK}
+        given = {reported_version(op) for op in own if op.call in MAKING and op.outcome is Outcome.OK}
         if not given:
             continue
-        newest = max(given | {told(op) for op in own if op.outcome is Outcome.OK})
+        newest = max(given | {reported_version(op) for op in own if op.outcome is Outcome.OK})
         pending = _unanswered(own)
         for version in range(1, newest + 1):
             if version in given:
@@ -55,7 +57,7 @@ def used_once_made(ops: Sequence[Op]) -> list[str]:
         for op in own:
             if op.call != "encrypt" or op.outcome is not Outcome.OK or op.end is None:
                 continue
-            version = told(op)
+            version = reported_version(op)
             since = begun.get(version)
             if since is None:
                 able = (one.start for one in pending if number(one.args.get("expected")) < version)
@@ -104,9 +106,9 @@ def _begun(own: Sequence[Op]) -> dict[int, float]:
         if op.call in MAKING and op.outcome is Outcome.OK:
             since = asked[op.args.get("request_id")]
             if op.call == "stage":
-                activations = changes.of("activate", op.key, told(op))
+                activations = changes.of("activate", op.key, reported_version(op))
                 since = min((one.start for one in activations), default=float("inf"))
-            begun[told(op)] = min(since, begun.get(told(op), since))
+            begun[reported_version(op)] = min(since, begun.get(reported_version(op), since))
     return begun
 
 

@@ -11,7 +11,7 @@ from qkms_chaos.checking.audit import Entry, entries
 from qkms_chaos.checking.history import Op, Outcome, by_process
 from qkms_chaos.checking.key_model import number
 
-TOLD = frozenset(
+EVENT_COMMANDS = frozenset(
     {
         *("create_key", "rotate_key", "disable_version", "enable_version", "destroy_version"),
         *("stage_version", "activate_version", "abort_version", "add_member", "promote_member", "remove_member"),
@@ -34,37 +34,37 @@ def ordered(ops: Sequence[Op]) -> list[str]:
     """No watch goes back, repeats an event, or delivers one from before its start."""
     found = []
     for watch in _watches(ops):
-        last, told = watch.after, set[tuple[object, ...]]()
+        last, delivered = watch.after, set[tuple[object, ...]]()
         for op in watch.events:
             revision = _revision(op)
             if revision <= watch.after:
                 found.append(f"a watch that started after revision {watch.after} delivered an earlier event: {op}")
             elif revision < last:
                 found.append(f"a watch delivered revision {revision} after {last}: {op}")
-            if _identity(op) in told:
+            if _identity(op) in delivered:
                 found.append(f"a watch delivered an event twice: {op}")
-            told.add(_identity(op))
+            delivered.add(_identity(op))
             last = max(last, revision)
     return found
 
 
 def complete(ops: Sequence[Op]) -> list[str]:
     """A client that keeps resuming its watch receives every effect since the start of its first watch."""
-    effects = {(one.revision, _watched(one)) for one in _audited(ops) if one.method in TOLD}
+    effects = {(one.revision, _watched(one)) for one in _audited(ops) if one.method in EVENT_COMMANDS}
     chains = list(_chains(ops))
     everything = effects | {(_revision(op), op.key) for _, _, events in chains for op in events}
     found = [f"{op.process} never received the last event" for op in ops if _gave_up(op)]
     for process, after, events in chains:
-        told = {(_revision(op), op.key) for op in events}
-        until = max((revision for revision, _ in told), default=after)
-        missing = sorted(one for one in everything - told if after < one[0] <= until)
+        delivered = {(_revision(op), op.key) for op in events}
+        until = max((revision for revision, _ in delivered), default=after)
+        missing = sorted(one for one in everything - delivered if after < one[0] <= until)
         found += [
             f"{process} did not receive the event of {key} at revision {revision}" for revision, key in missing
         ]
     return found
 
 
-def founded(ops: Sequence[Op]) -> list[str]:
+def no_phantom_events(ops: Sequence[Op]) -> list[str]:
     """Every event about a key has an audited effect at the same revision."""
     effects = {one.revision for one in _audited(ops)}
     newest = max(effects, default=0)

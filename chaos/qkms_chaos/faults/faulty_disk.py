@@ -79,7 +79,7 @@ class DiskImages:
         shutil.rmtree(image, ignore_errors=True)
         shutil.copytree(self._layout.home(node), image)
 
-    def put_back(self, node: str) -> None:
+    def restore(self, node: str) -> None:
         """Restores the saved folder of the node. Raises Unsupported if there is none."""
         image = self._layout.folder / "images" / node
         if not image.exists():

@@ -1,6 +1,6 @@
 """The faults that can be injected into a cluster, one class each. Pure.
 
-A node may be given by its role, LEADER or FOLLOWER, which is resolved when the fault is carried out.
+A node may be given by its role, LEADER or FOLLOWER, which is resolved when the fault is injected.
 """
 
 import msgspec

@@ -1,4 +1,4 @@
-"""Carries out a schedule of faults on a running cluster, and records each fault and its time.
+"""Injects a schedule of faults into a running cluster, and records each fault and its time.
 
 A fault starts at its time, or later if the one before it took long. The roles LEADER and FOLLOWER resolve to the
 node that has the role at that moment according to the majority, otherwise to any running node. `heal` ends every
@@ -20,7 +20,7 @@ from qkms_chaos.faults.faulty_disk import DiskImages, FaultyDisk
 from qkms_chaos.faults.network import CLIENTS, FaultyNetwork, Unsupported, between
 from qkms_chaos.faults.schedule import Step
 from qkms_client.errors import MemberNotReady, QkmsError
-from qkms_dev.cluster.waits import NotYet, WaitExpired, wait_for
+from qkms_dev.cluster.waits import NotYet, OnProgress, WaitExpired, wait_for
 from qkms_dev.cluster.world import World
 
 FIND_LEADER_S = 1.0
@@ -30,7 +30,7 @@ PROMOTED_S = 20.0
 
 @dataclass(frozen=True)
 class Happened:
-    """A fault that was carried out, with monotonic times. `problem`: the reason why it could not be."""
+    """A fault that was injected, with monotonic times. `problem`: the reason why it could not be."""
 
     begin: float
     end: float
@@ -84,7 +84,7 @@ class Nemesis:
         self,
         world: World,
         network: FaultyNetwork | None,
-        told: Callable[[str], None],
+        on_progress: OnProgress,
         disks: dict[str, FaultyDisk] | None = None,
         clocks: Mapping[str, Callable[[float], None]] | None = None,
         seed: int = 0,
@@ -92,7 +92,7 @@ class Nemesis:
     ) -> None:
         self._world = world
         self._faulty_network = network
-        self._told = told
+        self._on_progress = on_progress
         self._disks = disks or {}
         self._clocks = clocks or {}
         self._rng = random.Random(seed)  # noqa: S311
@@ -104,7 +104,7 @@ class Nemesis:
         self.happened: list[Happened] = []
 
     def run(self, steps: Sequence[Step]) -> None:
-        """Carries out each step at its time from now; returns after the last one, or after `stop`.
+        """Injects each step at its time from now; returns after the last one, or after `stop`.
 
         After a fault that took long, the cluster still gets at least half of the planned time before the next one.
         """
@@ -114,15 +114,15 @@ class Nemesis:
             due = max(begun + step.at_s, ended + (step.at_s - before_s) / 2)
             if self._stop.wait(max(0.0, due - time.monotonic())):
                 return
-            self.carry_out(step.fault)
+            self.inject(step.fault)
             ended, before_s = time.monotonic(), step.at_s
 
     def stop(self) -> None:
         """Makes `run` return soon."""
         self._stop.set()
 
-    def carry_out(self, fault: kinds.AnyFault) -> None:
-        """Carries out a fault now; if it cannot be done, records the problem."""
+    def inject(self, fault: kinds.AnyFault) -> None:
+        """Injects a fault now; if it cannot be done, records the problem."""
         begin = time.monotonic()
         problem = ""
         try:
@@ -134,7 +134,7 @@ class Nemesis:
     def note(self, begin: float, text: str, problem: str = "") -> None:
         """Records a fault that began at `begin` and has just finished, whether caused here or by a load itself."""
         self.happened.append(Happened(begin, time.monotonic(), text, problem))
-        self._told(f"{text}{f' (failed: {problem})' if problem else ''}")
+        self._on_progress(f"{text}{f' (failed: {problem})' if problem else ''}")
 
     def heal(self) -> None:
         """Ends every fault: disks, clocks, quantum links, KMEs, network, processes."""
@@ -143,11 +143,11 @@ class Nemesis:
             if node in self._clocks:
                 self._clocks[node](0.0)
         for one, other in list(self._quantum):
-            self.carry_out(kinds.QuantumFault(one, other, {}))
+            self.inject(kinds.QuantumFault(one, other, {}))
         if self._lying:
-            self.carry_out(kinds.HonestKmes())
-        self.carry_out(kinds.HealNetwork())
-        self.carry_out(kinds.Revive())
+            self.inject(kinds.HonestKmes())
+        self.inject(kinds.HealNetwork())
+        self.inject(kinds.Revive())
 
     @property
     def _network(self) -> FaultyNetwork:
@@ -204,7 +204,7 @@ class Nemesis:
                 self._images.keep(node)
             case kinds.OldDisk(node):
                 cluster.nodes[node].kill()
-                self._images.put_back(node)
+                self._images.restore(node)
             case kinds.Pause(node):
                 found = self._node(node)
                 cluster.nodes[found].pause()

@@ -1,4 +1,4 @@
-"""Networks with faults by their name on the command line."""
+"""The backends of `FaultyNetwork`, by their name on the command line."""
 
 from collections.abc import Callable
 

@@ -60,7 +60,7 @@ Made = tuple[list[tuple[float, AnyFault]], float]
 """
 
 
-def _mended(fault: AnyFault, mending: AnyFault, lasts: float) -> Made:
+def _with_recovery(fault: AnyFault, mending: AnyFault, lasts: float) -> Made:
     return [(0.0, fault), (1.0, mending)], lasts
 
 
@@ -69,20 +69,20 @@ def _one(rng: random.Random, nodes: Sequence[str]) -> str:
 
 
 def _isolate(rng: random.Random, nodes: Sequence[str]) -> Made:
-    return _mended(Isolate(_one(rng, nodes)), HealNetwork(), rng.uniform(1, 5))
+    return _with_recovery(Isolate(_one(rng, nodes)), HealNetwork(), rng.uniform(1, 5))
 
 
 def _halves(rng: random.Random, nodes: Sequence[str]) -> Made:
     side = tuple(sorted(rng.sample(list(nodes), len(nodes) // 2)))
-    return _mended(Halves(side), HealNetwork(), rng.uniform(1, 5))
+    return _with_recovery(Halves(side), HealNetwork(), rng.uniform(1, 5))
 
 
 def _one_way(rng: random.Random, nodes: Sequence[str]) -> Made:
-    return _mended(OneWay(_one(rng, nodes)), HealNetwork(), rng.uniform(1, 5))
+    return _with_recovery(OneWay(_one(rng, nodes)), HealNetwork(), rng.uniform(1, 5))
 
 
 def _bridge(rng: random.Random, nodes: Sequence[str]) -> Made:
-    return _mended(Bridge(rng.choice(list(nodes))), HealNetwork(), rng.uniform(1, 5))
+    return _with_recovery(Bridge(rng.choice(list(nodes))), HealNetwork(), rng.uniform(1, 5))
 
 
 def _flapping(rng: random.Random, nodes: Sequence[str]) -> Made:
@@ -94,11 +94,11 @@ def _flapping(rng: random.Random, nodes: Sequence[str]) -> Made:
 
 
 def _slow(rng: random.Random, _: Sequence[str]) -> Made:
-    return _mended(Slow(rng.randint(2, 20), rng.randint(0, 5)), HealNetwork(), rng.uniform(2, 6))
+    return _with_recovery(Slow(rng.randint(2, 20), rng.randint(0, 5)), HealNetwork(), rng.uniform(2, 6))
 
 
 def _limit(rng: random.Random, nodes: Sequence[str]) -> Made:
-    return _mended(Limit(rng.choice(list(nodes)), rng.randint(20, 400)), HealNetwork(), rng.uniform(2, 6))
+    return _with_recovery(Limit(rng.choice(list(nodes)), rng.randint(20, 400)), HealNetwork(), rng.uniform(2, 6))
 
 
 def _reset(rng: random.Random, _: Sequence[str]) -> Made:
@@ -106,29 +106,29 @@ def _reset(rng: random.Random, _: Sequence[str]) -> Made:
 
 
 def _kill(rng: random.Random, nodes: Sequence[str]) -> Made:
-    return _mended(Kill(_one(rng, nodes)), Revive(), rng.uniform(0.5, 4))
+    return _with_recovery(Kill(_one(rng, nodes)), Revive(), rng.uniform(0.5, 4))
 
 
 def _kill_all(rng: random.Random, _: Sequence[str]) -> Made:
-    return _mended(KillAll(), Revive(), rng.uniform(0.2, 2))
+    return _with_recovery(KillAll(), Revive(), rng.uniform(0.2, 2))
 
 
 def _pause(rng: random.Random, nodes: Sequence[str]) -> Made:
-    return _mended(Pause(_one(rng, nodes)), Revive(), rng.uniform(0.5, 4))
+    return _with_recovery(Pause(_one(rng, nodes)), Revive(), rng.uniform(0.5, 4))
 
 
 def _kme(rng: random.Random, nodes: Sequence[str]) -> Made:
-    return _mended(KillKme(rng.choice(list(nodes))), Revive(), rng.uniform(1, 4))
+    return _with_recovery(KillKme(rng.choice(list(nodes))), Revive(), rng.uniform(1, 4))
 
 
 def _quantum(rng: random.Random, nodes: Sequence[str]) -> Made:
     one, other = rng.sample(list(nodes), 2)
     switches: dict[str, bool | float] = rng.choice([{"cut": True}, {"intercept_resend": 0.6}])
-    return _mended(QuantumFault(one, other, switches), QuantumFault(one, other, {}), rng.uniform(1, 6))
+    return _with_recovery(QuantumFault(one, other, switches), QuantumFault(one, other, {}), rng.uniform(1, 6))
 
 
 def _lie(rng: random.Random, nodes: Sequence[str]) -> Made:
-    return _mended(KmeLies(_one(rng, nodes), dict(rng.choice(LIES))), HonestKmes(), rng.uniform(1, 6))
+    return _with_recovery(KmeLies(_one(rng, nodes), dict(rng.choice(LIES))), HonestKmes(), rng.uniform(1, 6))
 
 
 MAKERS = {

@@ -1,7 +1,7 @@
 """A network with faults, made of Toxiproxy proxies: one in front of each listener for each caller.
 
 A proxy carries both directions of the connections from one member to another. Nodes dial each other and send on
-the connections they dialled, so an ordered pair of nodes is the upstream of one proxy and the downstream of the
+the connections they dialed, so an ordered pair of nodes is the upstream of one proxy and the downstream of the
 other. The requests and answers of clients and KMEs are the two streams of one proxy.
 
 Toxiproxy drops no packets: a cut swallows the data, and healing closes the affected connections.

@@ -45,7 +45,7 @@ def plant(bug: Planted, folder: Path) -> list[Path]:
     return [folder / package.partition("/")[0] for package in PACKAGES]
 
 
-def found(bug: Planted, folder: Path) -> tuple[bool, str]:
+def run_planted(bug: Planted, folder: Path) -> tuple[bool, str]:
     """Runs the scenario on a copy with the bug; returns True if it finds a breach, and the first one.
 
     Raises PlantFailed.
@@ -63,14 +63,16 @@ def found(bug: Planted, folder: Path) -> tuple[bool, str]:
         )
     except subprocess.TimeoutExpired:
         return False, f"the run did not end within {TIMEOUT_S:g} s"
-    said = [line.strip() for line in done.stdout.splitlines() if "breach:" in line]
-    return done.returncode == BROKEN and bool(said), said[0] if said else done.stderr.strip()[-200:]
+    breaches = [line.strip() for line in done.stdout.splitlines() if "breach:" in line]
+    return done.returncode == BROKEN and bool(breaches), breaches[0] if breaches else done.stderr.strip()[-200:]
 
 
 @click.command("planted")
 @click.argument("names", nargs=-1, type=click.Choice(list(BUGS)))
 def planted_command(names: tuple[str, ...]) -> None:
-    """Plant known bugs into a copy and check that their scenarios find them. Without NAMES, plant each of them.
+    """Plant known bugs into a copy of the checkout and check that their scenarios find them.
+
+    Without NAMES, plants every bug. Exits with status 1 if a bug was not found.
 
     \b
     example:  qkms-chaos planted no-dedupe
@@ -80,10 +82,10 @@ def planted_command(names: tuple[str, ...]) -> None:
     for name in names or BUGS:
         bug = BUGS[name]
         with tempfile.TemporaryDirectory(prefix="qkms-planted-") as folder:
-            caught, said = found(bug, Path(folder))
+            caught, breach = run_planted(bug, Path(folder))
         missed += not caught
         console.print(
-            f"{name}: {'found' if caught else 'NOT FOUND'} by {bug.scenario} --seed {bug.seed}: {said}",
+            f"{name}: {'found' if caught else 'NOT FOUND'} by {bug.scenario} --seed {bug.seed}: {breach}",
             style="green" if caught else "bold red",
             soft_wrap=True,
             markup=False,

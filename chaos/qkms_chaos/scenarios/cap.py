@@ -75,10 +75,10 @@ def first_writes_s(runs: Iterable[FaultedRun]) -> list[float]:
 
 def table(runs: Sequence[FaultedRun]) -> str:
     """The table, followed by a line on how soon writes were accepted."""
-    by_place = {(cell.kind, cell.side): cell.served for cell in cells(runs)}
+    by_cell = {(cell.kind, cell.side): cell.served for cell in cells(runs)}
     lines = [f"| | {WHOLE} | {MAJORITY} | {ALONE} |", "|---|---|---|---|"]
     for one, (name, promises) in PROMISES.items():
-        measured = [_measured(by_place[one, side]) for side in (WHOLE, MAJORITY, ALONE)]
+        measured = [_measured(by_cell[one, side]) for side in (WHOLE, MAJORITY, ALONE)]
         row = " | ".join(f"{promise}<br>{figures}" for promise, figures in zip(promises, measured, strict=True))
         lines.append(f"| {name} | {row} |")
     waits = first_writes_s(runs)

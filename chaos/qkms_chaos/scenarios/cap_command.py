@@ -37,7 +37,7 @@ def origin(records: Sequence[Record]) -> str:
     return (
         f"From {len(records)} runs of {', '.join(names)} on {' and '.join(networks)}; the first second of each "
         f"partition is left out.\n`qkms-chaos run-all{chosen} --seeds {seeds}`, then "
-        "`qkms-chaos cap-table --write README.md`, reproduces the figures."
+        "`qkms-chaos cap-table --write docs/internals/consistency.md`, reproduces the figures."
     )
 
 
@@ -56,7 +56,7 @@ def cap_table_command(folder: Path, file: Path | None) -> None:
     Refuses runs with a broken promise, because their figures would describe a bug.
 
     \b
-    example:  qkms-chaos cap-table --from var/chaos --write README.md
+    example:  qkms-chaos cap-table --from var/chaos --write docs/internals/consistency.md
     """
     try:
         saved = list(saved_runs(folder))

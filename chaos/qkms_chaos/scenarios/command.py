@@ -20,15 +20,16 @@ from qkms_chaos.scenarios import measured, network, processes, qkd
 from qkms_chaos.scenarios.cap import table
 from qkms_chaos.scenarios.measured import Measured, run_measured
 from qkms_chaos.scenarios.report import REPORT, replay_command
-from qkms_chaos.scenarios.running import Order, Told, plan_of, run_scenario
+from qkms_chaos.scenarios.running import RunRequest, plan_faults, run_scenario
 from qkms_chaos.scenarios.saved import HISTORY
 from qkms_chaos.scenarios.scenario import Scenario
 from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import FileName
-from qkms_dev.cluster.failures import FAILURES, end_with
+from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.layout import LayoutError
+from qkms_dev.cluster.waits import OnProgress
 
 SCENARIOS: Mapping[str, Scenario | Measured] = {
     **network.SCENARIOS,
@@ -40,7 +41,14 @@ EXIT_BROKEN, EXIT_SKIPPED, EXIT_UNDECIDED = 1, 3, 4
 
 
 @click.command("run-all")
-@click.option("--network", "kinds", type=click.Choice(list(NETWORKS)), multiple=True, default=list(NETWORKS))
+@click.option(
+    "--network",
+    "kinds",
+    type=click.Choice(list(NETWORKS)),
+    multiple=True,
+    default=list(NETWORKS),
+    help="Inject network faults with this backend; repeatable. Default: all.",
+)
 @click.option(
     "--seeds",
     type=click.IntRange(1, 100),
@@ -48,7 +56,7 @@ EXIT_BROKEN, EXIT_SKIPPED, EXIT_UNDECIDED = 1, 3, 4
     show_default=True,
     help="Number of runs of each scenario, with seeds 1, 2...",
 )
-@click.option("--seconds", type=Duration(5, 7200), help="Length of each load. Default: that of the scenario.")
+@click.option("--seconds", type=Duration(5, 7200), help="Duration of each load. Default: that of the scenario.")
 @click.option(
     "--only",
     "names",
@@ -93,13 +101,13 @@ def run_all_command(
                     continue
                 broken += bool(verdict.breaches)
                 runs += [run] if run is not None else []
-                _tell(console, verdict)
+                _print_outcome(console, verdict)
     if runs:
         console.print(table(runs), soft_wrap=True, highlight=False, markup=False)
     sys.exit(EXIT_BROKEN if broken else 0)
 
 
-def _tell(console: Console, verdict: Verdict) -> None:
+def _print_outcome(console: Console, verdict: Verdict) -> None:
     undecided = [one.name for one in verdict.judgements if one.undecided]
     if verdict.breaches:
         console.print("broken", style="bold red")
@@ -121,13 +129,22 @@ def list_command() -> None:
 @click.command("run")
 @click.argument("name", type=click.Choice(list(SCENARIOS)))
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for faults and load.")
-@click.option("--seconds", type=Duration(5, 7200), help="Length of the load. Default: that of the scenario.")
-@click.option("--minutes", type=Duration(0.1, 120, unit="m"), help="The same; a bare number means minutes.")
-@click.option("--network", "kind", type=click.Choice(list(NETWORKS)), default="toxiproxy", show_default=True)
+@click.option("--seconds", type=Duration(5, 7200), help="Duration of the load. Default: that of the scenario.")
+@click.option(
+    "--minutes", type=Duration(0.1, 120, unit="m"), help="Like --seconds, but a bare number means minutes."
+)
+@click.option(
+    "--network",
+    "kind",
+    type=click.Choice(list(NETWORKS)),
+    default="toxiproxy",
+    show_default=True,
+    help="Backend for network faults: Toxiproxy, or network namespaces (needs root).",
+)
 @click.option(
     "--schedule",
     type=FileName(),
-    help="Replay the faults in this file.",
+    help="Replay the faults in this file, the schedule.json of an earlier run.",
 )
 @click.option("--dir", "folder", type=DiskPath(file_okay=False), help="Keep the results in this folder.")
 @click.option("--json", "as_json", is_flag=True, help="Print the verdict as JSON.")
@@ -141,7 +158,7 @@ def run_command(
     folder: Path | None,
     as_json: bool,
 ) -> None:
-    """Run a scenario on a fresh cluster.
+    """Run the scenario NAME on a fresh cluster; `qkms-chaos list` describes them.
 
     Prints the schedule of faults first. --dir keeps it with the history of all operations.
 
@@ -160,18 +177,18 @@ def run_command(
     except ValueError as error:
         raise click.UsageError(f"{schedule}: {error}") from error
 
-    def told(text: str) -> None:
+    def on_progress(text: str) -> None:
         console.print(text, style="dim", soft_wrap=True, highlight=False)
 
     try:
         with ExitStack() as stack:
             place = folder or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="qkms-run-")))
-            _, verdict = run_named(place, name, seed, lasts, kind, told, steps)
+            _, verdict = run_named(place, name, seed, lasts, kind, on_progress, steps)
     except Unsupported as error:
         console.print(f"skipped: {error}", style="yellow", soft_wrap=True)
         sys.exit(EXIT_SKIPPED)
     except FAILURES as error:
-        end_with(console, error)
+        exit_with_error(console, error)
     if as_json:
         click.echo(json.dumps(_plain(name, verdict), indent=2))
     else:
@@ -181,7 +198,13 @@ def run_command(
 
 
 def run_named(
-    folder: Path, name: str, seed: int, seconds: float, kind: str, told: Told, steps: list[Step] | None = None
+    folder: Path,
+    name: str,
+    seed: int,
+    seconds: float,
+    kind: str,
+    on_progress: OnProgress,
+    steps: list[Step] | None = None,
 ) -> tuple[FaultedRun | None, Verdict]:
     """Runs the scenario `name`. The first result is None for a scenario with a load of its own.
 
@@ -190,16 +213,16 @@ def run_named(
     scenario = SCENARIOS[name]
     if (folder / "cluster").exists():
         raise LayoutError(f"{folder} already holds a run; remove it, or choose another folder with --dir")
-    told(f"replay with: {replay_command(name, seed, seconds, kind)}")
+    on_progress(f"replay with: {replay_command(name, seed, seconds, kind)}")
     if isinstance(scenario, Measured):
-        verdict = run_measured(folder, name, seed, seconds, kind, told)
-        told(f"report: {folder / REPORT}, history: {folder / HISTORY}")
+        verdict = run_measured(folder, name, seed, seconds, kind, on_progress)
+        on_progress(f"report: {folder / REPORT}, history: {folder / HISTORY}")
         return None, verdict
-    order = Order(name, scenario, seed, seconds, kind, steps)
-    for step in plan_of(order).steps:
-        told(str(step))
-    run, verdict = run_scenario(folder, order, told)
-    told(f"report: {folder / REPORT}, history: {folder / HISTORY}")
+    request = RunRequest(name, scenario, seed, seconds, kind, steps)
+    for step in plan_faults(request).steps:
+        on_progress(str(step))
+    run, verdict = run_scenario(folder, request, on_progress)
+    on_progress(f"report: {folder / REPORT}, history: {folder / HISTORY}")
     return run, verdict
 
 
@@ -219,11 +242,11 @@ def _show(name: str, verdict: Verdict) -> None:
     console.print(SCENARIOS[name].promise)
     for what, value in verdict.figures.items():
         console.print(f"  {what}: {value}", highlight=False)
-    told = Table("invariant", "verdict", box=None)
+    table = Table("invariant", "verdict", box=None)
     for one in verdict.judgements:
-        said = f"[red]broken ({len(one.breaches)})" if one.breaches else "[green]held"
-        told.add_row(one.name, f"[yellow]undecided: {one.undecided}" if one.undecided else said)
-    console.print(told)
+        text = f"[red]broken ({len(one.breaches)})" if one.breaches else "[green]held"
+        table.add_row(one.name, f"[yellow]undecided: {one.undecided}" if one.undecided else text)
+    console.print(table)
     for breach in verdict.breaches[:20]:
         console.print(f"  breach: {breach}", style="bold red", soft_wrap=True, markup=False)
     if verdict.breaches:

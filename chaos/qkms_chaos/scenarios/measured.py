@@ -9,13 +9,20 @@ from math import inf
 from pathlib import Path
 
 from qkms_chaos.checking.history import Recorder
-from qkms_chaos.checking.invariants import Judgement
+from qkms_chaos.checking.invariants import CheckResult
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.faults.opening import NETWORKS
 from qkms_chaos.scenarios.report import REPORT, replay_command, report
 from qkms_chaos.scenarios.saved import HISTORY
 from qkms_chaos.scenarios.secrecy import plant, with_secrecy
-from qkms_chaos.scenarios.verdict import PROMISE, Verdict, carried_out, judged_history, outcomes, whole_audits
+from qkms_chaos.scenarios.verdict import (
+    PROMISE,
+    Verdict,
+    check_audit_files,
+    check_faults_injected,
+    check_history_of_run,
+    outcomes,
+)
 from qkms_chaos.workload.backlog import backlog_trials
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.killings import killed, killings
@@ -24,6 +31,7 @@ from qkms_chaos.workload.revocation import revocation_under_partition
 from qkms_chaos.workload.rotation import CLIENTS, LOAD, rotation_under_load
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
+from qkms_dev.cluster.waits import OnProgress
 from qkms_dev.cluster.world import World, world_of
 
 MAX_STALENESS_S = 3.0
@@ -31,19 +39,18 @@ KEYS_PER_S = 10_000 / 60
 """Sized so that a run of the default length has 10,000 keys even on a slow machine."""
 TRIAL_S = 10.0
 """One backlog trial per this many seconds of a run's length, however long the trial takes."""
-Told = Callable[[str], None]
 
 
 @dataclass(frozen=True)
-class Ground:
-    """The environment of a run. `seconds`: its length. `told` receives progress notes."""
+class RunContext:
+    """The environment of a run. `seconds`: its length. `on_progress` receives progress notes."""
 
     world: World
     nemesis: Nemesis
     recorder: Recorder
     seconds: float
     seed: int
-    told: Told
+    on_progress: OnProgress
 
 
 @dataclass(frozen=True)
@@ -51,11 +58,13 @@ class Measured:
     """A promise, and a run that tries to break it."""
 
     promise: str
-    run: Callable[[Ground], tuple[FaultedRun, Verdict]]
+    run: Callable[[RunContext], tuple[FaultedRun, Verdict]]
     seconds: float = 60.0
 
 
-def run_measured(folder: Path, name: str, seed: int, seconds: float, network: str, told: Told) -> Verdict:
+def run_measured(
+    folder: Path, name: str, seed: int, seconds: float, network: str, on_progress: OnProgress
+) -> Verdict:
     """Runs the scenario on a fresh cluster in `folder` and writes a report.
 
     Raises Unsupported and the run's errors.
@@ -63,13 +72,13 @@ def run_measured(folder: Path, name: str, seed: int, seconds: float, network: st
     scenario = SCENARIOS[name]
     layout, since_s = open_layout(folder / "cluster"), time.time()
     with NETWORKS[network](layout) as net, Cluster(layout, net) as cluster:
-        cluster.start(told)
+        cluster.start(on_progress)
         with world_of(cluster) as world:
             world.observer.wait_root(1)
             planted = plant(folder, layout, world)
-            nemesis = Nemesis(world, net, told, seed=seed)
+            nemesis = Nemesis(world, net, on_progress, seed=seed)
             with Recorder(folder / HISTORY) as recorder:
-                run, verdict = scenario.run(Ground(world, nemesis, recorder, seconds, seed, told))
+                run, verdict = scenario.run(RunContext(world, nemesis, recorder, seconds, seed, on_progress))
     verdict = with_secrecy(verdict, folder, planted, layout.nodes, since_s)
     (folder / REPORT).write_text(
         report(name, scenario.promise, replay_command(name, seed, seconds, network), run, verdict)
@@ -77,25 +86,25 @@ def run_measured(folder: Path, name: str, seed: int, seconds: float, network: st
     return verdict
 
 
-def _rotation(on: Ground) -> tuple[FaultedRun, Verdict]:
-    run = asyncio.run(rotation_under_load(on.world, on.nemesis, on.recorder, on.seconds, on.told, on.seed))
-    on.told(f"judging {len(run.ops):,} operations")
+def _rotation(on: RunContext) -> tuple[FaultedRun, Verdict]:
+    run = asyncio.run(rotation_under_load(on.world, on.nemesis, on.recorder, on.seconds, on.on_progress, on.seed))
+    on.on_progress(f"checking {len(run.ops):,} operations")
     figures: dict[str, object] = {
         "clients": CLIENTS,
         "seconds": on.seconds,
         "rotations": run.rotations,
         "root epochs": run.epochs,
         "restarted": run.restarted,
-        "ciphertexts": len(run.sealed),
+        "ciphertexts": len(run.encrypted),
     }
     happened, bound_s = on.nemesis.happened, LOAD.max_staleness.total_seconds()
-    found = judged_history(run.breaches(), happened, run.disagreement, run.ops, bound_s, on.world)
+    found = check_history_of_run(run.breaches(), happened, run.disagreement, run.ops, bound_s, on.world)
     return _course(on, run.begun, run.agreed), Verdict(found, figures | outcomes(run.ops))
 
 
-def _revocation(on: Ground) -> tuple[FaultedRun, Verdict]:
+def _revocation(on: RunContext) -> tuple[FaultedRun, Verdict]:
     run = asyncio.run(
-        revocation_under_partition(on.world, on.nemesis, on.recorder, MAX_STALENESS_S, on.told, on.seed)
+        revocation_under_partition(on.world, on.nemesis, on.recorder, MAX_STALENESS_S, on.on_progress, on.seed)
     )
     figures: dict[str, object] = {
         "cut off": run.cut_off,
@@ -105,14 +114,14 @@ def _revocation(on: Ground) -> tuple[FaultedRun, Verdict]:
         "after healing": run.after_healing,
     }
     happened, bound_s = on.nemesis.happened, run.max_staleness_s
-    found = judged_history(run.breaches(), happened, run.disagreement, run.ops, bound_s, on.world)
+    found = check_history_of_run(run.breaches(), happened, run.disagreement, run.ops, bound_s, on.world)
     return _course(on, run.begun, run.agreed), Verdict(found, figures | outcomes(run.ops))
 
 
-def _northbound(on: Ground) -> tuple[FaultedRun, Verdict]:
-    turns, least = killings(on.seed, on.world.nodes, on.seconds), round(on.seconds * KEYS_PER_S)
+def _northbound(on: RunContext) -> tuple[FaultedRun, Verdict]:
+    turns, min_keys = killings(on.seed, on.world.nodes, on.seconds), round(on.seconds * KEYS_PER_S)
     run = asyncio.run(
-        northbound_once(on.world, on.nemesis, on.recorder, turns, on.seconds, least, on.told, on.seed)
+        northbound_once(on.world, on.nemesis, on.recorder, turns, on.seconds, min_keys, on.on_progress, on.seed)
     )
     figures: dict[str, object] = {
         "seconds": on.seconds,
@@ -123,13 +132,17 @@ def _northbound(on: Ground) -> tuple[FaultedRun, Verdict]:
         "root epochs that came into use": len(run.epochs),
     }
     counts = Counter(f"{one.kind} {one.status}{' ' + one.said if one.said else ''}" for one in run.attempts)
-    found = [Judgement(PROMISE, run.breaches()), carried_out(run.happened), whole_audits(on.world)]
+    found = [
+        CheckResult(PROMISE, run.breaches()),
+        check_faults_injected(run.happened),
+        check_audit_files(on.world),
+    ]
     course = _course(on, run.begun, run.agreed)
     return course, Verdict(found, figures | dict(sorted(counts.items())))
 
 
-def _backlog(on: Ground) -> tuple[FaultedRun, Verdict]:
-    run = backlog_trials(on.world, on.nemesis, on.recorder, max(2, round(on.seconds / TRIAL_S)), on.told)
+def _backlog(on: RunContext) -> tuple[FaultedRun, Verdict]:
+    run = backlog_trials(on.world, on.nemesis, on.recorder, max(2, round(on.seconds / TRIAL_S)), on.on_progress)
     trials = run.trials
     waits = {
         part: [one.first_write_s for one in trials if one.part == part] for part in ("the leader", "a follower")
@@ -141,11 +154,13 @@ def _backlog(on: Ground) -> tuple[FaultedRun, Verdict]:
         "first write after the cut, s": spread([one.first_write_s for one in trials]),
         "one state after healing, s": spread([one.caught_up_s for one in trials]),
     }
-    promise = Judgement(PROMISE, [breach for one in trials for breach in one.breaches()])
-    return _course(on, run.begun, run.ended), Verdict([promise, carried_out(on.nemesis.happened)], figures)
+    promise = CheckResult(PROMISE, [breach for one in trials for breach in one.breaches()])
+    return _course(on, run.begun, run.ended), Verdict(
+        [promise, check_faults_injected(on.nemesis.happened)], figures
+    )
 
 
-def _course(on: Ground, begun: float, agreed: float) -> FaultedRun:
+def _course(on: RunContext, begun: float, agreed: float) -> FaultedRun:
     """Describes the run for the report; any work after the nodes agreed ends now."""
     return FaultedRun(on.recorder.ops, on.nemesis.happened, begun, agreed, agreed, time.monotonic())
 

@@ -17,7 +17,7 @@ from qkms_chaos.faults.kinds import (
 )
 from qkms_chaos.faults.schedule import Step
 from qkms_chaos.scenarios.phases import ALONE
-from qkms_chaos.scenarios.scenario import NODES, Finding, Plan, Scenario, during
+from qkms_chaos.scenarios.scenario import NODES, FaultPlan, Finding, Scenario, during
 from qkms_chaos.workload.clients import TIMEOUT_S
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.load import Load
@@ -33,7 +33,7 @@ LEARNS_S = 1.0
 
 
 def turns(rng: random.Random, seconds: float, lasts: tuple[float, float], *faults: AnyFault) -> list[Step]:
-    """Carries out the faults in turn, each for a duration within `lasts`, until the time is over."""
+    """Injects the faults in turn, each for a duration within `lasts`, until the time is over."""
     steps, at, number = [], 2.0, 0
     while at + lasts[1] < seconds - 1.0:
         length = rng.uniform(*lasts)
@@ -44,9 +44,11 @@ def turns(rng: random.Random, seconds: float, lasts: tuple[float, float], *fault
     return steps
 
 
-def _split(rng: random.Random, seconds: float) -> Plan:
+def _split(rng: random.Random, seconds: float) -> FaultPlan:
     sides = [Halves((node,)) for node in rng.sample(NODES, 3)]
-    return Plan(turns(rng, seconds, (3.0, 6.0), Isolate(LEADER), *sides), overrides={"node": {"raft": LONG_REIGN}})
+    return FaultPlan(
+        turns(rng, seconds, (3.0, 6.0), Isolate(LEADER), *sides), overrides={"node": {"raft": LONG_REIGN}}
+    )
 
 
 def _minority_writes_nothing(run: FaultedRun) -> Finding:
@@ -71,10 +73,10 @@ def _minority_writes_nothing(run: FaultedRun) -> Finding:
     return Finding(breaches, figures)
 
 
-def _minority_reads(rng: random.Random, seconds: float) -> Plan:
+def _minority_reads(rng: random.Random, seconds: float) -> FaultPlan:
     soon = {"node": {"raft": {"barrier_timeout_ms": 300, **LONG_REIGN}}}
     steps = turns(rng, seconds, (5.0, 7.0), Isolate(LEADER), *(Isolate(node) for node in rng.sample(NODES, 2)))
-    return Plan(steps, Load(bound=4), overrides=soon)
+    return FaultPlan(steps, Load(bound=4), overrides=soon)
 
 
 def _labelled(run: FaultedRun) -> Finding:
@@ -103,30 +105,30 @@ def _labelled(run: FaultedRun) -> Finding:
     return Finding(breaches, counts)
 
 
-def _lost_replies(rng: random.Random, seconds: float) -> Plan:
+def _lost_replies(rng: random.Random, seconds: float) -> FaultPlan:
     steps = turns(rng, seconds, (1.0, 2.0), *(LoseReplies(node) for node in (LEADER, *rng.sample(NODES, 3))))
-    return Plan(steps, Load(keys=("chaos-1",), roaming=8, bound=1, rotate=40))
+    return FaultPlan(steps, Load(keys=("chaos-1",), roaming=8, bound=1, rotate=40))
 
 
-def _one_way(rng: random.Random, seconds: float) -> Plan:
-    return Plan(turns(rng, seconds, (2.0, 5.0), OneWay(LEADER), OneWay(FOLLOWER)))
+def _one_way(rng: random.Random, seconds: float) -> FaultPlan:
+    return FaultPlan(turns(rng, seconds, (2.0, 5.0), OneWay(LEADER), OneWay(FOLLOWER)))
 
 
-def _flapping(rng: random.Random, seconds: float) -> Plan:
-    return Plan(turns(rng, seconds, (0.2, 0.8), Isolate(LEADER), Isolate(rng.choice(NODES))))
+def _flapping(rng: random.Random, seconds: float) -> FaultPlan:
+    return FaultPlan(turns(rng, seconds, (0.2, 0.8), Isolate(LEADER), Isolate(rng.choice(NODES))))
 
 
-def _backlog(rng: random.Random, seconds: float) -> Plan:
+def _backlog(rng: random.Random, seconds: float) -> FaultPlan:
     slow = rng.choice(NODES)
     steps = [Step(1.0, Limit(slow, 8)), Step(round(seconds - 4.0, 2), HealNetwork())]
     few = {"node": {"raft": {"snapshot_after_entries": 200, "keep_entries": 50}}}
-    return Plan(steps, Load(rotate=40), overrides=few)
+    return FaultPlan(steps, Load(rotate=40), overrides=few)
 
 
-def _staging(rng: random.Random, seconds: float) -> Plan:
+def _staging(rng: random.Random, seconds: float) -> FaultPlan:
     keys = Load().keys
     steps = turns(rng, seconds, (2.0, 4.0), *(Isolate(node) for node in (LEADER, *rng.sample(NODES, 3))))
-    return Plan(
+    return FaultPlan(
         steps, Load(keys=(*keys, "chaos-staged-1", "chaos-staged-2"), staged=("chaos-staged-1", "chaos-staged-2"))
     )
 
@@ -142,9 +144,9 @@ def _staged_and_activated(run: FaultedRun) -> Finding:
     return Finding([], counts)
 
 
-def _deposed(rng: random.Random, seconds: float) -> Plan:
+def _deposed(rng: random.Random, seconds: float) -> FaultPlan:
     few = {"node": {"raft": {"snapshot_after_entries": 60, "keep_entries": 5, **LONG_REIGN}}}
-    return Plan(turns(rng, seconds, (4.0, 7.0), Isolate(LEADER)), Load(rotate=40), overrides=few)
+    return FaultPlan(turns(rng, seconds, (4.0, 7.0), Isolate(LEADER)), Load(rotate=40), overrides=few)
 
 
 SCENARIOS = {

@@ -23,22 +23,22 @@ from qkms_chaos.faults.kinds import (
 )
 from qkms_chaos.faults.random_faults import MAKERS, random_schedule
 from qkms_chaos.faults.schedule import Step
-from qkms_chaos.scenarios.scenario import NODES, Finding, Plan, Scenario
+from qkms_chaos.scenarios.scenario import NODES, FaultPlan, Finding, Scenario
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.load import Load
 
 YEARS_S = 10 * 365 * 86_400.0
 
 
-def _killed_leader(rng: random.Random, seconds: float) -> Plan:
+def _killed_leader(rng: random.Random, seconds: float) -> FaultPlan:
     steps, at = [], 2.0
     while at < seconds - 6.0:
         steps += [Step(round(at, 2), Kill(LEADER)), Step(round(at + rng.uniform(0.5, 2.0), 2), Revive())]
         at += rng.uniform(5.0, 7.0)
-    return Plan(steps, Load(rotate=60))
+    return FaultPlan(steps, Load(rotate=60))
 
 
-def _kill_all(rng: random.Random, seconds: float) -> Plan:
+def _kill_all(rng: random.Random, seconds: float) -> FaultPlan:
     few = {"node": {"raft": {"snapshot_after_entries": 300, "keep_entries": 50}}}
     steps = [
         Step(round(seconds * 0.3, 2), KillAll()),
@@ -46,10 +46,10 @@ def _kill_all(rng: random.Random, seconds: float) -> Plan:
         Step(round(seconds * 0.7, 2), KillAll()),
         Step(round(seconds * 0.7 + rng.uniform(0.1, 1.0), 2), Revive()),
     ]
-    return Plan(steps, Load(rotate=40), overrides=few)
+    return FaultPlan(steps, Load(rotate=40), overrides=few)
 
 
-def _reverted(rng: random.Random, seconds: float) -> Plan:
+def _reverted(rng: random.Random, seconds: float) -> FaultPlan:
     """First only the reverted node and the one that was down run; then the one that has every entry comes back."""
     whole, away, reverted = rng.sample(NODES, 3)
     steps: list[tuple[float, AnyFault]] = [
@@ -62,18 +62,18 @@ def _reverted(rng: random.Random, seconds: float) -> Plan:
         (0.63, Revive()),
         (0.8, HealNetwork()),
     ]
-    return Plan([Step(round(seconds * share, 2), fault) for share, fault in steps], Load(rotate=40))
+    return FaultPlan([Step(round(seconds * share, 2), fault) for share, fault in steps], Load(rotate=40))
 
 
-def _disk(rule: str) -> Callable[[random.Random, float], Plan]:
-    def plan(rng: random.Random, seconds: float) -> Plan:
+def _disk(rule: str) -> Callable[[random.Random, float], FaultPlan]:
+    def plan(rng: random.Random, seconds: float) -> FaultPlan:
         node = rng.choice(NODES)
         steps = [
             Step(2.0, Disk(node, (rule,))),
             Step(round(seconds * 0.5, 2), Disk(node)),
             Step(round(seconds * 0.5 + 0.1, 2), Revive()),
         ]
-        return Plan(steps, Load(rotate=40), disks=(node,))
+        return FaultPlan(steps, Load(rotate=40), disks=(node,))
 
     return plan
 
@@ -87,40 +87,42 @@ def _stopped(run: FaultedRun) -> Finding:
     return Finding([f"{node} kept running although its disk failed" for node in failed if node not in again])
 
 
-def _clock(rng: random.Random, seconds: float) -> Plan:
+def _clock(rng: random.Random, seconds: float) -> FaultPlan:
     steps, at = [], 2.0
     while at < seconds - 3.0:
         node, offset = rng.choice(NODES), rng.choice((-YEARS_S, -3600.0, -30.0, 30.0, 3600.0, YEARS_S))
         steps += [Step(round(at, 2), Clock(node, offset)), Step(round(at + 2.0, 2), Clock(node, 0.0))]
         at += rng.uniform(3.0, 4.0)
-    return Plan(steps, clocks=NODES)
+    return FaultPlan(steps, clocks=NODES)
 
 
 def _on_time(run: FaultedRun) -> Finding:
     """No wall clock changes the ledger's time, so nothing due in years has happened."""
-    told = {node: " ".join(status.warnings) for node, status in run.statuses.items()}
-    return Finding([f"{node}: {warnings}" for node, warnings in told.items() if "the ledger's time" in warnings])
+    by_node = {node: " ".join(status.warnings) for node, status in run.statuses.items()}
+    return Finding(
+        [f"{node}: {warnings}" for node, warnings in by_node.items() if "the ledger's time" in warnings]
+    )
 
 
-def _certificates(rng: random.Random, seconds: float) -> Plan:
+def _certificates(rng: random.Random, seconds: float) -> FaultPlan:
     # Every node's certificate expires during the run; new connections need the renewed one.
     steps = [Step(round(at, 2), Reset()) for at in (seconds * 0.4, seconds * 0.6, seconds * 0.8)]
-    return Plan(steps, short_certificates=True)
+    return FaultPlan(steps, short_certificates=True)
 
 
-def _members(rng: random.Random, seconds: float) -> Plan:
+def _members(rng: random.Random, seconds: float) -> FaultPlan:
     steps = [
         Step(2.0, Add("node-4")),
         Step(round(seconds * 0.4, 2), Pause(FOLLOWER)),
         Step(round(seconds * 0.4 + 1.5, 2), Revive()),
         Step(round(seconds * 0.6, 2), Remove(rng.choice(NODES[:2]))),
     ]
-    return Plan(steps, spares=1)
+    return FaultPlan(steps, spares=1)
 
 
-def _mixed(rng: random.Random, seconds: float) -> Plan:
+def _mixed(rng: random.Random, seconds: float) -> FaultPlan:
     steps = random_schedule(rng.randrange(1 << 32), NODES, seconds, list(MAKERS))
-    return Plan(steps, Load(keys=tuple(f"chaos-{n}" for n in range(1, 6)), staged=("chaos-5",), watchers=3))
+    return FaultPlan(steps, Load(keys=tuple(f"chaos-{n}" for n in range(1, 6)), staged=("chaos-5",), watchers=3))
 
 
 SCENARIOS = {

@@ -7,7 +7,7 @@ from qkms_chaos.checking.history import CHANGES, Outcome
 from qkms_chaos.faults.kinds import FOLLOWER, LEADER, AskRoot, HonestKmes, KillKme, KmeLies, QuantumFault, Revive
 from qkms_chaos.faults.random_faults import LIES
 from qkms_chaos.faults.schedule import Step
-from qkms_chaos.scenarios.scenario import NODES, Finding, Plan, Scenario
+from qkms_chaos.scenarios.scenario import NODES, FaultPlan, Finding, Scenario
 from qkms_chaos.workload.faulted import FaultedRun
 from qkms_chaos.workload.records import ABORTED, ACTIVATED, FELL_BACK, REJECTED, REPLACED, RESUMED, RootStep
 
@@ -16,12 +16,12 @@ WRONG_S, OTHER_S = 4.0, 4.0
 AGAIN_S = 1.5
 """Delay before the second request for a root, after which the first one is in use."""
 WRITABLE_S = 2.0
-GOES_ON_S = 10.0
+EPOCH_WITHIN_S = 10.0
 """Maximum time from a request for a root to an epoch: several attempts with QKD, then the fall-back."""
 ROUTES_LOST = 10
 """Tolerated number of lost connections between nodes: a busy machine may break some without a network fault.
 """
-SOON = {
+FAST_ROOT_CHANGES = {
     "node": {
         "raft": {"link_rekey_ms": 1_000},
         "qkd": {"poll_ms": 300, "timeout_ms": 500},
@@ -30,7 +30,7 @@ SOON = {
 }
 
 
-def _cut(rng: random.Random, seconds: float) -> Plan:
+def _cut(rng: random.Random, seconds: float) -> FaultPlan:
     one, other = rng.sample(NODES, 2)
     steps = [
         Step(2.0, QuantumFault(one, other, {"cut": True})),
@@ -39,19 +39,19 @@ def _cut(rng: random.Random, seconds: float) -> Plan:
         Step(round(seconds * 0.6, 2), Revive()),
         Step(round(seconds * 0.6 + 0.1, 2), QuantumFault(one, other, {})),
     ]
-    return Plan(steps)
+    return FaultPlan(steps)
 
 
-def _eavesdropper(rng: random.Random, seconds: float) -> Plan:
+def _eavesdropper(rng: random.Random, seconds: float) -> FaultPlan:
     one, other = rng.sample(NODES, 2)
     steps = [
         Step(2.0, QuantumFault(one, other, {"intercept_resend": 0.6})),
         Step(round(seconds * 0.6, 2), QuantumFault(one, other, {})),
     ]
-    return Plan(steps)
+    return FaultPlan(steps)
 
 
-def _kme_lies(rng: random.Random, seconds: float) -> Plan:
+def _kme_lies(rng: random.Random, seconds: float) -> FaultPlan:
     """Wrong keys first, then as many other faults as fit, with all KMEs honest in between.
 
     The cluster needs keys while the KME is faulty: the operator requests new roots, and nodes replace their link
@@ -76,16 +76,16 @@ def _kme_lies(rng: random.Random, seconds: float) -> Plan:
             *(Step(round(at + later, 2), AskRoot()) for later in asked),
             Step(round(at + 0.7 * turn, 2), HonestKmes()),
         ]
-    return Plan(steps, overrides=SOON, follow_root=True)
+    return FaultPlan(steps, overrides=FAST_ROOT_CHANGES, follow_root=True)
 
 
-def _honest_root(run: FaultedRun) -> Finding:
+def _check_roots(run: FaultedRun) -> Finding:
     """Checks the root, writes and routes.
 
     No epoch comes into use with a rejected root envelope, each requested epoch comes, writes and routes between
     nodes continue, and in the end the root has QKD again.
     """
-    breaches = [*_over_rejections(run.root_steps), *_not_come(run), *_without_writes(run)]
+    breaches = [*_activated_despite_rejection(run.root_steps), *_missing_epochs(run), *_without_writes(run)]
     if run.without_qkd:
         breaches.append(f"every KME works, but {run.without_qkd}")
     if run.routes_lost > ROUTES_LOST:
@@ -103,7 +103,7 @@ def _honest_root(run: FaultedRun) -> Finding:
     return Finding(breaches, figures)
 
 
-def _over_rejections(steps: list[RootStep]) -> list[str]:
+def _activated_despite_rejection(steps: list[RootStep]) -> list[str]:
     rejected: set[int] = set()
     found = []
     for step in steps:
@@ -114,13 +114,13 @@ def _over_rejections(steps: list[RootStep]) -> list[str]:
     return found
 
 
-def _not_come(run: FaultedRun) -> list[str]:
+def _missing_epochs(run: FaultedRun) -> list[str]:
     come = [step.at for step in run.root_steps if step.what == ACTIVATED]
     asked = [one for one in run.happened if one.text == str(AskRoot()) and not one.problem]
     return [
-        f"no root epoch came within {GOES_ON_S:g} s of the request at {one.begin - run.begun:.2f} s"
+        f"no root epoch came within {EPOCH_WITHIN_S:g} s of the request at {one.begin - run.begun:.2f} s"
         for one in asked
-        if not any(one.begin <= at <= one.end + GOES_ON_S for at in come)
+        if not any(one.begin <= at <= one.end + EPOCH_WITHIN_S for at in come)
     ]
 
 
@@ -151,7 +151,7 @@ SCENARIOS = {
         "keys differ between nodes or seeded another epoch. The cluster follows its policy, loses no acknowledged "
         "change, and uses QKD again once the KME works again.",
         _kme_lies,
-        _honest_root,
+        _check_roots,
         seconds=40.0,
     ),
 }

@@ -17,7 +17,7 @@ from qkms_chaos.workload.faulted import FaultedRun
 REPORT = "report.html"
 WIDTH, ROW, LEFT, TOP = 1200, 120, 130, 24
 FASTEST_S, SLOWEST_S = 0.001, 10.0
-MOST_MARKS = 6_000
+MAX_MARKS = 6_000
 COLOURS = {"served": "#2a7f62", "not served": "#c8553d", "unknown": "#8a4fbe"}
 BAND = "#f4d9a8"
 
@@ -63,8 +63,8 @@ def _verdicts(verdict: Verdict) -> str:
     rows = []
     for one in verdict.judgements:
         state = "broken" if one.breaches else "undecided" if one.undecided else "held"
-        said = "<br>".join(escape(text) for text in (*one.breaches[:10], one.undecided) if text)
-        rows.append(f'<tr><td>{escape(one.name)}</td><td class="{state}">{state}</td><td>{said}</td></tr>')
+        details = "<br>".join(escape(text) for text in (*one.breaches[:10], one.undecided) if text)
+        rows.append(f'<tr><td>{escape(one.name)}</td><td class="{state}">{state}</td><td>{details}</td></tr>')
     return f"<table><tr><th>invariant</th><th>verdict</th><th></th></tr>{''.join(rows)}</table>"
 
 
@@ -135,7 +135,7 @@ def _axis(run: FaultedRun, rows: Sequence[str], height: int) -> str:
 def _thinned(ops: Sequence[Op]) -> list[Op]:
     """All operations that were not served, and as many of the others as the page can show."""
     rest = [op for op in ops if is_served(op)]
-    every = max(1, -(-len(rest) // MOST_MARKS))
+    every = max(1, -(-len(rest) // MAX_MARKS))
     return [*rest[::every], *(op for op in ops if not is_served(op))]
 
 

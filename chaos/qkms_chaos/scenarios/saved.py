@@ -39,7 +39,9 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     undecided: list[str]
 
 
-def record_of(scenario: str, seed: int, seconds: float, network: str, run: FaultedRun, verdict: Verdict) -> Record:
+def build_record(
+    scenario: str, seed: int, seconds: float, network: str, run: FaultedRun, verdict: Verdict
+) -> Record:
     """The record of a run."""
     return Record(
         scenario=scenario,

@@ -17,7 +17,7 @@ NODES = ("node-1", "node-2", "node-3")
 
 
 @dataclass(frozen=True)
-class Plan:
+class FaultPlan:
     """The faults in order of time, the load, and the differences of the cluster from the default.
 
     `disks`, `clocks`: nodes started with a disk that can fail, or a clock that can be set. `short_certificates`:
@@ -42,7 +42,7 @@ class Finding:
     figures: Mapping[str, object] = field(default_factory=dict)
 
 
-def nothing_more(_: FaultedRun) -> Finding:
+def no_extra_checks(_: FaultedRun) -> Finding:
     """The checks of a scenario that promises nothing beyond the general invariants."""
     return Finding([])
 
@@ -55,8 +55,8 @@ class Scenario:
     """
 
     promise: str
-    plan: Callable[[random.Random, float], Plan]
-    look: Callable[[FaultedRun], Finding] = nothing_more
+    plan: Callable[[random.Random, float], FaultPlan]
+    check: Callable[[FaultedRun], Finding] = no_extra_checks
     seconds: float = 20.0
     any_faults: bool = False
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from qkms_chaos.canary import Hit, search, search_tree
 from qkms_chaos.capture import Capture, CaptureNotAllowedError
-from qkms_chaos.checking.invariants import Judgement
+from qkms_chaos.checking.invariants import CheckResult
 from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.canaries import CANARY_KEY, Canaries, make_canaries
 from qkms_dev.cluster.layout import Layout
@@ -60,7 +60,7 @@ def with_secrecy(
     return replace(verdict.also(more), figures={**verdict.figures, FIGURE: searched})
 
 
-def nothing_leaked(folder: Path, planted: Planted, nodes: Iterable[str], since_s: float) -> Judgement:
+def nothing_leaked(folder: Path, planted: Planted, nodes: Iterable[str], since_s: float) -> CheckResult:
     """Searches everything that a run left in `folder`.
 
     The label must appear in each node's ledger under `folder`/cluster. Where it does not, the search would miss
@@ -75,7 +75,7 @@ def nothing_leaked(folder: Path, planted: Planted, nodes: Iterable[str], since_s
     seen = {hit.where.split("/")[1] for hit in hits if hit.canary == LABEL and hit.where.startswith("cluster/")}
     blind = [f"the ledger of {node}" for node in nodes if node not in seen]
     blind += ["any Raft traffic"] if planted.traffic == 0 else []
-    return Judgement(
+    return CheckResult(
         NAME,
         [_words(hit) for hit in hits if hit.canary != LABEL or hit.where.startswith(f"{TRAFFIC}/")],
         f"the search could not cover {', '.join(blind)}" if blind else "",

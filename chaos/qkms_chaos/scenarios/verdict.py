@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from qkms_chaos.checking.history import Op
-from qkms_chaos.checking.invariants import Judgement, judgements, without_watches
+from qkms_chaos.checking.invariants import CheckResult, check_history, check_without_watches
 from qkms_chaos.faults.nemesis import Happened
 from qkms_chaos.scenarios.scenario import Scenario
 from qkms_chaos.workload.faulted import FaultedRun
@@ -21,7 +21,7 @@ PROMISE, ONE_STATE = "the scenario's promise", "all nodes reached the same state
 class Verdict:
     """The result of every invariant of a run, and the measured figures."""
 
-    judgements: list[Judgement]
+    judgements: list[CheckResult]
     figures: Mapping[str, Any]
 
     @property
@@ -29,39 +29,39 @@ class Verdict:
         """The breaches of all invariants."""
         return [f"{one.name}: {breach}" for one in self.judgements for breach in one.breaches]
 
-    def also(self, more: Judgement) -> "Verdict":
+    def also(self, more: CheckResult) -> "Verdict":
         """The same verdict with one more invariant."""
         return Verdict([*self.judgements, more], self.figures)
 
 
-def judged(scenario: Scenario, run: FaultedRun, world: World) -> Verdict:
-    """Judges a run whose cluster is still running, and healed."""
-    own = scenario.look(run)
+def check_run(scenario: Scenario, run: FaultedRun, world: World) -> Verdict:
+    """Checks a run whose cluster is still running, and healed."""
+    own = scenario.check(run)
     found = [
-        Judgement(PROMISE, own.breaches),
-        carried_out(run.happened),
-        Judgement(ONE_STATE, _states(run)),
-        whole_audits(world),
-        *judgements(run.ops, MAX_STALENESS.total_seconds()),
+        CheckResult(PROMISE, own.breaches),
+        check_faults_injected(run.happened),
+        CheckResult(ONE_STATE, _states(run)),
+        check_audit_files(world),
+        *check_history(run.ops, MAX_STALENESS.total_seconds()),
     ]
     return Verdict(found, {**_figures(run), **own.figures})
 
 
-def judged_history(
+def check_history_of_run(
     breaches: Sequence[str],
     happened: Sequence[Happened],
     disagreement: str,
     ops: Sequence[Op],
     max_staleness_s: float,
     world: World,
-) -> list[Judgement]:
-    """Judges a run with a load of its own and without watches. `breaches`: those of its promise."""
+) -> list[CheckResult]:
+    """Checks a run with a load of its own and without watches. `breaches`: those of its promise."""
     return [
-        Judgement(PROMISE, list(breaches)),
-        carried_out(happened),
-        Judgement(ONE_STATE, [disagreement] if disagreement else []),
-        whole_audits(world),
-        *without_watches(ops, max_staleness_s),
+        CheckResult(PROMISE, list(breaches)),
+        check_faults_injected(happened),
+        CheckResult(ONE_STATE, [disagreement] if disagreement else []),
+        check_audit_files(world),
+        *check_without_watches(ops, max_staleness_s),
     ]
 
 
@@ -74,12 +74,12 @@ def _states(run: FaultedRun) -> list[str]:
     return [", ".join(f"{node}: {status.state_digest.hex()[:12]}" for node, status in run.statuses.items())]
 
 
-def carried_out(happened: Sequence[Happened]) -> Judgement:
-    """Checks that every fault was carried out."""
-    return Judgement("the faults were carried out", [f"{f.text}: {f.problem}" for f in happened if f.problem])
+def check_faults_injected(happened: Sequence[Happened]) -> CheckResult:
+    """Checks that every fault was injected."""
+    return CheckResult("the faults were carried out", [f"{f.text}: {f.problem}" for f in happened if f.problem])
 
 
-def whole_audits(world: World) -> Judgement:
+def check_audit_files(world: World) -> CheckResult:
     """The result of each node's check of its own audit files."""
     found = []
     for node in world.cluster.nodes:
@@ -89,7 +89,7 @@ def whole_audits(world: World) -> Judgement:
             found.append(f"{node} could not verify its audit files: {error}")
             continue
         found += [f"{node}: {one.chain}: {one.problem}" for one in verdicts if not one.intact]
-    return Judgement("the audit chain is intact on every node", found)
+    return CheckResult("the audit chain is intact on every node", found)
 
 
 def _figures(run: FaultedRun) -> dict[str, object]:

@@ -9,7 +9,7 @@ from multiprocessing import get_context
 from qkms_chaos.simulation.run import Outcome, Task, run
 
 _CHUNK = 4
-_MOST_RUNS = 80
+_MAX_RUNS = 80
 
 
 @dataclass
@@ -57,7 +57,7 @@ def shrink(failed: Outcome, run: Callable[[Task], Outcome]) -> Outcome:
     assert failed.violation is not None
     best, runs = failed, 0
     shorter = True
-    while shorter and runs < _MOST_RUNS:
+    while shorter and runs < _MAX_RUNS:
         shorter = False
         episodes = sorted({fault.episode for fault in best.faults})
         for left_out in episodes:

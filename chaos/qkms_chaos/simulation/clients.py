@@ -112,19 +112,19 @@ class Clients:
                 if self._rng.random() < REPEAT_SHARE:
                     self._write_anywhere(request, attempts=1)
                 return
-            world.say("client", f"request {request}", f"attempt {attempt} at {node.name}: {end.why}")
+            world.trace_event("client", f"request {request}", f"attempt {attempt} at {node.name}: {end.why}")
             if end.definite:
                 world.oracles.refused(attempt)
             failed()
 
         if node.reachable:
-            world.say("client", f"request {request}", f"attempt {attempt} at {node.name}")
+            world.trace_event("client", f"request {request}", f"attempt {attempt} at {node.name}")
             node.propose(command, timeout_s, ended)
         else:
             failed()
 
     def _acknowledge(self, node: Node, request: int, index: int) -> None:
-        self._world.say("client", f"request {request}", f"acknowledged by {node.name} at {index}")
+        self._world.trace_event("client", f"request {request}", f"acknowledged by {node.name} at {index}")
         if self.acknowledged.setdefault(request, index) != index:
             self._world.oracles.breach(
                 "one effect per request",

@@ -44,11 +44,27 @@ class Episodes(click.ParamType[tuple[int, ...]]):
 
 
 @click.command()
-@click.option("--profile", type=click.Choice([*PROFILES, "all"]), default="all", show_default=True)
-@click.option("--seeds", type=Seeds(), default="0:100", show_default=True, help="From a up to, not including, b.")
-@click.option("--nodes", type=click.Choice(["3", "5"]), default="3", show_default=True)
+@click.option(
+    "--profile",
+    type=click.Choice([*PROFILES, "all"]),
+    default="all",
+    show_default=True,
+    help="The kinds of faults and load to simulate.",
+)
+@click.option(
+    "--seeds",
+    type=Seeds(),
+    default="0:100",
+    show_default=True,
+    help="Seeds from a up to, but not including, b; or a single seed.",
+)
+@click.option(
+    "--nodes", type=click.Choice(["3", "5"]), default="3", show_default=True, help="Number of initial members."
+)
 @click.option("--steps", type=click.IntRange(1), help="Stop each run after this many node steps.")
-@click.option("--only", type=Episodes(), help="Run only these episodes of faults.")
+@click.option(
+    "--only", type=Episodes(), help="Inject only these episodes (a fault and its end), by number; or `none`."
+)
 @click.option("--timeline", is_flag=True, help="Print a timeline of each run.")
 @click.option("--workers", type=click.IntRange(1), help="Number of processes.  [default: one per core]")
 def simulate(
@@ -126,7 +142,7 @@ def print_tallies(console: Console, tallies: dict[str, Tally]) -> None:
 
 def print_timeline(console: Console, outcome: Outcome) -> None:
     """Prints all events up to the breach. Times are in simulated seconds."""
-    for time, step, who, what, details in outcome.said:
+    for time, step, who, what, details in outcome.timeline:
         style = {"world": "yellow", "client": "dim"}.get(who, "")
         console.print(Text(f"{time:8.4f} {step:6d}  {who:8} {what} {details}", style), soft_wrap=True)
     if outcome.violation is None:

@@ -42,29 +42,29 @@ class Inode:
     pending: list[_Write | _Resize] = field(default_factory=list)
 
     def change(self, change: _Write | _Resize) -> None:
-        _carry_out(self.data, change)
+        _apply(self.data, change)
         self.pending.append(change)
 
     def sync(self) -> None:
         for change in self.pending:
-            _carry_out(self.platter, change)
+            _apply(self.platter, change)
         self.pending.clear()
 
     def lose_power(self, rng: random.Random, survival: float) -> None:
         for change in self.pending:
             if isinstance(change, _Resize):
                 if rng.random() < survival:
-                    _carry_out(self.platter, change)
+                    _apply(self.platter, change)
                 continue
             for start in range(0, len(change.data), SECTOR_BYTES):
                 if rng.random() < survival:
                     part = change.data[start : start + SECTOR_BYTES]
-                    _carry_out(self.platter, _Write(change.offset + start, part))
+                    _apply(self.platter, _Write(change.offset + start, part))
         self.pending.clear()
         self.data = bytearray(self.platter)
 
 
-def _carry_out(data: bytearray, change: _Write | _Resize) -> None:
+def _apply(data: bytearray, change: _Write | _Resize) -> None:
     if isinstance(change, _Write):
         end = change.offset + len(change.data)
         if len(data) < end:
@@ -84,7 +84,7 @@ class _Naming:
     inode: Inode | None
     also_gone: str | None = None
 
-    def carry_out(self, names: dict[str, Inode]) -> None:
+    def apply(self, names: dict[str, Inode]) -> None:
         if self.also_gone is not None:
             names.pop(self.also_gone, None)
         if self.inode is None:
@@ -187,7 +187,7 @@ class Disk:
     def sync_folder(self, folder: str) -> None:
         self._count()
         for naming in self._pending.pop(folder, ()):
-            naming.carry_out(self._durable)
+            naming.apply(self._durable)
 
     def require_alive(self) -> None:
         """Raises Killed if the process was killed, so that it does nothing more even if it caught Killed."""
@@ -203,14 +203,14 @@ class Disk:
             pending = self._pending[folder]
             kept = len(pending) if survival == 1.0 else rng.randint(0, len(pending)) if survival else 0
             for naming in pending[:kept]:
-                naming.carry_out(self._durable)
+                naming.apply(self._durable)
         self._pending.clear()
         self.names = dict(self._durable)
         for name in sorted(self.names):
             self.names[name].lose_power(rng, survival)
 
     def _rename(self, naming: _Naming) -> None:
-        naming.carry_out(self.names)
+        naming.apply(self.names)
         folder = naming.name.rpartition("/")[0]
         self._pending.setdefault(folder, []).append(naming)
 

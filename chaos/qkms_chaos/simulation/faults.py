@@ -43,8 +43,8 @@ class _Planner:
     def node(self) -> str:
         return self.rng.choice(self.names)
 
-    def nodes(self, most: int) -> list[str]:
-        return self.rng.sample(self.names, self.rng.randint(1, most))
+    def nodes(self, limit: int) -> list[str]:
+        return self.rng.sample(self.names, self.rng.randint(1, limit))
 
     def span(self, shortest: float = 0.1, longest: float = 1.5) -> float:
         return self.rng.uniform(shortest, longest)
@@ -200,7 +200,7 @@ class Profile:
 
     `small`: tiny limits, so that backlogs span many messages; `snapshots`: limits that cause frequent snapshots;
     `load`: proposals and barriers per second; `padding`: bytes in a large command; `spares`: machines besides
-    the founders that may join.
+    the initial members that may join.
     """
 
     name: str

@@ -20,12 +20,12 @@ class Nemesis:
     def plan(self, faults: list[Fault]) -> None:
         """Puts the whole schedule on the agenda."""
         for fault in faults:
-            self._world.agenda.at(fault.time, lambda fault=fault: self._carry_out(fault))  # type: ignore[misc]
+            self._world.agenda.at(fault.time, lambda fault=fault: self._inject(fault))  # type: ignore[misc]
 
     def heal(self) -> None:
         """Ends every fault: all nodes run, the network is open, and clocks and disks work."""
         world = self._world
-        world.say("world", "heals", "")
+        world.trace_event("world", "heals", "")
         self._operators.stopped = True
         world.network.slowest_s = 0.004
         world.network.unblock()
@@ -36,8 +36,8 @@ class Nemesis:
             node.resume()
             node.start()
 
-    def _carry_out(self, fault: Fault) -> None:
-        self._world.say("world", f"{fault}", "")
+    def _inject(self, fault: Fault) -> None:
+        self._world.trace_event("world", f"{fault}", "")
         getattr(self, fault.kind)(fault)
 
     def _node(self, fault: Fault) -> Node:

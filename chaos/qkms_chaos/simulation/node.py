@@ -63,7 +63,7 @@ class Node(ABC):
         self.paused = False
         self._loaded = False
         self.run = 0  # number of the current process
-        self.joining = name not in world.founders
+        self.joining = name not in world.initial_members
         self.went_back_to = 0  # `whole_ns` of the image that its disk was reverted to
         self.died = ""  # reason for the end of the previous process
         self.machine = Effects(self._applied)
@@ -114,7 +114,7 @@ class Node(ABC):
         self._loaded = True
         self.world.oracles.doing = f"start, {self.died}"
         self.world.oracles.started(self)
-        self.world.say(self.name, "started", f"term {self.term}, log to {self.entries[-1][1]}")
+        self.world.trace_event(self.name, "started", f"term {self.term}, log to {self.entries[-1][1]}")
         self.plan(0.0)
 
     def kill(self, why: str, *, silently: bool = False) -> None:
@@ -131,7 +131,7 @@ class Node(ABC):
             self.world.oracles.died(self)
         self.discard()
         self.died = why
-        self.world.say(self.name, "died", why)
+        self.world.trace_event(self.name, "died", why)
         self.world.network.vanish(self.name, silently=silently)
 
     def pause(self) -> None:

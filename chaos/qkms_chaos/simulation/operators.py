@@ -27,7 +27,7 @@ class Operators:
     def __init__(self, world: World) -> None:
         self._world = world
         self._rng = random.Random(f"{world.seed} operators")  # noqa: S311
-        self.out = set(world.names) - set(world.founders)
+        self.out = set(world.names) - set(world.initial_members)
         self.stopped = False
         self._removals = 0  # started but unconfirmed: any of them may still take effect
 

@@ -93,10 +93,10 @@ class Oracles:
     """All rules about logs, terms, commits and applied state. Breaches of rules in `ignored` do not count."""
 
     def __init__(
-        self, names: Sequence[str], founders: Sequence[str], ignored: frozenset[str] = frozenset()
+        self, names: Sequence[str], initial_members: Sequence[str], ignored: frozenset[str] = frozenset()
     ) -> None:
         self._ignored = ignored
-        self._founders = frozenset(founders)
+        self._initial_members = frozenset(initial_members)
         self._configurations: dict[tuple[int, int], frozenset[str]] = {}  # voters by (index, term)
         self._before_wipe: dict[str, list[_Log]] = {}
         self._logs = {name: _Log() for name in names}
@@ -269,4 +269,4 @@ class Oracles:
             ),
             default=None,
         )
-        return self._founders if newest is None else self._configurations[newest]
+        return self._initial_members if newest is None else self._configurations[newest]

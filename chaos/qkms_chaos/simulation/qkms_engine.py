@@ -32,7 +32,7 @@ CLUSTER = "simulated"
 TIMING = Timing(election_timeout_min_s=0.2, election_timeout_max_s=0.5, heartbeat_s=0.05, leader_fallback_s=0.4)
 
 
-class MendedNode(Node):
+class QkmsNode(Node):
     """One member with the consensus engine of qkms."""
 
     _raft: Raft
@@ -59,7 +59,7 @@ class MendedNode(Node):
         self._admitted = frozenset()
         self._raft = Raft(
             self.name,
-            {name: address(name) for name in (self.world.names if self.joining else self.world.founders)},
+            {name: address(name) for name in (self.world.names if self.joining else self.world.initial_members)},
             CLUSTER,
             self._journal,
             store,
@@ -114,7 +114,7 @@ class MendedNode(Node):
             ended: Any = proposal.ticket
             result = proposal.result
             if proposal.change is not None:
-                self.world.say("operator", f"{proposal.change.kind} {proposal.change.member}", str(result))
+                self.world.trace_event("operator", f"{proposal.change.kind} {proposal.change.member}", str(result))
                 ended(isinstance(result, bytes))
             elif isinstance(result, bytes):
                 ended(Ended(decode_answer(result).index, False, ""))
@@ -189,7 +189,7 @@ class MendedNode(Node):
         self.world.agenda.after(self._rng.uniform(0.0, 1.5 if self._rng.random() < 0.1 else 0.03), hand_over)
 
     def _report(self, event: str, **fields: Any) -> None:
-        self.world.say(
+        self.world.trace_event(
             self.name, event.removeprefix("consensus."), " ".join(f"{k} {v}" for k, v in fields.items())
         )
 

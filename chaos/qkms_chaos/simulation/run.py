@@ -8,8 +8,8 @@ from qkms_chaos.simulation.clients import Clients
 from qkms_chaos.simulation.faults import HEALED_AT_S, PROFILES, Fault, Profile, plan_faults
 from qkms_chaos.simulation.nemesis import Nemesis
 from qkms_chaos.simulation.oracles import Violation
-from qkms_chaos.simulation.qkms_engine import MendedNode
-from qkms_chaos.simulation.world import MakeNode, Said, World, simulated
+from qkms_chaos.simulation.qkms_engine import QkmsNode
+from qkms_chaos.simulation.world import MakeNode, TimelineEntry, World, simulated
 from qkms_node.consensus.model.settings import Limits
 
 CONVERGED_WITHIN_S = 6.0
@@ -38,7 +38,7 @@ class Outcome:
     barriers: int
     healed_in_s: float
     faults: list[Fault]
-    said: list[Said]
+    timeline: list[TimelineEntry]
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class Engine:
     surroundings: Callable[[World], AbstractContextManager[None]]
 
 
-REAL = Engine(MendedNode, simulated)
+REAL = Engine(QkmsNode, simulated)
 
 
 def run(
@@ -63,10 +63,10 @@ def run(
     """Runs to the end, or to the first breach of a rule not in `ignored`. `profile` overrides the task's."""
     profile = profile or PROFILES[task.profile]
     names = tuple(f"node-{number}" for number in range(1, task.nodes + profile.spares + 1))
-    founders = names[: task.nodes]
+    initial_members = names[: task.nodes]
     seed = f"{task.profile} {task.nodes} {task.seed}"
     faults = [f for f in plan_faults(profile, names, seed) if task.only is None or f.episode in task.only]
-    world = World(seed, names, founders, limits_of(profile), engine.make_node, trace=trace, ignored=ignored)
+    world = World(seed, names, initial_members, limits_of(profile), engine.make_node, trace=trace, ignored=ignored)
     world.last_step = task.steps
     clients, nemesis = Clients(world, profile.padding), Nemesis(world)
     with engine.surroundings(world):
@@ -85,7 +85,7 @@ def run(
         clients.barriers,
         healed_in_s,
         faults,
-        world.said,
+        world.timeline,
     )
 
 

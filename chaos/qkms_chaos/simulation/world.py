@@ -20,7 +20,7 @@ from qkms_node.consensus.model.settings import Limits
 from qkms_node.consensus.raft import snapshot_sending
 from qkms_node.consensus.snapshot import snapshot_file, snapshot_store
 
-Said = tuple[float, int, str, str, str]  # (time, step, who, what, details)
+TimelineEntry = tuple[float, int, str, str, str]  # (time, step, who, what, details)
 MakeNode = Callable[["World", str, Disk, NodeClock], Node]
 _ON_DISK = (files, segments, snapshot_file, snapshot_sending, snapshot_store)
 
@@ -28,14 +28,14 @@ _ON_DISK = (files, segments, snapshot_file, snapshot_sending, snapshot_store)
 class World:
     """A cluster that has not been started. The monotonic clocks start at different values.
 
-    `names`: all machines. `founders`: the voters that found the cluster; the others may join later.
+    `names`: all machines. `initial_members`: the voters that bootstrap the cluster; the others may join later.
     """
 
     def __init__(
         self,
         seed: str,
         names: tuple[str, ...],
-        founders: tuple[str, ...],
+        initial_members: tuple[str, ...],
         limits: Limits,
         make_node: MakeNode,
         *,
@@ -44,15 +44,15 @@ class World:
     ) -> None:
         self.seed = seed
         self.names = names
-        self.founders = founders
+        self.initial_members = initial_members
         self.limits = limits
         self.agenda = Agenda()
-        self.oracles = Oracles(names, founders, ignored)
+        self.oracles = Oracles(names, initial_members, ignored)
         self.rng = random.Random(f"{seed} world")  # noqa: S311
         self.network = Network(self.agenda, random.Random(f"{seed} network"), list(names))  # noqa: S311
         self.disks = {name: Disk() for name in names}
         self.calls = SystemCalls(self.disks)
-        self.said: list[Said] = []
+        self.timeline: list[TimelineEntry] = []
         self.last_step: int | None = None
         self._trace = trace
         self._running: Node | None = None
@@ -108,10 +108,10 @@ class World:
         node.disk.wipe()
         self.oracles.wiped(node.name)
 
-    def say(self, who: str, what: str, details: str = "") -> None:
+    def trace_event(self, who: str, what: str, details: str = "") -> None:
         """Adds a line to the timeline, if tracing is on."""
         if self._trace:
-            self.said.append((self.agenda.now, self.oracles.step, who, what, details))
+            self.timeline.append((self.agenda.now, self.oracles.step, who, what, details))
 
 
 @contextmanager

@@ -8,7 +8,7 @@ counts the data of acknowledged writes, without the overhead of the log.
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from itertools import count
@@ -18,7 +18,7 @@ from qkms_chaos.faults.kinds import HealNetwork, Isolate
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.workload.caller import Answer, Caller
 from qkms_client import AsyncClient, Profile, load_profile
-from qkms_dev.cluster.waits import WaitExpired
+from qkms_dev.cluster.waits import OnProgress, WaitExpired
 from qkms_dev.cluster.world import World
 
 BACKLOG_BYTES = 10 * 1000 * 1000
@@ -28,8 +28,6 @@ TIMEOUT_S = 2.5
 GIVES_UP_S = 120.0
 """Time after which a trial ends even if its backlog is still too small; the trial reports the size reached."""
 CATCH_UP_TIMEOUT_S = 60.0
-
-Told = Callable[[str], None]
 
 
 @dataclass(frozen=True)
@@ -80,7 +78,9 @@ class _Written:
     enough: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-def backlog_trials(world: World, nemesis: Nemesis, recorder: Recorder, trials: int, told: Told) -> BacklogRun:
+def backlog_trials(
+    world: World, nemesis: Nemesis, recorder: Recorder, trials: int, on_progress: OnProgress
+) -> BacklogRun:
     """Runs the trials. Raises QkmsError, or WaitExpired when there is no working cluster to begin with."""
     profile = load_profile(world.cluster.layout.service_profile("payments"))
     keys = [f"backlog-{number}" for number in range(WRITERS)]
@@ -92,7 +92,7 @@ def backlog_trials(world: World, nemesis: Nemesis, recorder: Recorder, trials: i
         part = "the leader" if number % 2 == 0 else "a follower"
         cut_off = leader if part == "the leader" else world.others(leader)[number // 2 % 2]
         run.trials.append(_trial(world, nemesis, recorder, profile, keys, cut_off, part))
-        told(f"{number + 1} of {trials}: {run.trials[-1]}")
+        on_progress(f"{number + 1} of {trials}: {run.trials[-1]}")
     run.ended = time.monotonic()
     return run
 
@@ -106,11 +106,11 @@ def _trial(
     cut_off: str,
     part: str,
 ) -> Trial:
-    nemesis.carry_out(Isolate(cut_off))
+    nemesis.inject(Isolate(cut_off))
     cut = nemesis.happened[-1].end
     written = asyncio.run(_write(profile, keys, recorder))
     seen = {node: status.revision for node, status in world.observer.statuses().items()}
-    nemesis.carry_out(HealNetwork())
+    nemesis.inject(HealNetwork())
     healed = nemesis.happened[-1].end
     try:
         world.observer.wait_agreement(timeout_s=CATCH_UP_TIMEOUT_S)

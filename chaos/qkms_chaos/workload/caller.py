@@ -51,18 +51,18 @@ class Caller:
         else:
             answer, header = answered
             if header is not None:
-                answer = answer | _told(header)
+                answer = answer | _header_fields(header)
                 node = header.node_id or node
         self._recorder.add(Op(self.name, name, key, start, time.monotonic(), outcome, args, answer, reason, node))
         return outcome
 
 
-def made_under(version: KeyVersion) -> dict[str, Value]:
+def version_fields(version: KeyVersion) -> dict[str, Value]:
     """The fields of an answer about a version: its number, its root epoch, and that epoch's QKD keys."""
     qkd_keys = " ".join(version.qkd_key_ids)
     return {"version": version.version, "epoch": version.root_epoch, "qkd_keys": qkd_keys}
 
 
-def _told(header: Header) -> dict[str, Value]:
+def _header_fields(header: Header) -> dict[str, Value]:
     staleness = header.staleness.total_seconds() * 1000 if header.staleness is not None else None
     return {"revision": header.revision, "level": header.consistency.name.lower(), "staleness_ms": staleness}

@@ -44,17 +44,17 @@ def make_canaries(world: World, key: str, rounds: int = 2) -> Canaries:
     payments.create_key(key, labels={"note": found.label}, exportable=True)
     for round_ in range(rounds):
         plaintext = secrets.token_bytes(MATERIAL_BYTES)
-        sealed = payments.encrypt(key, plaintext, context=context)
+        encrypted = payments.encrypt(key, plaintext, context=context)
         data_key = payments.generate_data_key(key, context=context)
         found.secrets |= {
             f"plaintext {round_}": plaintext,
             f"data key {round_}": data_key.plaintext,
             f"derived key {round_}": payments.derive_key(key, context=context).key,
         }
-        opened = ledger.decrypt(key, sealed.ciphertext, context=context)
-        assert opened.plaintext == plaintext
+        decrypted = ledger.decrypt(key, encrypted.ciphertext, context=context)
+        assert decrypted.plaintext == plaintext
         with suppress(QkmsError):
-            ledger.decrypt(key, sealed.ciphertext, context={"tenant": "other"})
+            ledger.decrypt(key, encrypted.ciphertext, context={"tenant": "other"})
         with suppress(QkmsError):
             payments.encrypt("nobody-made-this", plaintext)
         payments.rotate_key(key)

@@ -30,7 +30,7 @@ async def create_keys(profile: Profile, load: Load, recorder: Recorder) -> None:
             await operator.create(key)
 
 
-async def last_looks(profile: Profile, load: Load, recorder: Recorder) -> None:
+async def read_final_state(profile: Profile, load: Load, recorder: Recorder) -> None:
     """Reads every key at each node of the profile, at the levels LINEARIZABLE and STALE_OK."""
     for node, endpoint in profile.endpoints.items():
         async with AsyncClient(replace(profile, endpoints={node: endpoint})) as client:
@@ -63,11 +63,11 @@ async def run_clients(
     """
     stop = asyncio.Event()
     rng = random.Random(load.seed)  # noqa: S311
-    places = ["" for _ in range(load.roaming)]
-    places += [node for node in profile.endpoints for _ in range(load.bound)]
+    bound_nodes = ["" for _ in range(load.roaming)]
+    bound_nodes += [node for node in profile.endpoints for _ in range(load.bound)]
     async with asyncio.TaskGroup() as group:
         group.create_task(_end(stop, seconds, disturbed))
-        for number, node in enumerate(places):
+        for number, node in enumerate(bound_nodes):
             name = f"c{number}" + (f"@{node}" if node else "")
             endpoints = {node: profile.endpoints[node]} if node else _rotated(profile, rng)
             time_s = BOUND_TIMEOUT_S if node else TIMEOUT_S

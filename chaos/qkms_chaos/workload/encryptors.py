@@ -111,9 +111,9 @@ class Encryptor:
             return Answer(0, type(error).__name__, {})
         if not answer.content:
             return Answer(answer.status_code, "", {})
-        told = answer.json()
+        document = answer.json()
         if answer.status_code != 200:
-            codes = [detail["code"] for detail in told["details"]]
-            return Answer(answer.status_code, codes[0] if codes else told["message"], {}, told)
-        keys = {key["key_ID"]: base64.b64decode(key["key"]) for key in told.get("keys", [])}
-        return Answer(200, "", keys, told)
+            codes = [detail["code"] for detail in document["details"]]
+            return Answer(answer.status_code, codes[0] if codes else document["message"], {}, document)
+        keys = {key["key_ID"]: base64.b64decode(key["key"]) for key in document.get("keys", [])}
+        return Answer(200, "", keys, document)

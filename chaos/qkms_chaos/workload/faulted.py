@@ -7,22 +7,21 @@ reads. These are ordinary operations of the history, so the final state is check
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from qkms_chaos.checking.history import Op, Recorder
 from qkms_chaos.faults.nemesis import Happened, Nemesis
 from qkms_chaos.faults.schedule import Step
-from qkms_chaos.workload.clients import create_keys, last_looks, run_clients, watchers_of
+from qkms_chaos.workload.clients import create_keys, read_final_state, run_clients, watchers_of
 from qkms_chaos.workload.load import Load
 from qkms_chaos.workload.records import RootStep, read_records, root_steps
 from qkms_chaos.workload.watching import Watcher, begin_all, finish_all
 from qkms_client import load_profile
 from qkms_client.types import Grade, NodeStatus
-from qkms_dev.cluster.waits import WaitExpired
+from qkms_dev.cluster.waits import OnProgress, WaitExpired
 from qkms_dev.cluster.world import World, world_of
 
-Told = Callable[[str], None]
 HEAL_TIMEOUT_S = 60.0
 LAST_KEY = "last"
 """Created after the load, as a last event for the watches."""
@@ -57,10 +56,10 @@ def run_faulted(
     seconds: float,
     load: Load,
     recorder: Recorder,
-    told: Told,
+    on_progress: OnProgress,
     follow_root: bool = False,
 ) -> FaultedRun:
-    """Runs the load for `seconds`, and until every fault that begins within them has been carried out.
+    """Runs the load for `seconds`, and until every fault that begins within them has been injected.
 
     Raises ProcessDied, QkmsError, and WaitExpired when a node does not come back. `follow_root`: waits at the end
     for a root with QKD on every node, and records the steps of the root and the lost routes between nodes, which
@@ -72,7 +71,7 @@ def run_faulted(
     watchers = watchers_of(profile, load, recorder)
     lost_before = _routes_lost(world) if follow_root else 0
     run.begun = time.monotonic()
-    told(f"{load.roaming} clients of the cluster and {load.bound} of each node, for {seconds:g} s")
+    on_progress(f"{load.roaming} clients of the cluster and {load.bound} of each node, for {seconds:g} s")
     failure: list[BaseException] = []
 
     def disturb() -> None:
@@ -100,7 +99,7 @@ def run_faulted(
             _follow_the_root(now, run)
             run.routes_lost = _routes_lost(world) - lost_before
         at = {node: world.cluster.network.rpc(node) for node in now.observer.nodes}
-        asyncio.run(last_looks(replace(profile, endpoints=at), load, recorder))
+        asyncio.run(read_final_state(replace(profile, endpoints=at), load, recorder))
         if not run.disagreement:
             _read_the_records(now, at, watchers, recorder)
         run.statuses = now.observer.statuses()

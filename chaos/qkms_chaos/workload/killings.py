@@ -1,4 +1,4 @@
-"""Schedules of killings while encryptors draw and collect keys, generated from a seed. Pure.
+"""Schedules that kill nodes and KMEs while encryptors draw and collect keys, generated from a seed. Pure.
 
 Each turn begins with all members running. Then a new root epoch is requested, and while it is being seeded one or
 more KMEs, whose keys it needs, are killed, along with one node: the leader and a follower in alternate turns.
@@ -6,7 +6,7 @@ Another epoch is requested while these are down; at the end all are restarted to
 a time, so there is always a majority, except during the election after the leader's death.
 
 Times count from the start of a turn, which is the end of the previous one. On a slow machine, where restarts take
-long, the load therefore lasts longer, and all members still run between two killings.
+long, the load therefore lasts longer, and all members still run between two kills.
 """
 
 import random
@@ -23,7 +23,7 @@ SEEDED_S = 0.3
 """Approximate time to seed a requested epoch, during which KMEs are killed."""
 
 KILLED = str(Kill(""))
-"""The end of the text of every killing."""
+"""The end of the text of every kill."""
 
 
 def killings(seed: int, nodes: Sequence[str], seconds: float) -> list[list[Step]]:

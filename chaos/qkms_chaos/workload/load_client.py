@@ -13,7 +13,7 @@ from functools import partial
 from typing import NamedTuple
 
 from qkms_chaos.checking.history import Outcome, Recorder, Value, fingerprint
-from qkms_chaos.workload.caller import Answer, Caller, made_under
+from qkms_chaos.workload.caller import Answer, Caller, version_fields
 from qkms_chaos.workload.load import BOUNDED, LINEARIZABLE, STALE, Load, Named
 from qkms_client import AsyncClient, QkmsError
 
@@ -21,7 +21,7 @@ KEPT = 40
 """Number of a client's newest ciphertexts from which it picks one to decrypt."""
 
 
-class Sealed(NamedTuple):
+class Encrypted(NamedTuple):
     """A ciphertext, and the fingerprint of its plaintext."""
 
     key: str
@@ -31,7 +31,7 @@ class Sealed(NamedTuple):
 
 
 class LoadClient:
-    """`node`: the node to which the client is bound. `sealed`: everything it has encrypted."""
+    """`node`: the node to which the client is bound. `encrypted`: everything it has encrypted."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class LoadClient:
         self._load = load
         self._primary: dict[str, int] = {}
         """By key, as last seen."""
-        self.sealed: list[Sealed] = []
+        self.encrypted: list[Encrypted] = []
         self._steps: list[tuple[int, Callable[[str], Awaitable[object]]]] = [
             (30, self._encrypt),
             (25, self._decrypt),
@@ -93,7 +93,7 @@ class LoadClient:
         async def call() -> Answer:
             done = await self._client.rotate_key(key, expected_primary_version=expected, request_id=identifier)
             self._primary[key] = done.version.version
-            return {**made_under(done.version), "replayed": done.replayed}, done.header
+            return {**version_fields(done.version), "replayed": done.replayed}, done.header
 
         await self._caller.until_known("rotate", key, {"request_id": identifier, "expected": expected}, call)
 
@@ -133,24 +133,24 @@ class LoadClient:
 
         async def call() -> Answer:
             done = await self._client.encrypt(key, plaintext, consistency=consistency)
-            self.sealed.append(Sealed(key, done.version, done.ciphertext, its_fingerprint))
+            self.encrypted.append(Encrypted(key, done.version, done.ciphertext, its_fingerprint))
             return {"version": done.version}, done.header
 
         return await self._caller.done("encrypt", key, {"fingerprint": its_fingerprint, **level}, call)
 
-    async def decrypt(self, sealed: Sealed) -> Outcome:
+    async def decrypt(self, encrypted: Encrypted) -> Outcome:
         """Decrypts a ciphertext."""
 
         async def call() -> Answer:
-            done = await self._client.decrypt(sealed.key, sealed.ciphertext)
+            done = await self._client.decrypt(encrypted.key, encrypted.ciphertext)
             return {"fingerprint": fingerprint(done.plaintext)}, done.header
 
-        return await self._caller.done("decrypt", sealed.key, opening(sealed), call)
+        return await self._caller.done("decrypt", encrypted.key, decrypt_arguments(encrypted), call)
 
     async def decrypt_any(self) -> None:
         """Decrypts one of its newest ciphertexts, if there are any."""
-        if self.sealed:
-            await self.decrypt(self._rng.choice(self.sealed[-KEPT:]))
+        if self.encrypted:
+            await self.decrypt(self._rng.choice(self.encrypted[-KEPT:]))
 
     async def _change_older(self, name: str, key: str) -> None:
         """Changes a version that is older than the primary one, as far as this client knows."""
@@ -168,6 +168,6 @@ class LoadClient:
         await self.decrypt_any()
 
 
-def opening(sealed: Sealed) -> dict[str, Value]:
+def decrypt_arguments(encrypted: Encrypted) -> dict[str, Value]:
     """The recorded arguments of its decryption."""
-    return {"version": sealed.version, "fingerprint": sealed.plaintext}
+    return {"version": encrypted.version, "fingerprint": encrypted.plaintext}

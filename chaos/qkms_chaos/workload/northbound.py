@@ -1,4 +1,4 @@
-"""Encryptors under faults: pairs draw and collect keys at all nodes during killings and root changes.
+"""Encryptors under faults: pairs draw and collect keys at all nodes while members are killed and roots change.
 
 The encryptors know ETSI GS QKD 014 and nothing of the cluster. They behave like devices: one in ten collections is
 sent to two nodes at once, some callers hang up before the answer, and callers without an answer try another node.
@@ -19,12 +19,12 @@ from qkms_chaos.workload.deliveries import Attempt, breaches
 from qkms_chaos.workload.encryptors import Encryptor, allow, encryptor_of
 from qkms_chaos.workload.records import ACTIVATED, root_steps
 from qkms_client import Rule
-from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.waits import OnProgress, patient
 from qkms_dev.cluster.world import World
 
 SAES = ("sae:once-1", "sae:once-2")
 CLIENTS = 16
-MOST_AT_ONCE = 5
+MAX_KEYS_AT_ONCE = 5
 ASKS_TWICE = 0.1
 HANGS_UP = 0.02
 HANGS_UP_AFTER_S = 0.004
@@ -78,11 +78,12 @@ async def northbound_once(
     recorder: Recorder,
     turns: Sequence[Sequence[Step]],
     seconds: float,
-    least: int,
-    told: Callable[[str], None],
+    min_keys: int,
+    on_progress: OnProgress,
     seed: int,
 ) -> NorthboundRun:
-    """Runs the load for `seconds`, for `least` keys, and until the last turn of faults; then waits for a new root.
+    """Runs the load for `seconds`, for `min_keys` keys, and until the last turn of faults; then waits for a new
+    root.
 
     Raises TimeoutError, WaitExpired, ProcessDied, QkmsError.
     """
@@ -96,7 +97,7 @@ async def northbound_once(
     run.begun = time.monotonic()
 
     async with encryptor_of(world, first) as one, encryptor_of(world, second) as other:
-        told(f"{CLIENTS} clients for {seconds:g} s")
+        on_progress(f"{CLIENTS} clients for {seconds:g} s")
         try:
             async with asyncio.TaskGroup() as group:
                 faults = group.create_task(asyncio.to_thread(_disturb, nemesis, turns))
@@ -104,8 +105,8 @@ async def northbound_once(
                 def enough() -> bool:
                     lasted = time.monotonic() - run.begun
                     if lasted > patient(TOO_LONG * seconds):
-                        raise TimeoutError(f"{run.drawn} of {least} keys were drawn in {lasted:.0f} s")
-                    return lasted > seconds and run.drawn >= least and faults.done()
+                        raise TimeoutError(f"{run.drawn} of {min_keys} keys were drawn in {lasted:.0f} s")
+                    return lasted > seconds and run.drawn >= min_keys and faults.done()
 
                 for number in range(CLIENTS):
                     master, slave = (one, other) if number % 2 else (other, one)
@@ -113,12 +114,12 @@ async def northbound_once(
                     group.create_task(_pair(run, f"c{number}", world.nodes, master, slave, enough, chooses))
         except ExceptionGroup as failed:
             raise failed.exceptions[0] from None
-        await asyncio.to_thread(nemesis.carry_out, Revive())
+        await asyncio.to_thread(nemesis.inject, Revive())
         run.happened = nemesis.happened
         await asyncio.to_thread(world.observer.wait_agreement)
         run.agreed = time.monotonic()
         await asyncio.to_thread(world.observer.wait_root, before.epoch + 1)
-        told(f"requesting {len(run.given('collect')):,} collected key_IDs again")
+        on_progress(f"requesting {len(run.given('collect')):,} collected key_IDs again")
         await _replay(run, world.nodes, one, other, rng)
     steps_of_root = await asyncio.to_thread(root_steps, world)
     run.epochs = [s.epoch for s in steps_of_root if s.what == ACTIVATED and s.epoch > before.epoch]
@@ -141,7 +142,7 @@ async def _pair(
 ) -> None:
     while not enough():
         node = rng.choice(nodes)
-        number = rng.randint(1, MOST_AT_ONCE)
+        number = rng.randint(1, MAX_KEYS_AT_ONCE)
         start = time.monotonic()
         drawn = await master.draw(node, slave.sae, patience_s=_patience_s(rng), number=number, size=256)
         attempt = Attempt(master.sae, "draw", node, (), drawn.status, drawn.said, drawn.keys)

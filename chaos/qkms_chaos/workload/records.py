@@ -32,11 +32,11 @@ def _read_audit(operator: Client, node: str, recorder: Recorder) -> None:
 def _read_members(operator: Client, nodes: Sequence[str], recorder: Recorder) -> None:
     """Records the members reported by each node, once the nodes agree or time is up."""
 
-    def look() -> dict[str, dict[str, str]]:
+    def read_all() -> dict[str, dict[str, str]]:
         return {node: _members(operator, node) for node in nodes}
 
     def agree() -> dict[str, dict[str, str]]:
-        found = look()
+        found = read_all()
         if len({str(sorted(members.items())) for members in found.values()}) > 1:
             raise NotYet(str(found))
         return found
@@ -45,7 +45,7 @@ def _read_members(operator: Client, nodes: Sequence[str], recorder: Recorder) ->
     try:
         found = wait_for("the nodes to agree on the members", agree, SETTLED_S)
     except WaitExpired:
-        found = look()
+        found = read_all()
     for node, members in found.items():
         recorder.add(
             Op(f"end@{node}", "members", "", start, time.monotonic(), Outcome.OK, {}, dict(members), "", node)

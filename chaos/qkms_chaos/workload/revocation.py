@@ -9,7 +9,7 @@ history records everything for the checkers.
 import asyncio
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -17,17 +17,17 @@ from qkms_chaos.checking.history import Op, Outcome, Recorder
 from qkms_chaos.checking.uses import revoked
 from qkms_chaos.faults.kinds import HealNetwork, Isolate
 from qkms_chaos.faults.nemesis import Nemesis
-from qkms_chaos.workload.clients import create_keys, last_looks
+from qkms_chaos.workload.clients import create_keys, read_final_state
 from qkms_chaos.workload.load import OWN, Load
 from qkms_chaos.workload.load_client import LoadClient
 from qkms_chaos.workload.records import read_records
 from qkms_client import AsyncClient, QkmsError, load_profile
-from qkms_dev.cluster.waits import POLL_S, WaitExpired, patient
+from qkms_dev.cluster.waits import POLL_S, OnProgress, WaitExpired, patient
 from qkms_dev.cluster.world import World
 
 KEY = "revoked-under-partition"
 ATTEMPT_S = 1.0
-LOOK_ON_S = 2.0
+EXTRA_PROBING_S = 2.0
 HEAL_TIMEOUT_S = 20.0
 
 
@@ -68,7 +68,7 @@ async def revocation_under_partition(
     nemesis: Nemesis,
     recorder: Recorder,
     max_staleness_s: float,
-    told: Callable[[str], None],
+    on_progress: OnProgress,
     seed: int,
 ) -> RevocationRun:
     """Runs the scenario. Raises QkmsError or WaitExpired when the cluster does not do what the run requires."""
@@ -92,20 +92,20 @@ async def revocation_under_partition(
         user = LoadClient(f"c0@{node}", inside, rng, recorder, load, node)
         run.begun = time.monotonic()
         await _until(user, run, "the node to use the key", "")
-        nemesis.carry_out(Isolate(node))
+        nemesis.inject(Isolate(node))
         if await operator.change("disable", KEY, 1) is not Outcome.OK:
             raise QkmsError(f"keys/{KEY} version 1 could not be disabled: {run.ops[-1]}")
         since = time.monotonic()
-        told("the version is disabled")
-        while time.monotonic() < since + max_staleness_s + LOOK_ON_S:
+        on_progress("the version is disabled")
+        while time.monotonic() < since + max_staleness_s + EXTRA_PROBING_S:
             await user.encrypt(KEY, OWN)
             await user.decrypt_any()
         run.refused_with = run.ops[-1].reason
-        nemesis.carry_out(HealNetwork())
+        nemesis.inject(HealNetwork())
         run.after_healing = await _until(user, run, "the node to know of the revocation", "VERSION_DISABLED")
     run.disagreement = world.observer.disagreement(HEAL_TIMEOUT_S)
     run.agreed = time.monotonic()
-    await last_looks(profile, load, recorder)
+    await read_final_state(profile, load, recorder)
     read_records(world.operator, world.nodes, recorder)
     return run
 

@@ -9,7 +9,7 @@ import asyncio
 import random
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
@@ -17,13 +17,13 @@ from qkms_chaos.checking.history import Op, Outcome, Recorder, Value, fingerprin
 from qkms_chaos.checking.key_model import number
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.workload.caller import Answer, Caller
-from qkms_chaos.workload.clients import create_keys, last_looks
+from qkms_chaos.workload.clients import create_keys, read_final_state
 from qkms_chaos.workload.load import LINEARIZABLE, OWN, Load
-from qkms_chaos.workload.load_client import LoadClient, Sealed, opening
+from qkms_chaos.workload.load_client import Encrypted, LoadClient, decrypt_arguments
 from qkms_chaos.workload.records import read_records
 from qkms_client import AsyncClient, Profile, QkmsError, batch, load_profile
 from qkms_client.types.secret import Decrypted
-from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.waits import OnProgress, patient
 from qkms_dev.cluster.world import World
 
 CLIENTS = 32
@@ -34,7 +34,7 @@ PAUSE_S = 0.05
 MAX_STALENESS = timedelta(seconds=1)
 LOAD = Load(keys=(*KEYS, STAGED, DESTROYED), max_staleness=MAX_STALENESS)
 LEVELS, SHARES = (OWN, LINEARIZABLE), (3, 1)
-OPENS_DESTROYED = 0.02
+DECRYPTS_DESTROYED = 0.02
 TIMEOUT_S = 20.0
 AGREE_S = 30.0
 AT_ONCE = 64
@@ -50,7 +50,7 @@ class RotationRun:
     """
 
     ops: Sequence[Op]
-    sealed: list[Sealed] = field(default_factory=list)
+    encrypted: list[Encrypted] = field(default_factory=list)
     epochs: int = 0
     restarted: str = ""
     disagreement: str = ""
@@ -73,7 +73,7 @@ class RotationRun:
 
 
 async def rotation_under_load(
-    world: World, nemesis: Nemesis, recorder: Recorder, seconds: float, told: Callable[[str], None], seed: int
+    world: World, nemesis: Nemesis, recorder: Recorder, seconds: float, on_progress: OnProgress, seed: int
 ) -> RotationRun:
     """Runs the load for `seconds`, then decrypts all ciphertexts and reads the records of every node.
 
@@ -88,7 +88,7 @@ async def rotation_under_load(
         old = await _prepare(operator, client, Caller("stager", recorder))
         run.begun = time.monotonic()
         until = run.begun + seconds
-        told(f"{CLIENTS} clients for {seconds:g} s")
+        on_progress(f"{CLIENTS} clients for {seconds:g} s")
         try:
             async with asyncio.TaskGroup() as group:
                 for number_ in range(CLIENTS):
@@ -103,14 +103,14 @@ async def rotation_under_load(
     run.disagreement = await asyncio.to_thread(world.observer.disagreement, AGREE_S)
     run.agreed = time.monotonic()
     for node in world.nodes:
-        told(f"opening {len(run.sealed):,} ciphertexts at {node}")
-        await _open_all(replace(profile, endpoints={node: profile.endpoints[node]}), node, run, recorder)
-    await last_looks(profile, LOAD, recorder)
+        on_progress(f"decrypting {len(run.encrypted):,} ciphertexts at {node}")
+        await _decrypt_all(replace(profile, endpoints={node: profile.endpoints[node]}), node, run, recorder)
+    await read_final_state(profile, LOAD, recorder)
     await asyncio.to_thread(read_records, world.operator, world.nodes, recorder)
     return run
 
 
-async def _prepare(operator: LoadClient, client: AsyncClient, stager: Caller) -> Sealed:
+async def _prepare(operator: LoadClient, client: AsyncClient, stager: Caller) -> Encrypted:
     """Stages a version of one key and destroys one of another; returns a ciphertext of the destroyed version."""
     identifier = str(uuid.uuid4())
 
@@ -125,7 +125,7 @@ async def _prepare(operator: LoadClient, client: AsyncClient, stager: Caller) ->
     if set(ended) != {Outcome.OK}:
         raise QkmsError(f"the keys could not be prepared: {', '.join(ended)}")
     await asyncio.sleep(MAX_STALENESS.total_seconds())
-    return operator.sealed[0]
+    return operator.encrypted[0]
 
 
 async def _client(
@@ -135,18 +135,18 @@ async def _client(
     until: float,
     rng: random.Random,
     name: str,
-    old: Sealed,
+    old: Encrypted,
 ) -> None:
     async with AsyncClient(profile) as client:
         one = LoadClient(name, client, rng, recorder, LOAD)
         while time.monotonic() < until:
             await one.encrypt(rng.choice(LOAD.keys), rng.choices(LEVELS, SHARES)[0])
-            if rng.random() < OPENS_DESTROYED or not one.sealed:
+            if rng.random() < DECRYPTS_DESTROYED or not one.encrypted:
                 await one.decrypt(old)
             else:
                 await one.decrypt_any()
             await asyncio.sleep(PAUSE_S)
-        run.sealed += one.sealed
+        run.encrypted += one.encrypted
 
 
 async def _rotate(rotator: LoadClient, key: str, until: float) -> None:
@@ -174,17 +174,17 @@ def _disturb(world: World, nemesis: Nemesis, run: RotationRun, seconds: float) -
             nemesis.note(begin, f"{run.restarted} runs again")
 
 
-async def _open_all(profile: Profile, node: str, run: RotationRun, recorder: Recorder) -> None:
+async def _decrypt_all(profile: Profile, node: str, run: RotationRun, recorder: Recorder) -> None:
     """Decrypts in batches; each position in a batch is a separate client in the history."""
     callers = [Caller(f"opener {place}@{node}", recorder, node) for place in range(AT_ONCE)]
     async with AsyncClient(profile) as client:
-        for start in range(0, len(run.sealed), AT_ONCE):
-            chosen = run.sealed[start : start + AT_ONCE]
+        for start in range(0, len(run.encrypted), AT_ONCE):
+            chosen = run.encrypted[start : start + AT_ONCE]
             begin = time.monotonic()
             results = await client.batch([batch.decrypt(one.key, one.ciphertext) for one in chosen])
             for caller, one, result in zip(callers, chosen, results, strict=False):
                 answered = result if isinstance(result, QkmsError) else (_plaintext(result), result.header)
-                caller.note("decrypt", one.key, opening(one), begin, answered)
+                caller.note("decrypt", one.key, decrypt_arguments(one), begin, answered)
 
 
 def _plaintext(result: Decrypted) -> dict[str, Value]:

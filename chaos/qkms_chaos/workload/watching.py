@@ -52,11 +52,17 @@ class Watcher:
 
         The result is unknown if there was no watch to resume.
         """
-        start, told = time.monotonic(), False
-        while not told and self._token is not None and time.monotonic() < start + FINISH_S:
-            told = await self._watch(FINISH_S, asyncio.Event(), last)
+        start, reached = time.monotonic(), False
+        while not reached and self._token is not None and time.monotonic() < start + FINISH_S:
+            reached = await self._watch(FINISH_S, asyncio.Event(), last)
         missed = Outcome.UNKNOWN if self._token is None else Outcome.REFUSED
-        self._note("watched", start, {}, outcome=Outcome.OK if told else missed, reason="" if told else "NOT_TOLD")
+        self._note(
+            "watched",
+            start,
+            {},
+            outcome=Outcome.OK if reached else missed,
+            reason="" if reached else "NOT_TOLD",
+        )
 
     async def _watch(self, lasts_s: float, stop: asyncio.Event, last: str = "") -> bool:
         """Runs one watch for `lasts_s` or until the event of the key `last`; returns True if it came."""
@@ -72,7 +78,7 @@ class Watcher:
                 after = revision_of(watch.resume_token)
                 self._note("watch", start, {"resumed": resumed}, {"after": after})
                 async for event in watch:
-                    self._told(event)
+                    self._record_event(event)
                     if event.name == f"keys/{last}":
                         return True
             except QkmsError as error:
@@ -86,7 +92,7 @@ class Watcher:
             self._token = watch.resume_token
         return False
 
-    def _told(self, event: KeyEvent) -> None:
+    def _record_event(self, event: KeyEvent) -> None:
         answer: dict[str, Value] = {"revision": event.revision, "type": event.type.name, "version": event.version}
         now, name = time.monotonic(), event.name.removeprefix("keys/")
         answer["state"] = int(event.state)

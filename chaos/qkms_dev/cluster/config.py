@@ -147,7 +147,7 @@ def profile_table(layout: Layout, network: Network, tls: Material) -> Table:
 
 
 def write_all(layout: Layout, network: Network, authority: DevelopmentPki, overrides: Overrides) -> None:
-    """Writes certificates, the configuration of every founding node and KME, and the client profiles.
+    """Writes certificates, the configuration of every initial node and KME, and the client profiles.
 
     A node that joins later writes its own (`qkms-node join`).
     """

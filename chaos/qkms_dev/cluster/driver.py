@@ -6,7 +6,7 @@ Use `observe` to ask members for their state.
 
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -31,7 +31,7 @@ from qkms_dev.cluster.kme_admin import KmeAdmin
 from qkms_dev.cluster.layout import Layout
 from qkms_dev.cluster.network import Loopback, Network
 from qkms_dev.cluster.process import READY_TIMEOUT_S, STOP_TIMEOUT_S, Process, ProcessHangs
-from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_dev.cluster.waits import NotYet, OnProgress, patient, wait_for
 
 PROBE_TIMEOUT_S = 2.0
 JOIN_TIMEOUT_S = 30.0
@@ -85,15 +85,15 @@ class Cluster:
         self._held.enter_context(self.layout.held())
         write_all(self.layout, self.network, self.authority, self._overrides)
 
-    def start(self, told: Callable[[str], None] = lambda _: None) -> None:
+    def start(self, on_progress: OnProgress = lambda _: None) -> None:
         """Prepares and starts every member, and waits until each accepts calls.
 
-        Calls `told` with the current step. Raises LayoutError, ProcessDied, WaitExpired.
+        Calls `on_progress` with the current step. Raises LayoutError, ProcessDied, WaitExpired.
         """
         self.prepare()
-        told("starting the KMEs")
+        on_progress("starting the KMEs")
         self.start_members(self.kmes)
-        told("starting the nodes")
+        on_progress("starting the nodes")
         self.start_members(self.nodes)
 
     def start_members(self, names: Iterable[str], timeout_s: float = READY_TIMEOUT_S) -> None:

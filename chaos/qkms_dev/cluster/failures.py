@@ -14,7 +14,7 @@ from qkms_dev.cluster.waits import WaitExpired
 FAILURES = (LayoutError, ProcessDied, ProcessHangs, WaitExpired, QkmsError, OSError)
 
 
-def end_with(console: Console, error: Exception) -> NoReturn:
+def exit_with_error(console: Console, error: Exception) -> NoReturn:
     """Prints the error and exits with status 1."""
     console.print(Text.assemble(("error: ", "bold red"), str(error)), soft_wrap=True)
     sys.exit(1)

@@ -1,4 +1,4 @@
-"""The integrations of a cluster: their configuration, and `faces.toml`, with all that a client of each needs."""
+"""Configures a cluster's frontends, and writes their addresses and credentials to `faces.toml`."""
 
 import base64
 import os

@@ -69,7 +69,7 @@ class Layout:
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Ids of the founding nodes, in order."""
+        """Ids of the initial nodes, in order."""
         return tuple(site.node for site in self.sites[: len(self.sites) - self.spares])
 
     @property
@@ -135,7 +135,7 @@ def open_layout(
 ) -> Layout:
     """The layout recorded in `folder`, or a new one with `nodes` nodes (default 3). Raises LayoutError.
 
-    `spares`: additional sites whose nodes do not found the cluster and may join it later.
+    `spares`: additional sites whose nodes do not bootstrap the cluster and may join it later.
     """
     record = folder / RECORD
     if record.exists():
@@ -162,15 +162,15 @@ def open_layout(
 def with_free_ports(layout: Layout) -> Layout:
     """Replaces ports that another program has taken since the cluster last ran, and adds a missing crypto port.
 
-    Those of Raft and RPC stand in the ledger, so they cannot be replaced. Raises LayoutError.
+    Those of Raft and RPC are recorded in the ledger, so they cannot be replaced. Raises LayoutError.
     """
     sites = []
     for site in layout.sites:
         taken = {name: port for name, port in vars(site).items() if name.endswith("_port") and is_taken(port)}
         for name in ("raft_port", "rpc_port"):
             if name in taken:
-                told = f"another program uses port {taken[name]} of {site.node}"
-                raise LayoutError(f"{told}: stop it, or remove {layout.folder} to start over")
+                problem = f"another program uses port {taken[name]} of {site.node}"
+                raise LayoutError(f"{problem}: stop it, or remove {layout.folder} to start over")
         if not site.crypto_port:
             taken["crypto_port"] = 0
         chosen: dict[str, Any] = dict(zip(taken, free_ports(len(taken)), strict=True)) if taken else {}

@@ -4,13 +4,13 @@ Asks each node for its own view, as the operator. A node that does not answer is
 since observed clusters have faults.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
 from qkms_client import Client
 from qkms_client.errors import QkmsError
 from qkms_client.types import EpochState, Grade, Link, NodeStatus, Role
-from qkms_dev.cluster.waits import NotYet, WaitExpired, patient, wait_for
+from qkms_dev.cluster.waits import NotYet, OnProgress, WaitExpired, patient, wait_for
 
 ASK_TIMEOUT_S = 1.5
 ROOT_TIMEOUT_S = 60.0
@@ -19,11 +19,12 @@ AGREE_TIMEOUT_S = 30.0
 
 
 class Observer:
-    """Queries nodes through an operator's client that it does not own. Calls `told` with what each wait sees."""
+    """Queries nodes through an operator's client that it does not own. Calls `on_progress` with what each wait
+    sees."""
 
-    def __init__(self, client: Client, nodes: Iterable[str], told: Callable[[str], None] = lambda _: None) -> None:
+    def __init__(self, client: Client, nodes: Iterable[str], on_progress: OnProgress = lambda _: None) -> None:
         self._client = client
-        self._told = told
+        self._on_progress = on_progress
         self._refusals: dict[str, str] = {}
         self.nodes = tuple(nodes)
 
@@ -60,7 +61,7 @@ class Observer:
                 raise NotYet(f"{_roles(seen)}")
             return leaders[0]
 
-        return wait_for("one leader", probe, timeout_s, told=self._told)
+        return wait_for("one leader", probe, timeout_s, on_progress=self._on_progress)
 
     def wait_root(
         self,
@@ -69,7 +70,7 @@ class Observer:
         nodes: Iterable[str] | None = None,
         timeout_s: float = ROOT_TIMEOUT_S,
     ) -> dict[str, NodeStatus]:
-        """Waits until every node has opened an active root epoch of at least this number and grade.
+        """Waits until every node has unwrapped an active root epoch of at least this number and grade.
 
         Returns the nodes' views. Raises WaitExpired.
         """
@@ -89,7 +90,9 @@ class Observer:
             return seen
 
         wanted = f"root epoch {epoch}" + (f" of grade {grade}" if grade else "")
-        return wait_for(f"{wanted} to be active on {', '.join(chosen)}", probe, timeout_s, told=self._told)
+        return wait_for(
+            f"{wanted} to be active on {', '.join(chosen)}", probe, timeout_s, on_progress=self._on_progress
+        )
 
     def wait_agreement(self, nodes: Iterable[str] | None = None, timeout_s: float = AGREE_TIMEOUT_S) -> NodeStatus:
         """Waits until all nodes have the same revision and state digest; returns the first one's view.
@@ -105,7 +108,9 @@ class Observer:
                 raise NotYet(", ".join(f"{n} at {r}/{d.hex()[:12]}" for n, (r, d) in states.items()))
             return seen[chosen[0]]
 
-        return wait_for(f"equal state digests on {', '.join(chosen)}", probe, timeout_s, told=self._told)
+        return wait_for(
+            f"equal state digests on {', '.join(chosen)}", probe, timeout_s, on_progress=self._on_progress
+        )
 
     def disagreement(self, timeout_s: float) -> str:
         """The reason why the nodes did not reach the same state in time; empty if they did."""

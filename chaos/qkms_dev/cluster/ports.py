@@ -14,7 +14,7 @@ from functools import cache
 # Below the range from which the kernel takes ports for outgoing connections (ip_local_port_range, from 32768 by
 # default), so that no connection takes a listener's port while its member restarts.
 RANGE = range(20_000, 32_000)
-MOST = 1_500
+MAX_LOCKED = 1_500
 """Maximum number of ports that a process keeps locked. Beyond that it releases the oldest ones."""
 ATTEMPTS = 200
 # One file for all processes, regardless of TMPDIR.
@@ -70,7 +70,7 @@ def is_taken(port: int) -> bool:
 def _give_back(within: range) -> None:
     """Releases ports so that half of `within`, rounded down, stays available."""
     mine = [port for port in _given if port in within]
-    for port in mine[: max(0, len(mine) - min(MOST, (len(within) + 1) // 2))]:
+    for port in mine[: max(0, len(mine) - min(MAX_LOCKED, (len(within) + 1) // 2))]:
         del _given[port]
         _unlock(port)
 

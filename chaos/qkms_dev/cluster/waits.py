@@ -14,6 +14,9 @@ T = TypeVar("T")
 POLL_S = 0.05
 VARIABLE = "QKMS_PATIENCE"
 
+OnProgress = Callable[[str], None]
+"""Receives progress notes for the user."""
+
 
 class NotYet(Exception):
     """Raised by a probe; the message describes what it saw instead of the expected state."""
@@ -40,11 +43,11 @@ def wait_for(
     probe: Callable[[], T],
     timeout_s: float,
     poll_s: float = POLL_S,
-    told: Callable[[str], None] = lambda _: None,
+    on_progress: OnProgress = lambda _: None,
 ) -> T:
     """Polls `probe` until it returns instead of raising NotYet. Raises WaitExpired.
 
-    `timeout_s` is for an idle machine; see `patient`. `told` receives what each attempt saw.
+    `timeout_s` is for an idle machine; see `patient`. `on_progress` receives what each attempt saw.
     """
     allowed = patient(timeout_s)
     deadline = time.monotonic() + allowed
@@ -52,7 +55,7 @@ def wait_for(
         try:
             return probe()
         except NotYet as seen:
-            told(str(seen))
+            on_progress(str(seen))
             if time.monotonic() >= deadline:
                 raise WaitExpired(f"waited {allowed:g} s for {what}; last seen: {seen}") from None
         time.sleep(poll_s)

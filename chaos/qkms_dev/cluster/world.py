@@ -1,6 +1,6 @@
 """A cluster with its users: two services, the operator, and an observer with the operator's identity."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -8,7 +8,7 @@ from pathlib import Path
 from qkms_client import Client, load_profile
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.observe import Observer
-from qkms_dev.cluster.waits import patient
+from qkms_dev.cluster.waits import OnProgress, patient
 
 
 @dataclass(frozen=True)
@@ -23,7 +23,7 @@ class World:
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Ids of the founding nodes, in order."""
+        """Ids of the initial nodes, in order."""
         return self.cluster.layout.nodes
 
     def others(self, *nodes: str) -> list[str]:
@@ -45,10 +45,10 @@ class World:
 
 
 @contextmanager
-def world_of(cluster: Cluster, told: Callable[[str], None] = lambda _: None) -> Iterator[World]:
+def world_of(cluster: Cluster, on_progress: OnProgress = lambda _: None) -> Iterator[World]:
     """The world of a prepared cluster, with clients that know the present members and are closed on exit.
 
-    `told` receives what the observer's waits see.
+    `on_progress` receives what the observer's waits see.
     """
     layout = cluster.layout
     endpoints = {node: cluster.network.rpc(node) for node in cluster.nodes}
@@ -62,4 +62,4 @@ def world_of(cluster: Cluster, told: Callable[[str], None] = lambda _: None) -> 
         client(layout.service_profile("ledger")) as ledger,
         client(layout.profile) as operator,
     ):
-        yield World(cluster, payments, ledger, operator, Observer(operator, endpoints, told))
+        yield World(cluster, payments, ledger, operator, Observer(operator, endpoints, on_progress))

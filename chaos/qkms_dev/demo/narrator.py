@@ -21,7 +21,7 @@ INDENT = 8
 
 
 class Narrator:
-    """Prints numbered steps. `told` accepts progress notes.
+    """Prints numbered steps. `on_progress` accepts progress notes.
 
     `noted` receives each step's title, result, duration (seconds) and success.
     """
@@ -38,7 +38,7 @@ class Narrator:
         self._done = 0
         self._note = ""
 
-    def told(self, note: str) -> None:
+    def on_progress(self, note: str) -> None:
         """Sets the progress note of the current step."""
         self._note = note
 
@@ -77,13 +77,13 @@ class Narrator:
     def _progress(self, title: str) -> Iterator[None]:
         ended = threading.Event()
         show = self._spin if self._console.is_terminal else self._say
-        teller = threading.Thread(target=show, args=(title, ended), daemon=True)
-        teller.start()
+        printer = threading.Thread(target=show, args=(title, ended), daemon=True)
+        printer.start()
         try:
             yield
         finally:
             ended.set()
-            teller.join()
+            printer.join()
 
     def _spin(self, title: str, ended: threading.Event) -> None:
         begun = time.monotonic()

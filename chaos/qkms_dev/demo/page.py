@@ -62,12 +62,12 @@ says.</p>
 def _figures(record: Record) -> str:
     taken = [call.took_s for call in record.calls if call.took_s is not None]
     failures = len(record.calls) - len(taken)
-    told = [("encryptions", f"{len(taken):,}"), ("failed", f"{failures:,}")]
+    figures = [("encryptions", f"{len(taken):,}"), ("failed", f"{failures:,}")]
     if len(taken) > 1:
         cuts = quantiles(taken, n=100)
-        told += [("median", f"{cuts[49] * 1000:.1f} ms"), ("99th percentile", f"{cuts[98] * 1000:.0f} ms")]
-        told.append(("longest", f"{max(taken) * 1000:.0f} ms"))
-    cells = "".join(f'<div><b>{value}</b><span class="soft">{name}</span></div>' for name, value in told)
+        figures += [("median", f"{cuts[49] * 1000:.1f} ms"), ("99th percentile", f"{cuts[98] * 1000:.0f} ms")]
+        figures.append(("longest", f"{max(taken) * 1000:.0f} ms"))
+    cells = "".join(f'<div><b>{value}</b><span class="soft">{name}</span></div>' for name, value in figures)
     return f'<div class="figures">{cells}</div>'
 
 
@@ -75,42 +75,42 @@ def _map(record: Record) -> str:
     """The nodes in a circle with their QKD links, and what was done to them."""
     count = max(1, len(record.nodes))
     angles = {node: 2 * pi * number / count - pi / 2 for number, node in enumerate(record.nodes)}
-    places = {node: (600 + 230 * cos(angle), 130 + 95 * sin(angle)) for node, angle in angles.items()}
-    cut = {sight.ends for sight in record.links if not sight.up}
-    killed = {sight.node for sight in record.sights if sight.role == "down"}
+    positions = {node: (600 + 230 * cos(angle), 130 + 95 * sin(angle)) for node, angle in angles.items()}
+    cut = {sample.ends for sample in record.links if not sample.up}
+    killed = {sample.node for sample in record.samples if sample.role == "down"}
     parts, labels = [], []
-    for ends in sorted({sight.ends for sight in record.links}):
-        (x, y), (u, v) = (places[node] for node in ends)
+    for ends in sorted({sample.ends for sample in record.links}):
+        (x, y), (u, v) = (positions[node] for node in ends)
         style = 'stroke="var(--down)" stroke-dasharray="7 6"' if ends in cut else 'stroke="var(--good)"'
         parts.append(f'<line x1="{x:.0f}" y1="{y:.0f}" x2="{u:.0f}" y2="{v:.0f}" stroke-width="4" {style}/>')
         if ends in cut:
             labels.append(_text((x + u) / 2, (y + v) / 2 + 5, "cut, then healed", "middle"))
-    for node, (x, y) in places.items():
+    for node, (x, y) in positions.items():
         colour = "var(--down)" if node in killed else "var(--lead)"
         parts.append(f'<circle cx="{x:.0f}" cy="{y:.0f}" r="16" fill="{colour}"/>')
-        told = f"{node}: killed as leader, then restarted" if node in killed else node
+        label = f"{node}: killed as leader, then restarted" if node in killed else node
         right = x >= 599
-        labels.append(_text(x + (26 if right else -26), y + 5, told, "start" if right else "end"))
+        labels.append(_text(x + (26 if right else -26), y + 5, label, "start" if right else "end"))
     drawn = "".join((*parts, *labels))
     return f'<svg viewBox="0 0 {WIDTH} 215" role="img" aria-label="nodes and QKD links">{drawn}</svg>'
 
 
-def _text(x: float, y: float, told: str, anchor: str) -> str:
-    return f'<text class="halo" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}">{escape(told)}</text>'
+def _text(x: float, y: float, text: str, anchor: str) -> str:
+    return f'<text class="halo" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}">{escape(text)}</text>'
 
 
 def _timeline(record: Record) -> str:
     # The start of the processes would take half of the width.
-    begin_s = min((sight.at_s for sight in record.sights), default=0.0)
+    begin_s = min((sample.at_s for sample in record.samples), default=0.0)
     end_s = max((step.ended_s for step in record.steps), default=begin_s) + 0.01
 
     def x(at_s: float) -> float:
         return LEFT + (WIDTH - LEFT - 10) * (min(max(at_s, begin_s), end_s) - begin_s) / (end_s - begin_s)
 
-    def bar(row: int, begun_s: float, ended_s: float, colour: str, told: str, label: str = "") -> str:
+    def bar(row: int, begun_s: float, ended_s: float, colour: str, title: str, label: str = "") -> str:
         left, width = x(begun_s), max(1.5, x(ended_s) - x(begun_s))
         drawn = f'<rect x="{left:.1f}" y="{_top(row)}" width="{width:.1f}" height="{ROW}" fill="{colour}">'
-        drawn += f"<title>{escape(told)}</title></rect>"
+        drawn += f"<title>{escape(title)}</title></rect>"
         if label and width > 7 * len(label) + 6:
             centre = left + width / 2
             drawn += f'<text x="{centre:.1f}" y="{_top(row) + 18}" text-anchor="middle">{escape(label)}</text>'
@@ -130,10 +130,10 @@ def _timeline(record: Record) -> str:
         if step.ended_s > begin_s:
             parts.append(bar(0, step.begun_s, step.ended_s - 0.02, colour, f"{number}. {step.title}", str(number)))
     for node in record.nodes:
-        line(node, sorted((sight.at_s, sight.role) for sight in record.sights if sight.node == node), ROLES)
-    line("root", _kept((sight.at_s, sight.root) for sight in record.sights), {})
-    for ends in sorted({sight.ends for sight in record.links}):
-        states = [(sight.at_s, "up" if sight.up else "cut") for sight in record.links if sight.ends == ends]
+        line(node, sorted((sample.at_s, sample.role) for sample in record.samples if sample.node == node), ROLES)
+    line("root", _kept((sample.at_s, sample.root) for sample in record.samples), {})
+    for ends in sorted({sample.ends for sample in record.links}):
+        states = [(sample.at_s, "up" if sample.up else "cut") for sample in record.links if sample.ends == ends]
         line(f"link {' - '.join(end.removeprefix('node-') for end in ends)}", states, LINKS)
     base = _top(len(rows)) + LATENCY
     for took_s, label in ((0.001, "1 ms"), (0.1, "100 ms"), (10.0, "10 s")):

@@ -53,10 +53,10 @@ def _tour(console: Console, cluster: Cluster, record: Record) -> None:
 
     narrator = Narrator(console, len(STEPS) + 2, noted)
     with narrator.step(START) as result:
-        cluster.start(narrator.told)
+        cluster.start(narrator.on_progress)
         result(f"{', '.join((*cluster.kmes, *cluster.nodes))}, with mutual TLS between all of them")
-    with world_of(cluster, narrator.told) as world, watched(world, record):
-        tour = Tour(world, narrator.told)
+    with world_of(cluster, narrator.on_progress) as world, watched(world, record):
+        tour = Tour(world, narrator.on_progress)
         for title, action in STEPS:
             with narrator.step(title) as result:
                 result(action(tour))

@@ -12,7 +12,7 @@ from uuid import uuid4
 from qkms_client.errors import CiphertextRejected
 from qkms_client.types import Encrypted, Grade, NodeStatus, Role, VersionState
 from qkms_dev.cluster.observe import LEADER_TIMEOUT_S, describe_root
-from qkms_dev.cluster.waits import NotYet, wait_for
+from qkms_dev.cluster.waits import NotYet, OnProgress, wait_for
 from qkms_dev.cluster.world import World
 
 KEY = "orders"
@@ -21,30 +21,30 @@ MESSAGE = b"attack at dawn"
 REFUSAL_TIMEOUT_S = 15.0
 
 
-class DoesNotHold(Exception):
+class StepFailed(Exception):
     """A step had a different result than promised."""
 
 
 def expect(holds: bool, promise: str) -> None:
     """Raises DoesNotHold unless the promise holds."""
     if not holds:
-        raise DoesNotHold(promise)
+        raise StepFailed(promise)
 
 
 class Tour:
     """A cluster with its clients, and the state that steps share."""
 
-    def __init__(self, world: World, told: Callable[[str], None]) -> None:
+    def __init__(self, world: World, on_progress: OnProgress) -> None:
         self._cluster = world.cluster
         self._payments = world.payments
         self._ledger = world.ledger
         self._operator = world.operator
         self._observer = world.observer
-        self._told = told
+        self._on_progress = on_progress
         self._killed = ""
         self._cut: list[tuple[str, str]] = []
         self._epoch = 0
-        self._sealed: list[Encrypted] = []
+        self._encrypted: list[Encrypted] = []
 
     def root_epoch(self) -> str:
         """Seeding from QKD finishes on every node."""
@@ -63,18 +63,18 @@ class Tour:
 
     def encrypt_and_decrypt(self) -> str:
         """Decryption returns the plaintext, but only with the right context."""
-        sealed = self._encrypt()
-        opened = self._payments.decrypt(KEY, sealed.ciphertext, context=CONTEXT)
+        encrypted = self._encrypt()
+        opened = self._payments.decrypt(KEY, encrypted.ciphertext, context=CONTEXT)
         expect(opened.plaintext == MESSAGE, "decryption returns the original plaintext")
         try:
-            self._payments.decrypt(KEY, sealed.ciphertext, context={"tenant": "other"})
+            self._payments.decrypt(KEY, encrypted.ciphertext, context={"tenant": "other"})
         except CiphertextRejected as error:
             refusal = error.reason
         else:
-            raise DoesNotHold("a different context is refused")
+            raise StepFailed("a different context is refused")
         return (
-            f"{len(MESSAGE)} bytes to {len(sealed.ciphertext)} under version {sealed.version}, grade "
-            f"{sealed.grade}, and back; with another context: {refusal}"
+            f"{len(MESSAGE)} bytes to {len(encrypted.ciphertext)} under version {encrypted.version}, grade "
+            f"{encrypted.grade}, and back; with another context: {refusal}"
         )
 
     def data_key(self) -> str:
@@ -155,7 +155,7 @@ class Tour:
                 raise NotYet(f"{leader} leads no longer")
             return status
 
-        status = wait_for("a new leader", leading, LEADER_TIMEOUT_S, told=self._told)
+        status = wait_for("a new leader", leading, LEADER_TIMEOUT_S, on_progress=self._on_progress)
         leads = f"{status.node_id}, leader of term {status.term}"
         return f"version 3 on {leads}, {took * 1000:.0f} ms after the request"
 
@@ -187,7 +187,10 @@ class Tour:
             return leaders[0].seeding
 
         reason = wait_for(
-            "the leader to report why the root is waiting", refused, REFUSAL_TIMEOUT_S, told=self._told
+            "the leader to report why the root is waiting",
+            refused,
+            REFUSAL_TIMEOUT_S,
+            on_progress=self._on_progress,
         )
         self._encrypt()
         return (
@@ -202,7 +205,7 @@ class Tour:
             if states.get(peer) != "DOWN":
                 raise NotYet(f"{node} sees its link to {peer} as {states.get(peer)}")
 
-        wait_for(f"{node} to see its link to {peer} down", probe, REFUSAL_TIMEOUT_S, told=self._told)
+        wait_for(f"{node} to see its link to {peer} down", probe, REFUSAL_TIMEOUT_S, on_progress=self._on_progress)
 
     def heal_links(self) -> str:
         """The rotation requested while the links were down now completes."""
@@ -214,16 +217,16 @@ class Tour:
 
     def decrypt_everything(self) -> str:
         """Every ciphertext survives rotations, a dead leader and a new root."""
-        for sealed in self._sealed:
-            opened = self._ledger.decrypt(KEY, sealed.ciphertext, context=CONTEXT)
-            expect(opened.plaintext == MESSAGE, f"a ciphertext of version {sealed.version} still decrypts")
-        versions = sorted({sealed.version for sealed in self._sealed})
-        return f"{len(self._sealed)} ciphertexts of versions {', '.join(map(str, versions))}"
+        for encrypted in self._encrypted:
+            opened = self._ledger.decrypt(KEY, encrypted.ciphertext, context=CONTEXT)
+            expect(opened.plaintext == MESSAGE, f"a ciphertext of version {encrypted.version} still decrypts")
+        versions = sorted({encrypted.version for encrypted in self._encrypted})
+        return f"{len(self._encrypted)} ciphertexts of versions {', '.join(map(str, versions))}"
 
     def _encrypt(self) -> Encrypted:
-        sealed = self._payments.encrypt(KEY, MESSAGE, context=CONTEXT)
-        self._sealed.append(sealed)
-        return sealed
+        encrypted = self._payments.encrypt(KEY, MESSAGE, context=CONTEXT)
+        self._encrypted.append(encrypted)
+        return encrypted
 
 
 STEPS: tuple[tuple[str, Callable[[Tour], str]], ...] = (

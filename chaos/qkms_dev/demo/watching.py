@@ -17,8 +17,8 @@ KEY = "heartbeat"
 
 
 @dataclass(frozen=True)
-class Sight:
-    """A node at one moment. `role` is `down` while it does not answer."""
+class NodeSample:
+    """A sample of a node's state. `role` is `down` while it does not answer."""
 
     at_s: float
     node: str
@@ -27,8 +27,8 @@ class Sight:
 
 
 @dataclass(frozen=True)
-class LinkSight:
-    """A QKD link at one moment."""
+class LinkSample:
+    """A sample of a QKD link's state."""
 
     at_s: float
     ends: tuple[str, str]
@@ -37,7 +37,7 @@ class LinkSight:
 
 @dataclass(frozen=True)
 class Call:
-    """An encryption that began then. `took_s` is None if it failed."""
+    """One encryption and its start time. `took_s` is None if it failed."""
 
     at_s: float
     took_s: float | None
@@ -56,12 +56,12 @@ class Step:
 
 @dataclass
 class Record:
-    """All that was seen, by the clock that began with the tour."""
+    """All samples, with times from the start of the tour."""
 
     begun: float = field(default_factory=time.monotonic)
     nodes: tuple[str, ...] = ()
-    sights: list[Sight] = field(default_factory=list)
-    links: list[LinkSight] = field(default_factory=list)
+    samples: list[NodeSample] = field(default_factory=list)
+    links: list[LinkSample] = field(default_factory=list)
     calls: list[Call] = field(default_factory=list)
     steps: list[Step] = field(default_factory=list)
 
@@ -75,14 +75,15 @@ def watched(world: World, record: Record) -> Iterator[None]:
     """Adds to the record until the end of the block."""
     record.nodes = world.nodes
     ended = threading.Event()
-    looks: list[tuple[Callable[[World, Record], None], float]] = [
-        (_look_at_processes, 0.03),
-        (_look_at_links, 0.1),
+    samplers: list[tuple[Callable[[World, Record], None], float]] = [
+        (_sample_processes, 0.03),
+        (_sample_links, 0.1),
     ]
     # Each node on its own, because one that is down keeps its caller waiting.
-    looks += [(partial(_look_at_node, node=node), 0.1) for node in world.nodes]
+    samplers += [(partial(_sample_node, node=node), 0.1) for node in world.nodes]
     threads = [
-        threading.Thread(target=_repeat, args=(look, pause_s, world, record, ended)) for look, pause_s in looks
+        threading.Thread(target=_repeat, args=(sampler, pause_s, world, record, ended))
+        for sampler, pause_s in samplers
     ]
     threads.append(threading.Thread(target=_call, args=(world, record, ended)))
     for thread in threads:
@@ -96,33 +97,33 @@ def watched(world: World, record: Record) -> Iterator[None]:
 
 
 def _repeat(
-    look: Callable[[World, Record], None], pause_s: float, world: World, record: Record, ended: threading.Event
+    sampler: Callable[[World, Record], None], pause_s: float, world: World, record: Record, ended: threading.Event
 ) -> None:
     while not ended.wait(pause_s):
-        look(world, record)
-    look(world, record)
+        sampler(world, record)
+    sampler(world, record)
 
 
-def _look_at_node(world: World, record: Record, node: str) -> None:
+def _sample_node(world: World, record: Record, node: str) -> None:
     status = world.observer.status(node)
     if status is not None:
-        record.sights.append(Sight(record.now_s(), node, status.role.name.lower(), _root(status)))
+        record.samples.append(NodeSample(record.now_s(), node, status.role.name.lower(), _root(status)))
 
 
-def _look_at_processes(world: World, record: Record) -> None:
-    """Sees at once what the others notice only after their timeouts."""
+def _sample_processes(world: World, record: Record) -> None:
+    """Records a dead process at once; requests notice it only after their timeouts."""
     for node in world.nodes:
         if not world.cluster.member(node).running:
-            record.sights.append(Sight(record.now_s(), node, "down"))
+            record.samples.append(NodeSample(record.now_s(), node, "down"))
 
 
-def _look_at_links(world: World, record: Record) -> None:
+def _sample_links(world: World, record: Record) -> None:
     states: dict[tuple[str, str], bool] = {}
     for node in world.nodes:
         for link in world.observer.links(node):
             one, other = sorted((node, link.peer_node_id))
             states[one, other] = states.get((one, other), True) and link.state is not LinkState.DOWN
-    record.links += [LinkSight(record.now_s(), ends, up) for ends, up in states.items()]
+    record.links += [LinkSample(record.now_s(), ends, up) for ends, up in states.items()]
 
 
 def _root(status: NodeStatus) -> str:

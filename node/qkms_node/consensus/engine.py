@@ -44,11 +44,11 @@ STATUS_S = 0.001
 class SyncObjReplica:
     """One member of the cluster.
 
-    `members` maps ids to the host:port that peers dial: the voters that found the cluster, including this one. A
-    `joining` member waits to be admitted instead, and `members` lists the nodes that may admit it. Once the log
+    `members` maps ids to the host:port that peers dial: the voters that bootstrap the cluster, including this one.
+    A `joining` member waits to be admitted instead, and `members` lists the nodes that may admit it. Once the log
     contains a configuration, the log decides and `members` is ignored. `dial` overrides the address at which
     this member dials some peers (id -> host:port), for example through a proxy. `keys` supplies the QKD keys
-    that seal the traffic between members inside TLS, as set by `sealing`. `remembered`: members that this one
+    that encrypt the traffic between members inside TLS, as set by `sealing`. `remembered`: members that this one
     knew before it lost its log (`raft.bootstrap`).
 
     `cluster_id` keeps clusters that share a CA apart, on the wire and on disk. `data_dir` holds the journal and

@@ -49,11 +49,11 @@ class Log:
 class Survivor:
     """The stopped member in `data_dir`; close it after use.
 
-    `founders`: the members in effect while the log has no configuration. Raises NotASurvivor, DataDirInUse,
+    `initial_members`: the members in effect while the log has no configuration. Raises NotASurvivor, DataDirInUse,
     JournalDamaged, SnapshotDamaged, DiskFault.
     """
 
-    def __init__(self, data_dir: Path, cluster_id: str, node_id: str, founders: Members) -> None:
+    def __init__(self, data_dir: Path, cluster_id: str, node_id: str, initial_members: Members) -> None:
         self._id = node_id
         if not (data_dir / "journal").is_dir():
             raise NotASurvivor(f"{data_dir} has no journal: this node has never run here")
@@ -63,7 +63,7 @@ class Survivor:
             snapshot = _newest(SnapshotStore(data_dir / "snapshots", cluster_id))
             if snapshot is not None and not self._covers(snapshot):
                 self._journal.reset(snapshot.index, snapshot.term)
-            self.log = self._read(snapshot, founders)
+            self.log = self._read(snapshot, initial_members)
         except BaseException:
             os.close(self._lock)
             raise
@@ -72,11 +72,11 @@ class Survivor:
         position = snapshot.index - self._journal[0][1]
         return 0 <= position < len(self._journal) and bool(self._journal[position][2] == snapshot.term)
 
-    def _read(self, snapshot: Meta | None, founders: Members) -> Log:
-        members, time_ms = founders, 0
+    def _read(self, snapshot: Meta | None, initial_members: Members) -> Log:
+        members, time_ms = initial_members, 0
         if snapshot is not None:
             time_ms = snapshot.time_ms
-            members = snapshot.configuration.configuration.members if snapshot.configuration else founders
+            members = snapshot.configuration.configuration.members if snapshot.configuration else initial_members
         for entry in self._journal[1:]:
             placed = decode_configuration(entry)
             if placed is not None:

@@ -1,9 +1,9 @@
-"""Newcomers: members with a new or reverted disk, which vote only to found a cluster until they catch up.
+"""Newcomers: members with a new or reverted disk, which vote only to bootstrap a cluster until they catch up.
 
 Such a member may have acknowledged entries that it no longer holds. If it voted immediately, a majority could
 elect a leader without them. The restriction starts when the journal is created, or when a peer knows of a later
 start than this disk does (`starts`). It ends when the log is known to hold every committed entry. Until then
-this member supports only candidates with an empty log, itself included: they are founding a cluster.
+this member supports only candidates with an empty log, itself included: they are bootstrapping a cluster.
 
 This makes it safe to rebuild a damaged member by moving its data directory aside and starting it again. It does
 not protect a majority that loses its disks.
@@ -34,7 +34,7 @@ class Newcomer:
     """Stored as a mark in `folder`, created before a new journal's first segment.
 
     `settle` removes the mark only after the flush that makes the end of the restriction durable, so a member
-    killed in between is still a newcomer. The mark lists `dialled_by`: members that dialled while this one did
+    killed in between is still a newcomer. The mark lists `dialed_by`: members that dialed while this one did
     not know them, and so prove that the cluster exists.
     """
 
@@ -44,15 +44,13 @@ class Newcomer:
         if all(path.suffix == ".tmp" for path in folder.iterdir()):  # a start killed in `store` leaves one
             store(self._mark, b"")
         self.active = self._marked = self._mark.exists()
-        self.dialled_by = frozenset(
-            self._mark.read_bytes().decode(errors="replace").split() if self.active else ()
-        )
+        self.dialed_by = frozenset(self._mark.read_bytes().decode(errors="replace").split() if self.active else ())
         self.starts = Starts(folder)
 
-    def note_dialled(self, peer: str) -> None:
-        """Adds `peer` to `dialled_by`. Raises DiskFault."""
-        self.dialled_by |= {peer}
-        store(self._mark, " ".join(sorted(self.dialled_by)).encode())
+    def note_dialed(self, peer: str) -> None:
+        """Adds `peer` to `dialed_by`. Raises DiskFault."""
+        self.dialed_by |= {peer}
+        store(self._mark, " ".join(sorted(self.dialed_by)).encode())
 
     def supports(self, last_term: int) -> bool:
         """True if this member may vote for a candidate whose last entry is of term `last_term`."""
@@ -74,8 +72,8 @@ class Newcomer:
         self.active = False
         self.starts.whole = True
 
-    def founded(self) -> None:
-        """Records that this member voted for a candidate with an empty log, and so founds a cluster."""
+    def bootstrapped(self) -> None:
+        """Records that this member voted for a candidate with an empty log, and so bootstraps a cluster."""
         self.active = False
 
     def settle(self) -> None:

@@ -38,14 +38,14 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 NOBODY = Configuration()
 
 
-class Placed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class LoggedConfiguration(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A configuration and the log entry that contains it; index 0 for the operator's initial list."""
 
     index: int
     term: int
     configuration: Configuration
 
-    def is_newer_than(self, other: "Placed") -> bool:
+    def is_newer_than(self, other: "LoggedConfiguration") -> bool:
         """Compares by Raft's order of log entries: term first, then index."""
         return (self.term, self.index) > (other.term, other.index)
 
@@ -57,15 +57,15 @@ class ConfigurationLog:
     """
 
     def __init__(self, first: Configuration) -> None:
-        self._placed = [Placed(0, 0, first)]
+        self._placed = [LoggedConfiguration(0, 0, first)]
         self.version = 0
 
     @property
-    def newest(self) -> Placed:
+    def newest(self) -> LoggedConfiguration:
         """The configuration in effect."""
         return self._placed[-1]
 
-    def at(self, index: int) -> Placed:
+    def at(self, index: int) -> LoggedConfiguration:
         """The configuration in effect for a log that ends at `index`."""
         return next((p for p in reversed(self._placed) if p.index <= index), self._placed[0])
 
@@ -74,7 +74,7 @@ class ConfigurationLog:
         oldest = self.at(index).index
         return {m: a for p in self._placed if p.index >= oldest for m, a in p.configuration.members.items()}
 
-    def append(self, placed: Placed) -> None:
+    def append(self, placed: LoggedConfiguration) -> None:
         """Adds the configuration of an entry that was appended to the log."""
         self._placed.append(placed)
         self.version += 1
@@ -86,7 +86,7 @@ class ConfigurationLog:
             self._placed = kept
             self.version += 1
 
-    def cover(self, index: int, placed: Placed) -> None:
+    def cover(self, index: int, placed: LoggedConfiguration) -> None:
         """Takes over `placed` from a snapshot, as the configuration in effect at `index`."""
         self._placed = [placed, *(p for p in self._placed if p.index > index)]
         self.version += 1

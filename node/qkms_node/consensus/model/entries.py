@@ -7,7 +7,7 @@ configuration is msgpack `[voters, learners]`.
 
 import msgspec
 
-from qkms_node.consensus.model.configuration import Configuration, Placed
+from qkms_node.consensus.model.configuration import Configuration, LoggedConfiguration
 from qkms_qkd.unreadable import UNREADABLE
 
 Entry = tuple[bytes, int, int]
@@ -54,12 +54,12 @@ def encode_configuration(configuration: Configuration) -> bytes:
     return CONFIGURATION + _encoder.encode(configuration)
 
 
-def decode_configuration(entry: Entry) -> Placed | None:
+def decode_configuration(entry: Entry) -> LoggedConfiguration | None:
     """Returns the configuration in the entry, or None. Raises EntryUnreadable."""
     command, index, term = entry
     if command[:1] != CONFIGURATION:
         return None
     try:
-        return Placed(index, term, _configuration.decode(memoryview(command)[1:]))
+        return LoggedConfiguration(index, term, _configuration.decode(memoryview(command)[1:]))
     except UNREADABLE as error:
         raise EntryUnreadable(f"entry {index} does not decode: {error}") from error

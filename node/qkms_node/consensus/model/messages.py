@@ -10,7 +10,7 @@ from typing import Annotated
 import msgspec
 
 from qkms_node.consensus.model.change_rules import Change
-from qkms_node.consensus.model.configuration import Placed
+from qkms_node.consensus.model.configuration import LoggedConfiguration
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 
@@ -22,7 +22,7 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 class Hello(_Message, tag=0, frozen=True):
     """First frame from both ends: cluster, sender and intended receiver.
 
-    `sealed_only`: the sender accepts only traffic sealed under a QKD key.
+    `sealed_only`: the sender accepts only traffic encrypted under a QKD key.
     """
 
     cluster_id: str
@@ -180,11 +180,11 @@ class ChangeAnswer(_Message, tag=18, frozen=True):
 class KnownMembers(_Message, tag=19, frozen=True):
     """The newest configuration in the sender's log. Affects only which peers the receiver admits."""
 
-    newest: Placed
+    newest: LoggedConfiguration
 
 
 class KeyOffer(_Message, tag=20, frozen=True):
-    """From the dialling end: the QKD key with which it wants to seal its traffic.
+    """From the dialing end: the QKD key with which it wants to encrypt its traffic.
 
     `nonce`: the sender's nonce (32 bytes). `proof`: shows that the sender holds the key (`keys.node_link`, 32
     bytes).
@@ -216,7 +216,7 @@ class Started(_Message, tag=23, frozen=True):
     yours: Annotated[bytes, msgspec.Meta(max_length=16)]
 
 
-class Room(_Message, tag=24, frozen=True):
+class DiskStatus(_Message, tag=24, frozen=True):
     """Tells whether the sender's disk is low on space."""
 
     is_short: bool
@@ -247,10 +247,10 @@ Message = (
     | KnownMembers
     | Clock
     | Started
-    | Room
+    | DiskStatus
 )
 
-SINCE: dict[type, int] = {Clock: 2, Started: 2, Room: 2}
+SINCE: dict[type, int] = {Clock: 2, Started: 2, DiskStatus: 2}
 """The version (`ledger.cluster_version`) that added a message, if not 1. Older nodes do not accept it."""
 
 LinkMessage = KeyOffer | KeyAnswer

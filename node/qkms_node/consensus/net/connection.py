@@ -1,4 +1,4 @@
-"""One connection to a member: frames over TLS on a non-blocking socket, sealed once there is a key.
+"""One connection to a member: frames over TLS on a non-blocking socket, encrypted once there is a key.
 
 It never blocks and runs no thread: the owner calls `on_readable` and `on_writable` when the socket is ready, and
 `wants_write` says whether to wait for writability. Frames are queued while the peer is slow. If the queue
@@ -30,7 +30,7 @@ class ConnectionLost(Exception):
 class Connection:
     """`peer`: set by the owner once it has identified the peer. `tls_failed`: the connection ended in a TLS error.
 
-    `sealed_only`: see FrameReader.
+    `encrypted_only`: see FrameReader.
     """
 
     def __init__(
@@ -40,7 +40,7 @@ class Connection:
         *,
         max_frame: int,
         max_queue: int,
-        sealed_only: bool = False,
+        encrypted_only: bool = False,
     ) -> None:
         self.sock = sock
         self.accepted = context.server_side
@@ -49,17 +49,17 @@ class Connection:
         self.tls_failed = False
         self.tls = Session(context)
         self._trusted_by = context
-        self.sealing, self.opening = Sealing(), Opening()
-        self._reader = FrameReader(max_frame, self.opening.opened, sealed_only=sealed_only)
+        self.encryptor, self.decryptor = Sealing(), Opening()
+        self._reader = FrameReader(max_frame, self.decryptor.opened, encrypted_only=encrypted_only)
         self._max_queue = max_queue
         self._frames: deque[bytes] = deque()
         self._frames_bytes = 0
-        self._sealed = memoryview(b"")
+        self._outgoing = memoryview(b"")
 
     @property
     def wants_write(self) -> bool:
         """True if data is waiting for the socket."""
-        return bool(self._sealed) or (self.tls.established and bool(self._frames))
+        return bool(self._outgoing) or (self.tls.established and bool(self._frames))
 
     @cached_property
     def version(self) -> int:
@@ -84,7 +84,7 @@ class Connection:
         data = frame(message)
         self._frames.append(data)
         self._frames_bytes += len(data)
-        if self._frames_bytes + len(self._sealed) > self._max_queue:
+        if self._frames_bytes + len(self._outgoing) > self._max_queue:
             raise ConnectionLost(f"the peer is too slow: over {self._max_queue} bytes are queued")
 
     def on_readable(self) -> list[Received]:
@@ -120,23 +120,23 @@ class Connection:
                 self.sock.send(self.tls.drain())
             raise ConnectionLost(f"TLS {'handshake ' if shaking_hands else ''}failed: {error}") from error
         if shaking_hands:
-            self._sealed = memoryview(bytes(self._sealed) + self.tls.drain())
+            self._outgoing = memoryview(bytes(self._outgoing) + self.tls.drain())
         return plain
 
     def on_writable(self) -> None:
         """Sends as much as the socket accepts. Raises ConnectionLost."""
         try:
-            while self._seal():
-                sent = self.sock.send(self._sealed)
-                self._sealed = self._sealed[sent:]
+            while self._prepare_outgoing():
+                sent = self.sock.send(self._outgoing)
+                self._outgoing = self._outgoing[sent:]
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
             raise ConnectionLost(f"sending failed: {error.strerror}") from error
 
-    def _seal(self) -> bool:
+    def _prepare_outgoing(self) -> bool:
         """Prepares encrypted bytes if there is anything to send; returns True if there are any."""
-        if self._sealed:
+        if self._outgoing:
             return True
         if self.tls.established and self._frames:
             plain: list[bytes] = []
@@ -146,10 +146,10 @@ class Connection:
                 size += len(plain[-1])
             self._frames_bytes -= size
             try:
-                self._sealed = memoryview(self.tls.send(self.sealing.sealed(b"".join(plain))))
+                self._outgoing = memoryview(self.tls.send(self.encryptor.sealed(b"".join(plain))))
             except (InvalidInput, TlsError) as error:
                 raise ConnectionLost(str(error)) from error
-        return bool(self._sealed)
+        return bool(self._outgoing)
 
     def close(self) -> None:
         """Closes the socket immediately."""

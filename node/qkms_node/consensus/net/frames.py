@@ -2,8 +2,8 @@
 
 A frame is a 4-byte big-endian length, one byte for the kind, and the body:
 
-    VERSION   one message, a msgpack array whose first element is its tag
-    SEALED    a record under a key of a QKD link, which contains frames of the first kind (`sealed_frames`)
+    VERSION    one message, a msgpack array whose first element is its tag
+    ENCRYPTED  a record under a key of a QKD link, which contains frames of the first kind (`sealed_frames`)
 
 The first frame of a stream is a Hello. This module does not decide which peer may send which message.
 """
@@ -16,9 +16,9 @@ from qkms_node.consensus.model.messages import Hello, LinkMessage, Message, Rece
 from qkms_qkd.unreadable import UNREADABLE
 
 VERSION = 1
-SEALED = 2
+ENCRYPTED = 2
 RECORD_BYTES = 256 * 1024
-"""Frames are combined up to this size; a sealed frame may exceed the limit for plain ones by as much."""
+"""Frames are combined up to this size; an encrypted frame may exceed the limit for plain ones by as much."""
 _PREFIX = 5
 _RECORD_OVERHEAD = 64
 
@@ -40,31 +40,31 @@ def frame(message: Received) -> bytes:
 
 
 def framed(kind: int, body: bytes) -> bytes:
-    """Builds a frame of this kind: VERSION or SEALED."""
+    """Builds a frame of this kind: VERSION or ENCRYPTED."""
     return (len(body) + 1).to_bytes(4, "big") + bytes((kind,)) + body
 
 
-def none_agreed(_: bytes) -> bytes:
-    """Rejects every sealed frame, because no key was agreed on. Raises FrameRejected."""
-    raise FrameRejected("a sealed frame, but no key was agreed on")
+def reject_encrypted(_: bytes) -> bytes:
+    """Rejects every encrypted frame, because no key was agreed on. Raises FrameRejected."""
+    raise FrameRejected("an encrypted frame, but no key was agreed on")
 
 
 class FrameReader:
     """Splits a byte stream into messages. The first frame must be a Hello.
 
-    `opened` decrypts the body of a sealed frame and returns the frames in it; it raises FrameRejected. After a
-    sealed frame, plain frames are rejected, because an attacker who has broken TLS could have inserted them.
-    With `sealed_only`, all plain frames after the Hello are rejected, except those that agree on a key.
+    `decrypt` decrypts the body of an encrypted frame and returns the frames in it; it raises FrameRejected. After
+    an encrypted frame, plain frames are rejected, because an attacker who has broken TLS could have inserted them.
+    With `encrypted_only`, all plain frames after the Hello are rejected, except those that agree on a key.
     """
 
     def __init__(
-        self, max_bytes: int, opened: Callable[[bytes], bytes] = none_agreed, *, sealed_only: bool = False
+        self, max_bytes: int, decrypt: Callable[[bytes], bytes] = reject_encrypted, *, encrypted_only: bool = False
     ) -> None:
         self._max_bytes = max_bytes
-        self._opened = opened
+        self._decrypt = decrypt
         self._buffer = bytearray()
-        self._greeted = self._sealed = False
-        self._sealed_only = sealed_only
+        self._greeted = self._encrypted = False
+        self._encrypted_only = encrypted_only
 
     def feed(self, data: bytes) -> list[Received]:
         """Returns the messages completed by `data`. Raises FrameRejected."""
@@ -74,8 +74,8 @@ class FrameReader:
         while (end := self._end(self._buffer, start)) is not None:
             kind, body = self._buffer[start + 4], bytes(self._buffer[start + _PREFIX : end])
             start = end
-            if kind == SEALED:
-                messages += self._unsealed(body)
+            if kind == ENCRYPTED:
+                messages += self._decrypt_frames(body)
             else:
                 messages.append(self._plain(body))
         del self._buffer[:start]
@@ -86,34 +86,34 @@ class FrameReader:
         if len(buffer) - start < _PREFIX:
             return None
         length, kind = int.from_bytes(buffer[start : start + 4], "big"), buffer[start + 4]
-        limit = self._max_bytes + (RECORD_BYTES + _RECORD_OVERHEAD if kind == SEALED else 0)
+        limit = self._max_bytes + (RECORD_BYTES + _RECORD_OVERHEAD if kind == ENCRYPTED else 0)
         if not 1 <= length <= limit:
             raise FrameRejected(f"frame of {length} bytes; the limits are 1 and {limit}")
-        if kind not in (VERSION, SEALED):
+        if kind not in (VERSION, ENCRYPTED):
             raise FrameRejected(f"unknown frame version {kind}; this node supports {VERSION}")
         end = start + 4 + length
         return end if end <= len(buffer) else None
 
     def _plain(self, body: bytes) -> Received:
         message = self._decode(body)
-        if self._sealed or (self._sealed_only and not isinstance(message, Hello | LinkMessage)):
-            raise FrameRejected("a plain frame, but only frames sealed under a QKD key are accepted")
+        if self._encrypted or (self._encrypted_only and not isinstance(message, Hello | LinkMessage)):
+            raise FrameRejected("a plain frame, but only frames encrypted under a QKD key are accepted")
         return message
 
-    def _unsealed(self, body: bytes) -> list[Received]:
+    def _decrypt_frames(self, body: bytes) -> list[Received]:
         if not self._greeted:
-            raise FrameRejected("a sealed frame before the Hello")
-        frames = self._opened(body)
-        self._sealed = True
+            raise FrameRejected("an encrypted frame before the Hello")
+        frames = self._decrypt(body)
+        self._encrypted = True
         messages: list[Received] = []
         start = 0
         while (end := self._end(frames, start)) is not None:
             if frames[start + 4] != VERSION:
-                raise FrameRejected("a sealed frame inside another")
+                raise FrameRejected("an encrypted frame inside another")
             messages.append(self._decode(frames[start + _PREFIX : end]))
             start = end
         if start != len(frames):
-            raise FrameRejected("a sealed frame contains an incomplete frame")
+            raise FrameRejected("an encrypted frame contains an incomplete frame")
         return messages
 
     def _decode(self, body: bytes) -> Received:

@@ -31,7 +31,7 @@ class PeerRefused(Exception):
 
 
 class Contexts(NamedTuple):
-    """For accepted and for dialled connections."""
+    """For accepted and for dialed connections."""
 
     server: tls.Context
     client: tls.Context
@@ -91,9 +91,9 @@ def node_id(uris: list[str], trust_domain: str) -> str:
     return match[1]
 
 
-def require_member(found: str, members: frozenset[str], self_id: str, dialled: str | None) -> None:
-    """Raises PeerRefused unless `found` is another member and, on a dialled connection, the one dialled."""
+def require_member(found: str, members: frozenset[str], self_id: str, dialed: str | None) -> None:
+    """Raises PeerRefused unless `found` is another member and, on a dialed connection, the one dialed."""
     if found == self_id or found not in members:
         raise PeerRefused(f"{found} is not one of the other members ({', '.join(sorted(members))})")
-    if dialled is not None and found != dialled:
-        raise PeerRefused(f"dialled {dialled} but reached {found}; check the members' addresses")
+    if dialed is not None and found != dialed:
+        raise PeerRefused(f"dialed {dialed} but reached {found}; check the members' addresses")

@@ -1,15 +1,15 @@
-"""QKD keys for the traffic between members: the dialling end draws a key, the accepting end collects it.
+"""QKD keys for the traffic between members: the dialing end draws a key, the accepting end collects it.
 
-    dialling end                           accepting end
+    dialing end                           accepting end
     KeyOffer(key_ID, nonce, proof)  ---->  collects the key, checks the proof
                                     <----  KeyAnswer(key_ID, nonce)
-    sealed frames                   ---->
+    encrypted frames                   ---->
 
 If the KMEs gave the two ends different keys under one key_ID, the proof reveals it, and the key is not used.
 
 A key outlives a connection and gets fresh nonces on each one, so a link that flaps uses up no keys. A member
 that lost the key in a restart says so, and another one is drawn. A key is replaced after some time or some
-amount of sealed data; if no new key is available, the old one stays in use. A peer without keys is accepted
+amount of encrypted data; if no new key is available, the old one stays in use. A peer without keys is accepted
 unless `required` (see `LinkSealing`).
 
 This module runs on the engine's thread. `PeerKeys` works elsewhere and returns its results through a queue that
@@ -42,8 +42,8 @@ _KEPT = 2  # keys per peer: the one in use and its replacement
 class Owner(Protocol):
     """The owner of the connections."""
 
-    def tell(self, connection: Connection, message: LinkMessage) -> None: ...
-    def sealed(self, peer: str) -> None: ...
+    def send_key_message(self, connection: Connection, message: LinkMessage) -> None: ...
+    def on_encrypted(self, peer: str) -> None: ...
     def wake(self) -> None: ...
 
 
@@ -71,7 +71,7 @@ class _Peer:
     held: _Held | None = None
     drawing: bool = False
     problem: str = ""
-    dialled: Connection | None = None
+    dialed: Connection | None = None
     offer: _Offer | None = None
     active: _Held | None = None
     known: OrderedDict[str, QkdSecret] = field(default_factory=OrderedDict)
@@ -101,12 +101,12 @@ class LinkKeys:
         self._peers: dict[str, _Peer] = {}
         self._finished: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         self.both_ways: frozenset[str] = frozenset()
-        """The peers with which all traffic, in both directions, is sealed under QKD keys."""
+        """The peers with which all traffic, in both directions, is encrypted under QKD keys."""
 
     def greeted(self, connection: Connection, peer: str) -> None:
-        """Starts the key agreement with a dialled peer that has answered the Hello."""
+        """Starts the key agreement with a dialed peer that has answered the Hello."""
         state = self._of(peer)
-        state.dialled, state.offer, state.active = connection, None, None
+        state.dialed, state.offer, state.active = connection, None, None
         self._advance(peer, state, time.monotonic())
 
     def lost(self, connection: Connection) -> None:
@@ -114,8 +114,8 @@ class LinkKeys:
         state = self._peers.get(connection.peer or "")
         if state is None:
             return
-        if state.dialled is connection:
-            state.dialled = state.offer = state.active = None
+        if state.dialed is connection:
+            state.dialed = state.offer = state.active = None
         if state.accepted is connection:
             state.accepted = None
         self._note()
@@ -141,16 +141,16 @@ class LinkKeys:
         """Handles an offer or an answer. Raises PeerRefused if it does not belong on the connection."""
         if isinstance(message, KeyOffer) and connection.accepted:
             self._offered(connection, peer, message)
-        elif isinstance(message, KeyAnswer) and connection is self._of(peer).dialled:
+        elif isinstance(message, KeyAnswer) and connection is self._of(peer).dialed:
             self._answered(connection, peer, message)
         else:
             raise PeerRefused("a key offer or answer that does not belong on this connection")
 
-    # The dialling end.
+    # The dialing end.
 
     def _advance(self, peer: str, state: _Peer, now: float) -> float:
         """Takes the next step for traffic to the peer; returns when to call again."""
-        connection, offer, held = state.dialled, state.offer, state.held
+        connection, offer, held = state.dialed, state.offer, state.held
         if connection is None:
             return float("inf")
         if offer is not None:
@@ -163,7 +163,7 @@ class LinkKeys:
             self._make_offer(peer, state, connection, held, now)
             return now + self.settings.answer_s
         end = held.since + self.settings.rekey_s if held is not None else now
-        if now < end and connection.sealing.bytes < self.settings.rekey_bytes:
+        if now < end and connection.encryptor.bytes < self.settings.rekey_bytes:
             return end
         return self._draw(peer, state, now)
 
@@ -191,7 +191,7 @@ class LinkKeys:
         nonce = os.urandom(NONCE_BYTES)
         state.offer = _Offer(held, nonce, now + self.settings.answer_s)
         proof = self._proof(held.drawn, self._id, peer, nonce)
-        self._owner.tell(connection, KeyOffer(held.drawn.key_id, nonce, proof))
+        self._owner.send_key_message(connection, KeyOffer(held.drawn.key_id, nonce, proof))
 
     def _answered(self, connection: Connection, peer: str, answer: KeyAnswer) -> None:
         state = self._of(peer)
@@ -205,7 +205,7 @@ class LinkKeys:
             if state.held is offer.held:
                 state.held = state.active
             return
-        connection.sealing.change(
+        connection.encryptor.change(
             self._cipher(offer.held.drawn, self._id, peer, offer.nonce, _whole(answer.nonce))
         )
         before, state.active = state.active, offer.held
@@ -216,7 +216,7 @@ class LinkKeys:
         state.problem = ""
         self._report("consensus.link_sealed", peer=peer, key_id=answer.key_id)
         self._note()
-        self._owner.sealed(peer)
+        self._owner.on_encrypted(peer)
 
     def _failed(self, peer: str, state: _Peer, problem: str) -> None:
         """Delays the next attempt; a key in use stays in use."""
@@ -235,7 +235,9 @@ class LinkKeys:
             return
         if state.collecting is not None:
             if state.collecting[1].key_id != offer.key_id:
-                self._owner.tell(connection, KeyAnswer(offer.key_id, b"", "it is still collecting another key"))
+                self._owner.send_key_message(
+                    connection, KeyAnswer(offer.key_id, b"", "it is still collecting another key")
+                )
                 return
             state.collecting = connection, offer
             return
@@ -256,7 +258,7 @@ class LinkKeys:
         if connection.closed:
             return
         if isinstance(found, str):
-            self._owner.tell(connection, KeyAnswer(offer.key_id, b"", found))
+            self._owner.send_key_message(connection, KeyAnswer(offer.key_id, b"", found))
         else:
             self._accept(connection, peer, offer, found)
 
@@ -265,13 +267,13 @@ class LinkKeys:
         if not compare_digest(self._proof(Drawn(offer.key_id, secret), peer, self._id, offer.nonce), offer.proof):
             state.known.pop(offer.key_id).wipe()
             problem = f"{self._id} holds a different key under key_ID {offer.key_id}; a KME is faulty"
-            self._owner.tell(connection, KeyAnswer(offer.key_id, b"", problem))
+            self._owner.send_key_message(connection, KeyAnswer(offer.key_id, b"", problem))
             return
         state.known.move_to_end(offer.key_id)
         nonce = os.urandom(NONCE_BYTES)
-        connection.opening.expect(self._cipher(Drawn(offer.key_id, secret), peer, self._id, offer.nonce, nonce))
+        connection.decryptor.expect(self._cipher(Drawn(offer.key_id, secret), peer, self._id, offer.nonce, nonce))
         state.accepted = connection
-        self._owner.tell(connection, KeyAnswer(offer.key_id, nonce, ""))
+        self._owner.send_key_message(connection, KeyAnswer(offer.key_id, nonce, ""))
         self._note()
 
     def _cipher(

@@ -1,6 +1,6 @@
 """The network between members: mutual TLS, one route per peer, no blocking calls.
 
-A route is a pair of connections: this node sends on the one it dialled, and the peer sends on the one this node
+A route is a pair of connections: this node sends on the one it dialed, and the peer sends on the one this node
 accepted. The route is up while both are connected, and losing either closes both. So delivery is in order and at
 most once while the route is up, and a lost connection only loses the latest messages in each direction.
 
@@ -35,7 +35,7 @@ from qkms_node.consensus.net.link_keys import LinkKeys
 from qkms_node.consensus.net.peer_keys import PeerKeys
 from qkms_node.consensus.net.sockets import Sockets
 
-_MAX_STRANGERS = 32
+_MAX_UNIDENTIFIED = 32
 _MAX_EARLY_MESSAGES = 1024
 _TRUST_CHECK_S = 1.0
 _UNTRUSTED = "the CA file no longer trusts the peer's certificate"
@@ -82,17 +82,17 @@ class Events(Protocol):
 
 @dataclass
 class _Route:
-    """`greeted`: the dialled peer answered our Hello. `early`: messages that arrived before the route was up.
+    """`greeted`: the dialed peer answered our Hello. `early`: messages that arrived before the route was up.
 
-    `sealed_only`: one of the ends accepts only traffic sealed under QKD keys. `ends`: when one of the peer's
+    `encrypted_only`: one of the ends accepts only traffic encrypted under QKD keys. `ends`: when one of the peer's
     certificates expires; TLS checks them only in the handshake.
     """
 
     backoff: Backoff
-    dialled: Connection | None = None
+    dialed: Connection | None = None
     accepted: Connection | None = None
     greeted: bool = False
-    sealed_only: bool = False
+    encrypted_only: bool = False
     up: bool = False
     ends: float = math.inf
     early: list[Message] = field(default_factory=list)
@@ -101,8 +101,8 @@ class _Route:
 class Mesh:
     """This node's routes to the members admitted by `admit`; none at first.
 
-    `dial` overrides the addresses of members. `keys` supplies QKD keys that seal the routes as set by `sealing`;
-    without it, routes use TLS alone.
+    `dial` overrides the addresses of members. `keys` supplies QKD keys that encrypt the routes as set by
+    `sealing`; without it, routes use TLS alone.
     """
 
     def __init__(
@@ -134,10 +134,10 @@ class Mesh:
         self._routes: dict[str, _Route] = {}
         self._young: dict[Connection, float] = {}  # connections without a Hello -> deadline
         sealing = sealing or LinkSealing()
-        self._sealed_only = sealing.required
+        self._encrypted_only = sealing.required
         self._keys = LinkKeys(node_id, cluster_id, sealing, keys, self, report) if keys is not None else None
         self._sockets = Sockets(
-            self, limits.frame_bytes, limits.peer_buffer_bytes, timing.idle_s, sealed_only=self._sealed_only
+            self, limits.frame_bytes, limits.peer_buffer_bytes, timing.idle_s, encrypted_only=self._encrypted_only
         )
         self._resolver = Resolver(self._sockets.wake)
 
@@ -171,19 +171,19 @@ class Mesh:
     def send(self, peer: str, messages: list[Message]) -> None:
         """Queues without blocking. Drops messages if the route is down or the peer's release lacks them."""
         route = self._routes.get(peer)
-        if route is not None and route.up and route.dialled is not None:
+        if route is not None and route.up and route.dialed is not None:
             if any(type(message) in SINCE for message in messages):
-                version = route.dialled.version
+                version = route.dialed.version
                 messages = [message for message in messages if SINCE.get(type(message), 1) <= version]
             try:
-                self._sockets.queue(route.dialled, messages)
+                self._sockets.queue(route.dialed, messages)
             except ConnectionLost as problem:
-                self.lost(route.dialled, str(problem))
+                self.lost(route.dialed, str(problem))
 
     @property
     def versions(self) -> dict[str, int]:
         """The connected peers, with the newest version (`ledger.cluster_version`) that both ends support."""
-        up = ((peer, route.dialled) for peer, route in self._routes.items() if route.up)
+        up = ((peer, route.dialed) for peer, route in self._routes.items() if route.up)
         return {peer: way.version for peer, way in up if way is not None}
 
     def flush(self) -> None:
@@ -216,20 +216,20 @@ class Mesh:
     def _drop_untrusted(self) -> None:
         contexts = self._tls.get_current()
         for peer, route in self._routes.items():
-            ways = ((route.accepted, contexts.server), (route.dialled if route.greeted else None, contexts.client))
+            ways = ((route.accepted, contexts.server), (route.dialed if route.greeted else None, contexts.client))
             if not all(way is None or way.is_trusted_by(context) for way, context in ways):
                 self._take_down(peer, route, _UNTRUSTED)
 
     def _dial_due(self, now: float) -> float:
         """Dials members that are due; returns when the next one is."""
-        waiting = [(peer, route) for peer, route in self._routes.items() if route.dialled is None]
+        waiting = [(peer, route) for peer, route in self._routes.items() if route.dialed is None]
         if not waiting:
             return float("inf")
         for peer, route in waiting:
             if route.backoff.due_at <= now:
                 self._dial(peer, route, now)
-        later = (route.backoff.due_at for _, route in waiting if route.dialled is None)
-        # A member that is due but not dialled is waiting for name resolution, which wakes us.
+        later = (route.backoff.due_at for _, route in waiting if route.dialed is None)
+        # A member that is due but not dialed is waiting for name resolution, which wakes us.
         return min((due for due in later if due > now), default=float("inf"))
 
     def _dial(self, peer: str, route: _Route, now: float) -> None:
@@ -242,18 +242,18 @@ class Mesh:
             route.backoff.failed(now)
             self._report("consensus.dial_failed", peer=peer, problem=error.strerror or str(error))
             return
-        route.dialled = connection
+        route.dialed = connection
         connection.peer = peer
         self._young[connection] = now + self._timing.handshake_s
-        self._sockets.queue(connection, [Hello(self._cluster_id, self._id, peer, self._sealed_only)])
+        self._sockets.queue(connection, [Hello(self._cluster_id, self._id, peer, self._encrypted_only)])
 
     # Called by the sockets.
 
     def accepted(self, sock: socket.socket) -> None:
         """Takes a new connection from an unidentified peer."""
-        strangers = [c for c in self._young if c.accepted]
-        if len(strangers) >= _MAX_STRANGERS:
-            self.lost(strangers[0], "too many unidentified connections")
+        unidentified = [c for c in self._young if c.accepted]
+        if len(unidentified) >= _MAX_UNIDENTIFIED:
+            self.lost(unidentified[0], "too many unidentified connections")
         connection = self._sockets.adopt(sock, self._tls.get_current().server)
         self._young[connection] = time.monotonic() + self._timing.handshake_s
 
@@ -275,7 +275,7 @@ class Mesh:
         self._young.pop(connection, None)
         self._sockets.drop(connection)
         route = self._routes.get(connection.peer or "")
-        if route is None or connection not in (route.dialled, route.accepted):
+        if route is None or connection not in (route.dialed, route.accepted):
             self._failures.report("consensus.stranger_refused", time.monotonic(), problem=why)
             return
         if connection.tls_failed and not route.up:
@@ -286,14 +286,14 @@ class Mesh:
 
     def _take_down(self, peer: str, route: _Route, why: str) -> None:
         was_up = route.up
-        for connection in (route.dialled, route.accepted):
+        for connection in (route.dialed, route.accepted):
             if connection is not None:
                 self._young.pop(connection, None)
                 self._sockets.drop(connection)
                 if self._keys is not None:
                     self._keys.lost(connection)
-        route.dialled = route.accepted = None
-        route.greeted = route.sealed_only = route.up = False
+        route.dialed = route.accepted = None
+        route.greeted = route.encrypted_only = route.up = False
         route.ends = math.inf
         route.early.clear()
         route.backoff.failed(time.monotonic())
@@ -327,7 +327,7 @@ class Mesh:
                 self._take_down(found, route, "the peer opened a new connection")
             connection.peer = found
             route.accepted = connection
-            answer = Hello(self._cluster_id, self._id, found, self._sealed_only)
+            answer = Hello(self._cluster_id, self._id, found, self._encrypted_only)
             self._sockets.queue(connection, [answer])
             route.backoff.reset(time.monotonic())
         else:
@@ -335,17 +335,17 @@ class Mesh:
             if self._keys is not None:
                 self._keys.greeted(connection, found)
         route.ends = min(route.ends, time.monotonic() + connection.chain.expires - time.time())
-        route.sealed_only = self._sealed_only or hello.sealed_only
+        route.encrypted_only = self._encrypted_only or hello.sealed_only
         self._open(found, route)
 
     def _open(self, peer: str, route: _Route) -> None:
-        if route.up or not route.greeted or route.accepted is None or route.dialled is None:
+        if route.up or not route.greeted or route.accepted is None or route.dialed is None:
             return
-        if route.sealed_only and not route.dialled.sealing.on:
+        if route.encrypted_only and not route.dialed.encryptor.on:
             return
         route.up = True
         route.backoff.reset(time.monotonic())
-        group = route.accepted.tls.group if route.dialled.tls.group == HYBRID_GROUP else route.dialled.tls.group
+        group = route.accepted.tls.group if route.dialed.tls.group == HYBRID_GROUP else route.dialed.tls.group
         self.groups = {**self.groups, peer: group}
         self._report("consensus.connected", peer=peer, tls_group=group)
         if self._events is not None:
@@ -371,19 +371,19 @@ class Mesh:
     # QKD keys for outgoing traffic.
 
     @property
-    def sealed_peers(self) -> frozenset[str]:
-        """The peers with which all traffic, in both directions, is sealed under QKD keys."""
+    def encrypted_peers(self) -> frozenset[str]:
+        """The peers with which all traffic, in both directions, is encrypted under QKD keys."""
         return self._keys.both_ways if self._keys is not None else frozenset()
 
-    def tell(self, connection: Connection, message: LinkMessage) -> None:
+    def send_key_message(self, connection: Connection, message: LinkMessage) -> None:
         """Queues an offer or an answer."""
         try:
             self._sockets.queue(connection, [message])
         except ConnectionLost as problem:
             self.lost(connection, str(problem))
 
-    def sealed(self, peer: str) -> None:
-        """Opens the route if it was waiting for traffic to the peer to be sealed."""
+    def on_encrypted(self, peer: str) -> None:
+        """Opens the route if it was waiting for traffic to the peer to be encrypted."""
         route = self._routes.get(peer)
         if route is not None:
             self._open(peer, route)
@@ -392,6 +392,6 @@ class Mesh:
         if self._keys is not None:
             self._keys.received(connection, connection.peer or "", message)
         elif isinstance(message, KeyOffer) and connection.accepted:
-            self.tell(connection, KeyAnswer(message.key_id, b"", "it has no QKD link"))
+            self.send_key_message(connection, KeyAnswer(message.key_id, b"", "it has no QKD link"))
         else:
             raise PeerRefused("an answer for a key that was not offered")

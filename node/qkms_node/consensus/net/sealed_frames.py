@@ -1,12 +1,12 @@
-"""Frames sealed under QKD keys: the dialling end seals them, the accepting end opens them.
+"""Frames encrypted under QKD keys: the dialing end encrypts them, the accepting end decrypts them.
 
-The key can change between two frames. The body of a sealed frame is the number of its key on this connection (4
-bytes, big-endian, from 1) and a record (`keys.node_link`) that contains complete plain frames. A key is in use
+The key can change between two frames. The body of an encrypted frame is the number of its key on this connection
+(4 bytes, big-endian, from 1) and a record (`keys.node_link`) that contains complete plain frames. A key is in use
 from the first frame that names it; the previous one is never used again.
 """
 
 from qkms.errors import InvalidInput
-from qkms_node.consensus.net.frames import SEALED, FrameRejected, framed
+from qkms_node.consensus.net.frames import ENCRYPTED, FrameRejected, framed
 from qkms_node.keys.errors import LinkRecordRejected
 from qkms_node.keys.node_link import LinkCipher
 
@@ -20,7 +20,7 @@ class Sealing:
         self._number = 0
         self._cipher: LinkCipher | None = None
         self.bytes = 0
-        """Number of bytes sealed under the current key."""
+        """Number of bytes encrypted under the current key."""
 
     @property
     def on(self) -> bool:
@@ -28,17 +28,17 @@ class Sealing:
         return self._cipher is not None
 
     def change(self, cipher: LinkCipher) -> None:
-        """Seals under this key from now on."""
+        """Encrypts under this key from now on."""
         self._cipher = cipher
         self._number += 1
         self.bytes = 0
 
     def sealed(self, frames: bytes) -> bytes:
-        """Seals complete frames for sending. Raises InvalidInput if the key is used up."""
+        """Encrypts complete frames for sending. Raises InvalidInput if the key is used up."""
         if self._cipher is None:
             return frames
         self.bytes += len(frames)
-        return framed(SEALED, self._number.to_bytes(_NUMBER_BYTES, "big") + self._cipher.seal(frames))
+        return framed(ENCRYPTED, self._number.to_bytes(_NUMBER_BYTES, "big") + self._cipher.seal(frames))
 
 
 class Opening:
@@ -54,12 +54,14 @@ class Opening:
         self._next = cipher
 
     def opened(self, body: bytes) -> bytes:
-        """Returns the frames in the body of a sealed frame. Raises FrameRejected."""
+        """Returns the frames in the body of an encrypted frame. Raises FrameRejected."""
         number = int.from_bytes(body[:_NUMBER_BYTES], "big")
         if number == self._number + 1 and self._next is not None:
             self._number, self._cipher, self._next = number, self._next, None
         if self._cipher is None or number != self._number:
-            raise FrameRejected(f"a sealed frame uses key {number} of this connection, which was not agreed on")
+            raise FrameRejected(
+                f"an encrypted frame uses key {number} of this connection, which was not agreed on"
+            )
         try:
             return self._cipher.open(body[_NUMBER_BYTES:])
         except (LinkRecordRejected, InvalidInput) as error:

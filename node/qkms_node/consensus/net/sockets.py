@@ -32,13 +32,13 @@ class Sockets:
     """All sockets of one node."""
 
     def __init__(
-        self, owner: Owner, max_frame: int, max_queue: int, idle_s: float, *, sealed_only: bool = False
+        self, owner: Owner, max_frame: int, max_queue: int, idle_s: float, *, encrypted_only: bool = False
     ) -> None:
         self._owner = owner
         self._max_frame = max_frame
         self._max_queue = max_queue
         self._idle_s = idle_s
-        self._sealed_only = sealed_only
+        self._encrypted_only = encrypted_only
         self._unsent: set[Connection] = set()
         self._blocked: set[Connection] = set()  # watched until the socket is writable
         self._selector = selectors.DefaultSelector()
@@ -101,7 +101,7 @@ class Sockets:
             context,
             max_frame=self._max_frame,
             max_queue=self._max_queue,
-            sealed_only=self._sealed_only,
+            encrypted_only=self._encrypted_only,
         )
         self._selector.register(sock, selectors.EVENT_READ, lambda: self._ready(connection))
         return connection

@@ -10,7 +10,7 @@ from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.raft.proposals import Proposals
 
 
-class Forming:
+class Batcher:
     """`clocks` supplies the timestamps of the entries."""
 
     def __init__(self, core: Core, proposals: Proposals, clocks: Clocks) -> None:

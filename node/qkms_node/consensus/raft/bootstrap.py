@@ -32,7 +32,7 @@ class Bootstrap:
     @property
     def allowed(self) -> bool:
         """Whether this member may help to elect a first leader. One that joins only confirms its empty log."""
-        blocked = self.awaited or self._newcomer.dialled_by or self._core.now() < self._not_before
+        blocked = self.awaited or self._newcomer.dialed_by or self._core.now() < self._not_before
         return not (blocked and self._core.members.is_voter)
 
     def confirm_empty(self, peer: str) -> None:
@@ -40,23 +40,23 @@ class Bootstrap:
         self.awaited -= {peer}
 
     def note_unknown(self, peer: str) -> None:
-        """Records that a node of this cluster has dialled, and is not admitted here. Raises DiskFault."""
+        """Records that a node of this cluster has dialed, and is not admitted here. Raises DiskFault."""
         core = self._core
-        if not core.last_term and self._newcomer.active and peer not in self._newcomer.dialled_by:
-            self._newcomer.note_dialled(peer)
+        if not core.last_term and self._newcomer.active and peer not in self._newcomer.dialed_by:
+            self._newcomer.note_dialed(peer)
             # An admitted member usually introduces it a moment later.
             self._give_up_at = core.now() + core.timing.rejoin_timeout_s
 
     def step(self) -> None:
-        """Raises ClusterExists if this member can neither bootstrap nor reach those who dialled it."""
-        core, peers = self._core, self._newcomer.dialled_by
+        """Raises ClusterExists if this member can neither bootstrap nor reach those who dialed it."""
+        core, peers = self._core, self._newcomer.dialed_by
         if not peers or core.last_term:
             return
         if peers & core.connected or (core.connected and not core.members.is_voter):
             self._give_up_at = core.now() + core.timing.rejoin_timeout_s
         if core.now() >= self._give_up_at:
             raise ClusterExists(
-                f"{core.id} has no data, and was dialled by members of its cluster that it cannot reach: "
+                f"{core.id} has no data, and was dialed by members of its cluster that it cannot reach: "
                 f"{', '.join(sorted(peers))}. To rejoin, add them to [[cluster.members]] (see qkms cluster "
                 "members --json), set joining = true in [cluster], and start it again. To bootstrap a new cluster "
                 "instead, stop them, and empty this node's data_dir again"

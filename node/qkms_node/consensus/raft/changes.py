@@ -16,7 +16,7 @@ from itertools import count
 import msgspec
 
 from qkms_node.consensus.model.change_rules import Change, ChangeImpossible, changed
-from qkms_node.consensus.model.configuration import NOBODY, Configuration, Placed
+from qkms_node.consensus.model.configuration import NOBODY, Configuration, LoggedConfiguration
 from qkms_node.consensus.model.entries import encode_configuration
 from qkms_node.consensus.model.messages import ChangeAnswer, ChangeRequest, KnownMembers
 from qkms_node.consensus.model.replica import ChangeRefused, NotCommitted, OutcomeUnknown, Role
@@ -50,9 +50,9 @@ class Changes:
         self._remembered = remembered
         self._numbers = count(1)
         self._asked: dict[int, tuple[str, Proposal]] = {}  # forwarded changes: the leader asked, and the proposal
-        self._told = Placed(0, 0, NOBODY)  # the newest configuration received from a peer
-        self._told_version = 0
-        self._passed_on: Placed | None = None
+        self._told = LoggedConfiguration(0, 0, NOBODY)  # the newest configuration received from a peer
+        self._announced_version = 0
+        self._passed_on: LoggedConfiguration | None = None
         self._seen = (-1, -1, -1, False)
         self._takes_part = False
 
@@ -62,7 +62,7 @@ class Changes:
         """Updates admitted peers and followers to match the log; called once per tick."""
         core, log = self._core, self._core.members.log
         is_newcomer = core.journal.newcomer.active
-        seen = (log.version, log.at(core.commit_index).index, self._told_version, is_newcomer)
+        seen = (log.version, log.at(core.commit_index).index, self._announced_version, is_newcomer)
         if seen == self._seen:
             return
         self._seen = seen
@@ -70,7 +70,7 @@ class Changes:
             self._passed_on = log.newest
             self._report()
             for peer in sorted(core.connected):
-                self._tell(peer)
+                self._announce_to(peer)
         # A member stays in until its removal is committed, so that it can learn of it.
         everyone = log.members_since(core.commit_index)
         self._leading.set_followers(sorted(peer for peer in everyone if peer != core.id))
@@ -90,9 +90,9 @@ class Changes:
         self._core.report("consensus.members", voters=voters, learners=learners, index=newest.index)
 
     def peer_connected(self, peer: str) -> None:
-        self._tell(peer)
+        self._announce_to(peer)
 
-    def _tell(self, peer: str) -> None:
+    def _announce_to(self, peer: str) -> None:
         newest = self._core.members.log.newest
         if newest.index:
             self._core.send(peer, KnownMembers(newest))
@@ -100,7 +100,7 @@ class Changes:
     def on_known_members(self, message: KnownMembers) -> None:
         if message.newest.is_newer_than(self._told):
             self._told = message.newest
-            self._told_version += 1
+            self._announced_version += 1
 
     # Changes.
 
@@ -148,7 +148,7 @@ class Changes:
             _, proposal = self._asked.pop(number)
             self._proposals.end(proposal, OutcomeUnknown(f"{peer} disconnected before it answered"))
 
-    def found(self) -> None:
+    def bootstrap(self) -> None:
         """As the first leader, writes the operator's list of members into a log that has no configuration."""
         if self._core.members.log.newest.index == 0:
             self._append(self._core.members.configuration)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from qkms_node.consensus.model.messages import Clock
 from qkms_node.consensus.raft.core import Core
 
-TELL_S = 1.0
+SEND_EVERY_S = 1.0
 AGREE_MS = 60_000  # clocks within this difference agree; requests can be delayed by as much anyway
 
 
@@ -25,7 +25,7 @@ class Clocks:
         self._wall_ms = wall_ms
         # Each peer's clock at time 0 of the engine's clock, so that jumps of our own clock do not affect it.
         self._zeros: dict[str, int] = {}
-        self._told_at = float("-inf")
+        self._sent_at = float("-inf")
         self._anchor = (0, 0.0)  # (latest timestamp, engine time when it was taken)
         self.problem = ""
         self.error_ms = 0
@@ -39,14 +39,14 @@ class Clocks:
     def step(self) -> None:
         """Sends this node's clock to the other voters once a second, and compares theirs."""
         now = self._core.now()
-        if now < self._told_at + TELL_S:
+        if now < self._sent_at + SEND_EVERY_S:
             return
-        self._told_at = now
+        self._sent_at = now
         for peer in self._core.connected & set(self._core.members.other_voters):
-            self.tell(peer)
-        self._judge()
+            self.announce_to(peer)
+        self._compare()
 
-    def tell(self, peer: str) -> None:
+    def announce_to(self, peer: str) -> None:
         """Sends this node's clock to `peer`."""
         self._core.send(peer, Clock(max(0, self._wall_ms())))
 
@@ -84,7 +84,7 @@ class Clocks:
             return None
         return own if closest[-1] - AGREE_MS <= own <= closest[0] + AGREE_MS else closest[majority // 2]
 
-    def _judge(self) -> None:
+    def _compare(self) -> None:
         own, now = self._wall_ms(), self._engine_ms()
         agreed = self._agreed_ms(own)
         right = own if agreed is None else agreed

@@ -2,22 +2,22 @@
 
 from collections.abc import Callable
 
-from qkms_node.consensus.model.messages import Room
+from qkms_node.consensus.model.messages import DiskStatus
 from qkms_node.consensus.raft.core import Core
 
-_LOOK_S = 1.0
+_CHECK_EVERY_S = 1.0
 _EARLY = 4  # multiple of the floor below which a disk counts as low
 _MIB = 1024 * 1024
 
 
-class DiskRoom:
+class DiskSpace:
     """`free_bytes`: returns the free space on the journal's disk. `full`: as leader, refuses proposals."""
 
     def __init__(self, core: Core, free_bytes: Callable[[], int]) -> None:
         self._core = core
         self._free_bytes = free_bytes
         self.short_peers: set[str] = set()
-        self._look_at = float("-inf")
+        self._check_at = float("-inf")
         self.full = False
         self.is_short = False
         self.free = 0
@@ -25,9 +25,9 @@ class DiskRoom:
     def step(self) -> None:
         """Checks the disk once a second and announces changes."""
         now = self._core.now()
-        if now < self._look_at:
+        if now < self._check_at:
             return
-        self._look_at = now + _LOOK_S
+        self._check_at = now + _CHECK_EVERY_S
         floor = self._core.limits.free_floor_bytes
         self.free = self._free_bytes()
         if self.full != (self.free < floor):
@@ -39,13 +39,13 @@ class DiskRoom:
                 "consensus.disk_low" if self.is_short else "consensus.disk_recovered", free=self.free
             )
             for peer in sorted(self._core.connected):
-                self.tell(peer)
+                self.announce_to(peer)
 
-    def tell(self, peer: str) -> None:
+    def announce_to(self, peer: str) -> None:
         """Tells `peer` whether this member's disk is low on space."""
-        self._core.send(peer, Room(self.is_short))
+        self._core.send(peer, DiskStatus(self.is_short))
 
-    def heard(self, peer: str, message: Room) -> None:
+    def heard(self, peer: str, message: DiskStatus) -> None:
         (self.short_peers.add if message.is_short else self.short_peers.discard)(peer)
 
     @property

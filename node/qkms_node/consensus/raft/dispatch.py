@@ -14,6 +14,7 @@ from qkms_node.consensus.model.messages import (
     ChangeRequest,
     Clock,
     Commit,
+    DiskStatus,
     Forward,
     ForwardAnswer,
     KnownMembers,
@@ -25,7 +26,6 @@ from qkms_node.consensus.model.messages import (
     ReadIndex,
     ReadIndexAnswer,
     RequestVote,
-    Room,
     SnapshotAnswer,
     SnapshotChunk,
     Started,
@@ -68,8 +68,8 @@ class Dispatch:
                 engine.changes.on_change_answer(message)
             case Clock():
                 engine.clocks.heard(peer, message)
-            case Room():
-                engine.room.heard(peer, message)
+            case DiskStatus():
+                engine.disk_space.heard(peer, message)
             case Started():
                 engine.elections.on_started(peer, message)
             case KnownMembers():

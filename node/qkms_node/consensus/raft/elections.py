@@ -78,7 +78,7 @@ class Elections:
         self._pre_votes = set()
         self._votes = {self._core.id} if vote == self._core.id else set()
         if vote is not None:
-            self._newcomer.founded()
+            self._newcomer.bootstrapped()
         if vote != self._core.id:
             self._transfer = False
 
@@ -140,8 +140,8 @@ class Elections:
     def _suffice(self, votes: set[str]) -> bool:
         """True if the votes of these members make this one the leader.
 
-        A leader with an empty log founds the cluster, which requires the votes of all members. Otherwise members
-        that lost their disks, or were given an incomplete list, could found a second cluster.
+        A leader with an empty log bootstraps the cluster, which requires the votes of all members. Otherwise
+        members that lost their disks, or were given an incomplete list, could bootstrap a second cluster.
         """
         members = self._core.members
         if not self._may_lead():

@@ -155,9 +155,9 @@ class Leading:
             return
         able = core.connected & set(core.members.other_voters) & set(self._progress)
         ready = [peer for peer in able if self._progress[peer].match == core.last_index]
-        heir = target if target in ready else min(ready, default=None) if target is None else None
-        if heir is not None:
-            core.send(heir, TimeoutNow(core.term))
+        successor = target if target in ready else min(ready, default=None) if target is None else None
+        if successor is not None:
+            core.send(successor, TimeoutNow(core.term))
 
     def _send(self, peer: str, progress: Progress, *, heartbeat: bool) -> None:
         core = self._core

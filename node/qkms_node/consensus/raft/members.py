@@ -12,7 +12,7 @@ from typing import Any
 from pysyncobj import syncobj as library
 from pysyncobj.node import Node
 
-from qkms_node.consensus.model.configuration import Configuration, ConfigurationLog, Placed
+from qkms_node.consensus.model.configuration import Configuration, ConfigurationLog, LoggedConfiguration
 from qkms_node.consensus.model.entries import CONFIGURATION, Entry, decode_configuration
 
 node_of = cache(Node)  # one object per member, because the library's tables look nodes up by identity
@@ -57,7 +57,7 @@ class Members:
         self.log.cut(index)
         self._changed()
 
-    def covered(self, index: int, placed: Placed | None) -> None:
+    def covered(self, index: int, placed: LoggedConfiguration | None) -> None:
         """Takes over `placed`, the configuration in effect at `index`, from a snapshot; None if it has none."""
         if placed is not None:
             self.log.cover(index, placed)

@@ -269,17 +269,17 @@ class Proposals:
 
     def _take_own(self, max_bytes: int | None = None) -> Iterator[Proposal]:
         book = self._book
-        room = self._core.limits.entry_bytes if max_bytes is None else max_bytes
+        disk_space = self._core.limits.entry_bytes if max_bytes is None else max_bytes
         taken = False
         while book.queue:
             size = len(book.queue[0].command)
-            if taken and size > room:
+            if taken and size > disk_space:
                 return
             proposal = book.queue.popleft()
             book.queued_bytes -= size
             if proposal.result is None:
                 taken = proposal.left_queue = True
-                room -= size
+                disk_space -= size
                 yield proposal
 
     def _requeue_before(self, term: int) -> None:

@@ -28,12 +28,12 @@ from qkms_node.consensus.model.messages import Message, TimeoutNow
 from qkms_node.consensus.model.replica import Role, StateMachine
 from qkms_node.consensus.model.settings import Limits, Timing
 from qkms_node.consensus.raft.application import Application
-from qkms_node.consensus.raft.batching import Forming
+from qkms_node.consensus.raft.batching import Batcher
 from qkms_node.consensus.raft.bootstrap import Bootstrap
 from qkms_node.consensus.raft.changes import Changes
 from qkms_node.consensus.raft.clocks import Clocks
 from qkms_node.consensus.raft.core import Core, Report
-from qkms_node.consensus.raft.disk_space import DiskRoom
+from qkms_node.consensus.raft.disk_space import DiskSpace
 from qkms_node.consensus.raft.dispatch import Dispatch
 from qkms_node.consensus.raft.elections import Elections
 from qkms_node.consensus.raft.following import Following
@@ -73,7 +73,7 @@ class _NothingToPoll:
 class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
     """The engine of one member. Construction loads the data on disk and raises if it cannot be trusted.
 
-    `members` (id -> host:port) are the voters that found the cluster or, if `joining`, the members that may
+    `members` (id -> host:port) are the voters that bootstrap the cluster or, if `joining`, the members that may
     admit this one. A configuration in the log takes precedence. `remembered`: see `bootstrap`.
     """
 
@@ -120,9 +120,9 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
             core, self.leading, self.proposals, environment.network.admit, members, remembered or {}
         )
         self.clocks = Clocks(core, environment.wall_ms)
-        self.room = DiskRoom(core, lambda: environment.free_bytes(journal.folder))
-        self.__stepping_down = SteppingDown(core, self.leading, self.room, self.clocks)
-        self.__forming = Forming(core, self.proposals, self.clocks)
+        self.disk_space = DiskSpace(core, lambda: environment.free_bytes(journal.folder))
+        self.__stepping_down = SteppingDown(core, self.leading, self.disk_space, self.clocks)
+        self.__batcher = Batcher(core, self.proposals, self.clocks)
         self.following = Following(core, self.elections, journal.newcomer)
         self.snapshots = Snapshots(
             core, store, machine, self.application, self.proposals, sending, environment.background, cluster_id
@@ -149,8 +149,8 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
 
     def tick(self) -> float:
         """Runs one round and returns the seconds until the next one is due. Any exception is fatal."""
-        self.room.step()
-        self.proposals.disk_full = self.room.full
+        self.disk_space.step()
+        self.proposals.disk_full = self.disk_space.full
         self.bootstrap.step()
         self.changes.step()
         self.clocks.step()
@@ -186,8 +186,8 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         self._SyncObj__onNodeConnected(node_of(peer))
         self.core.connections_changed()
         self.elections.greet(peer)
-        self.clocks.tell(peer)
-        self.room.tell(peer)
+        self.clocks.announce_to(peer)
+        self.disk_space.announce_to(peer)
         self.changes.peer_connected(peer)
         self.leading.peer_changed(peer)
 
@@ -245,7 +245,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
         """Defect K: appends or forwards proposals; each keeps its deadline and gets one outcome."""
         if self.core.role is Role.LEADER:
             if not self.leading.transferring:
-                self.__forming.step()
+                self.__batcher.step()
             self.leading.replicate()
         else:
             self.proposals.forward()
@@ -267,9 +267,9 @@ class Raft(SyncObj):  # type: ignore[misc]  # the library is untyped
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
         """Defect C: probes each follower before sending entries. Timestamps continue from the log's."""
-        self.__forming.begin(self.application.time_ms)
+        self.__batcher.begin(self.application.time_ms)
         super()._SyncObj__onBecomeLeader()
-        self.changes.found()
+        self.changes.bootstrap()
         self.core.report("consensus.leading", term=self.core.term)
         self.leading.begin()
 

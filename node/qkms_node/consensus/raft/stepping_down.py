@@ -8,7 +8,7 @@ poor leader is better than none.
 from qkms_node.consensus.model.replica import Role
 from qkms_node.consensus.raft.clocks import Clocks
 from qkms_node.consensus.raft.core import Core
-from qkms_node.consensus.raft.disk_space import DiskRoom
+from qkms_node.consensus.raft.disk_space import DiskSpace
 from qkms_node.consensus.raft.leading import Leading
 
 _HANDOVER_S = 0.5  # writes wait during the transfer
@@ -16,24 +16,24 @@ _AGAIN_S = 10.0
 
 
 class SteppingDown:
-    """Watches what `room` and `clocks` found."""
+    """Transfers leadership when `disk_space` or `clocks` reports a problem."""
 
-    def __init__(self, core: Core, leading: Leading, room: DiskRoom, clocks: Clocks) -> None:
+    def __init__(self, core: Core, leading: Leading, disk_space: DiskSpace, clocks: Clocks) -> None:
         self._core = core
         self._leading = leading
-        self._room = room
+        self._disk_space = disk_space
         self._clocks = clocks
         self._next_at = float("-inf")
 
     def step(self) -> None:
-        """Hands over if there is a reason and an heir; tries again after a while."""
+        """Hands over if there is a reason and a successor; tries again after a while."""
         core = self._core
-        reason = "disk" if self._room.is_short else "clock" if self._clocks.is_wrong else ""
+        reason = "disk" if self._disk_space.is_short else "clock" if self._clocks.is_wrong else ""
         if not reason or core.role is not Role.LEADER or core.now() < self._next_at:
             return
-        heirs = {peer for peer in core.members.other_voters if self._leading.is_caught_up(peer)}
-        heirs -= self._room.short_peers | self._clocks.wrong_peers
-        if heirs:
+        successors = {peer for peer in core.members.other_voters if self._leading.is_caught_up(peer)}
+        successors -= self._disk_space.short_peers | self._clocks.wrong_peers
+        if successors:
             self._next_at = core.now() + _AGAIN_S
-            core.report("consensus.hands_over", heir=min(heirs), reason=reason)
-            self._leading.transfer(min(heirs), core.now() + _HANDOVER_S)
+            core.report("consensus.hands_over", heir=min(successors), reason=reason)
+            self._leading.transfer(min(successors), core.now() + _HANDOVER_S)

@@ -17,7 +17,7 @@ from typing import BinaryIO
 import google_crc32c
 import msgspec
 
-from qkms_node.consensus.model.configuration import Placed
+from qkms_node.consensus.model.configuration import LoggedConfiguration
 from qkms_qkd.unreadable import UNREADABLE
 
 MAGIC = b"QKMSNAP1"
@@ -53,7 +53,7 @@ class Meta(msgspec.Struct, frozen=True, kw_only=True):
     index: int
     term: int
     time_ms: int
-    configuration: Placed | None = None
+    configuration: LoggedConfiguration | None = None
 
 
 @dataclass(frozen=True)

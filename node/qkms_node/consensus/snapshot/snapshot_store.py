@@ -117,7 +117,7 @@ class SnapshotStore:
             os.fsync(descriptor)
         except OSError as error:
             raise DiskFault(f"{path}: cannot store a snapshot: {error.strerror}") from error
-        self._let_go()
+        self._close_incoming()
         if not self._is_whole(path, offer):
             remove(path)
             return None
@@ -134,7 +134,7 @@ class SnapshotStore:
 
     def _begin(self, offer: Offer) -> None:
         """Opens the file with the received part of `offer`, and deletes any other partial file."""
-        self._let_go()
+        self._close_incoming()
         mine = self._arriving_path(offer)
         for path in self._folder.glob(f"*{_ARRIVING}"):
             if path.name != mine.name:
@@ -150,7 +150,7 @@ class SnapshotStore:
             )
         return reader
 
-    def _let_go(self) -> None:
+    def _close_incoming(self) -> None:
         if self._arriving is not None:
             os.close(self._arriving[1])
             self._arriving = None

@@ -8,7 +8,7 @@ import pytest
 from histories import busy_key
 from qkms_chaos.checking import final_reads, sessions, staleness, uses, versions
 from qkms_chaos.checking.history import Op, Outcome, Value
-from qkms_chaos.checking.invariants import judgements
+from qkms_chaos.checking.invariants import check_history
 
 BOUND_S = 2.0
 OK, REFUSED, UNKNOWN = Outcome.OK, Outcome.REFUSED, Outcome.UNKNOWN
@@ -49,8 +49,8 @@ def encrypt(process: str, start: float, version: int, level: str = "linearizable
 
 def decrypt(process: str, start: float, version: int, reason: str = "", **answer: Value) -> Op:
     args: Values = {"version": version, "fingerprint": "f"}
-    told: Values = {} if reason else {"fingerprint": "f", "level": "bounded", "staleness_ms": 5.0, **answer}
-    return op(process, "decrypt", start, start + 0.1, args, told, REFUSED if reason else OK, reason)
+    answer: Values = {} if reason else {"fingerprint": "f", "level": "bounded", "staleness_ms": 5.0, **answer}
+    return op(process, "decrypt", start, start + 0.1, args, answer, REFUSED if reason else OK, reason)
 
 
 def rotate(
@@ -229,10 +229,10 @@ PLANTED = [
         id="enabled long before",
     ),
     pytest.param(
-        final_reads.lasting, [CREATED, rotate(1, 2), get("end@n1", 3, 1)], "the last primary is 1", id="lost"
+        final_reads.durable, [CREATED, rotate(1, 2), get("end@n1", 3, 1)], "the last primary is 1", id="lost"
     ),
     pytest.param(
-        final_reads.lasting,
+        final_reads.durable,
         [CREATED, get("end@n1", 3, 2, level="stale_ok"), get("end@n2", 4, 1)],
         "n1: 2, n2: 1",
         id="nodes differ",
@@ -323,7 +323,7 @@ NEAR = [
         id="each QKD key in one epoch, and an epoch without",
     ),
     pytest.param(
-        final_reads.lasting,
+        final_reads.durable,
         [CREATED, rotate(1, None, expected=1), get("end@n1", 3, 1), get("end@n2", 4, 1)],
         id="an unknown rotation did not come",
     ),
@@ -343,28 +343,28 @@ def test_a_similar_but_correct_history_passes(checker: Checker, ops: list[Op]) -
 
 def test_a_node_without_final_reads_leaves_the_result_undecided() -> None:
     silent = op("end@n2", "get", 4, 5, {}, {}, REFUSED, "UNAVAILABLE")
-    assert final_reads.unseen([CREATED]) == "there are no final reads"
-    assert final_reads.unseen([get("end@n1", 3, 1), silent]) == "end@n2 could not read keys/k1"
-    assert final_reads.unseen([get("end@n1", 3, 1), silent, get("end@n2", 6, 1)]) == ""
+    assert final_reads.undecided_reason([CREATED]) == "there are no final reads"
+    assert final_reads.undecided_reason([get("end@n1", 3, 1), silent]) == "end@n2 could not read keys/k1"
+    assert final_reads.undecided_reason([get("end@n1", 3, 1), silent, get("end@n2", 6, 1)]) == ""
 
 
 def test_a_history_of_the_ledger_passes_every_check() -> None:
     ops = [one for one in busy_key(3, 400, 8, 0.0) if one.answer.get("replayed") is not True]
     newest = max(int(str(one.answer.get("version", 0))) for one in ops)
     ops.append(get("end@n1", ops[-1].start + 10, newest))
-    for one in judgements(ops, BOUND_S):
+    for one in check_history(ops, BOUND_S):
         if one.name != "no client goes back in time":
             assert (one.breaches, one.undecided) == ([], ""), one.name
 
 
 def test_judgements_can_be_broken_or_undecided() -> None:
     broken = {
-        one.name for one in judgements([CREATED, rotate(1, 2), get("end@n1", 3, 1)], BOUND_S) if one.breaches
+        one.name for one in check_history([CREATED, rotate(1, 2), get("end@n1", 3, 1)], BOUND_S) if one.breaches
     }
     assert broken == {
         "operations are linearizable",
         "no answer is older than it says",
         "acknowledged versions exist at the end",
     }
-    [undecided] = [one.name for one in judgements([CREATED], BOUND_S) if one.undecided]
+    [undecided] = [one.name for one in check_history([CREATED], BOUND_S) if one.undecided]
     assert undecided == "acknowledged versions exist at the end"

@@ -8,7 +8,7 @@ import pytest
 from qkms.audit import MUTATIONS_GENESIS, Head, append
 from qkms_chaos.checking import audit, membership, watches
 from qkms_chaos.checking.history import Op, Outcome, Value
-from qkms_chaos.checking.invariants import judgements
+from qkms_chaos.checking.invariants import check_history
 
 OK, REFUSED, UNKNOWN = Outcome.OK, Outcome.REFUSED, Outcome.UNKNOWN
 ME = "spiffe://qkms.dev/service/payments"
@@ -115,7 +115,7 @@ PLANTED = [
         id="never reached the last event",
     ),
     pytest.param(
-        watches.founded,
+        watches.no_phantom_events,
         [*Chain().add(1, "create_key").add(3, "rotate_key").at("n1"), watch(0, 1), event(1, 2)],
         "an event without an effect",
         id="an event without an effect",
@@ -239,7 +239,7 @@ NEAR = [
         id="an effect without events",
     ),
     pytest.param(
-        watches.founded,
+        watches.no_phantom_events,
         [*CHAIN.at("n1"), watch(0, 1), event(1, 9), event(1, 2, "links/x", "LINK_ALARM_RAISED")],
         id="later than the audit",
     ),
@@ -317,7 +317,7 @@ def test_the_judgements_on_a_history_include_these_checks() -> None:
         Op("c1", "get", "k1", 3, 4, OK, {}, {"level": "linearizable", "primary": 1}, "", "n2"),
         *[member("add", "n4", 1), event(3, 8, "members/n4", "MEMBER_CHANGED", 2)],
     ]
-    broken = {one.name for one in judgements(ops, 2.0) if one.breaches}
+    broken = {one.name for one in check_history(ops, 2.0) if one.breaches}
     assert broken >= {
         "watches deliver events in order and once",
         "watches miss no event, even when resumed",
@@ -332,6 +332,6 @@ def test_the_judgements_on_a_history_include_these_checks() -> None:
 
 
 def test_watches_without_an_audit_are_undecided() -> None:
-    left_open = [one.name for one in judgements([watch(0, 1), event(1, 2)], 2.0) if one.undecided]
+    left_open = [one.name for one in check_history([watch(0, 1), event(1, 2)], 2.0) if one.undecided]
     assert "watches miss no event, even when resumed" in left_open
     assert watches.unknown([call("get", 1)]) == ""

@@ -116,15 +116,15 @@ def op(
     end: float | None,
     outcome: Outcome = Outcome.OK,
     reason: str = "",
-    told: int | None = None,
+    reported: int | None = None,
     replayed: bool | None = None,
     level: str = "linearizable",
     **args: Value,
 ) -> Op:
-    """An operation of a separate client. `told`: the version in the answer; `level`: that of a read."""
+    """An operation of a separate client. `reported`: the version in the answer; `level`: that of a read."""
     answer: dict[str, Value] = {}
-    if told is not None:
-        answer["primary" if call in ("get", "activate") else "version"] = told
+    if reported is not None:
+        answer["primary" if call in ("get", "activate") else "version"] = reported
     if replayed is not None:
         answer["replayed"] = replayed
     if call in READS:
@@ -134,41 +134,41 @@ def op(
 
 _numbers = itertools.count()
 UNKNOWN, REFUSED = Outcome.UNKNOWN, Outcome.REFUSED
-CREATED = op("create", 0, 1, told=1, request_id="create")
-ROTATED = op("rotate", 2, 3, told=2, request_id="a", expected=1)
+CREATED = op("create", 0, 1, reported=1, request_id="create")
+ROTATED = op("rotate", 2, 3, reported=2, request_id="a", expected=1)
 
 
 @pytest.mark.parametrize(
     "history",
     [
-        pytest.param([op("get", 2.5, 4, told=1)], id="a read concurrent with a rotation may miss it"),
+        pytest.param([op("get", 2.5, 4, reported=1)], id="a read concurrent with a rotation may miss it"),
         pytest.param(
-            [op("get", 4, 5, told=1, level="bounded")], id="a bounded answer does not constrain the order"
+            [op("get", 4, 5, reported=1, level="bounded")], id="a bounded answer does not constrain the order"
         ),
-        pytest.param([op("get", 3, 5, told=1)], id="operations that touch count as concurrent"),
+        pytest.param([op("get", 3, 5, reported=1)], id="operations that touch count as concurrent"),
         pytest.param(
-            [op("rotate", 4, 5, UNKNOWN, request_id="b", expected=2), op("get", 9, 10, told=3)],
+            [op("rotate", 4, 5, UNKNOWN, request_id="b", expected=2), op("get", 9, 10, reported=3)],
             id="an unknown rotation took effect later",
         ),
         pytest.param(
-            [op("rotate", 4, 5, UNKNOWN, request_id="b", expected=2), op("get", 9, 10, told=2)],
+            [op("rotate", 4, 5, UNKNOWN, request_id="b", expected=2), op("get", 9, 10, reported=2)],
             id="an unknown rotation had no effect",
         ),
         pytest.param(
-            [op("rotate", 4, None, UNKNOWN, request_id="b", expected=2), op("get", 9, 10, told=3)],
+            [op("rotate", 4, None, UNKNOWN, request_id="b", expected=2), op("get", 9, 10, reported=3)],
             id="a rotation without an answer took effect",
         ),
         pytest.param(
             [
                 op("rotate", 4, 5, UNKNOWN, request_id="b", expected=2),
-                op("get", 5.5, 5.8, told=3),
-                op("rotate", 6, 7, told=3, request_id="b", expected=2, replayed=True),
-                op("get", 9, 10, told=3),
+                op("get", 5.5, 5.8, reported=3),
+                op("rotate", 6, 7, reported=3, request_id="b", expected=2, replayed=True),
+                op("get", 9, 10, reported=3),
             ],
             id="a repetition is answered from memory",
         ),
         pytest.param(
-            [op("rotate", 4, 5, told=3, request_id="b", expected=2, replayed=True)],
+            [op("rotate", 4, 5, reported=3, request_id="b", expected=2, replayed=True)],
             id="an earlier attempt of the same operation took effect",
         ),
         pytest.param(
@@ -201,69 +201,73 @@ def test_a_possible_history_has_an_order(history: list[Op]) -> None:
 @pytest.mark.parametrize(
     ("history", "words"),
     [
-        pytest.param([op("get", 4, 5, told=1)], "get k1", id="a stale read labelled linearizable"),
-        pytest.param([op("encrypt", 4, 5, told=1)], "encrypt k1", id="encrypted under the old version"),
+        pytest.param([op("get", 4, 5, reported=1)], "get k1", id="a stale read labelled linearizable"),
+        pytest.param([op("encrypt", 4, 5, reported=1)], "encrypt k1", id="encrypted under the old version"),
         pytest.param(
-            [op("rotate", 4, 5, told=2, expected=1)], "version=2", id="two rotations returned one version"
+            [op("rotate", 4, 5, reported=2, expected=1)], "version=2", id="two rotations returned one version"
         ),
         pytest.param(
-            [op("rotate", 4, 5, told=4, expected=2)], "version=4", id="a version that nobody created in between"
+            [op("rotate", 4, 5, reported=4, expected=2)],
+            "version=4",
+            id="a version that nobody created in between",
         ),
-        pytest.param([op("rotate", 4, 5, told=3, expected=1)], "expected=1", id="rotated from the wrong version"),
+        pytest.param(
+            [op("rotate", 4, 5, reported=3, expected=1)], "expected=1", id="rotated from the wrong version"
+        ),
         pytest.param(
             [op("rotate", 4, 5, REFUSED, "VERSION_CONFLICT", expected=2)],
             "VERSION_CONFLICT",
             id="refused without a reason",
         ),
         pytest.param(
-            [op("rotate", 4, 5, REFUSED, "NO_QUORUM", request_id="b", expected=2), op("get", 6, 7, told=3)],
+            [op("rotate", 4, 5, REFUSED, "NO_QUORUM", request_id="b", expected=2), op("get", 6, 7, reported=3)],
             "primary=3",
             id="refused, but took effect",
         ),
         pytest.param(
-            [op("get", 4, 5, told=3), op("rotate", 6, 7, UNKNOWN, request_id="b", expected=2)],
+            [op("get", 4, 5, reported=3), op("rotate", 6, 7, UNKNOWN, request_id="b", expected=2)],
             "primary=3",
             id="seen before the unknown rotation began",
         ),
         pytest.param(
             [
                 op("rotate", 4, 5, UNKNOWN, request_id="b", expected=2),
-                op("get", 6, 7, told=3),
-                op("get", 8, 9, told=2),
+                op("get", 6, 7, reported=3),
+                op("get", 8, 9, reported=2),
             ],
             "primary=2",
             id="an unknown rotation was undone",
         ),
         pytest.param(
             [
-                op("rotate", 4, 5, told=3, request_id="b", expected=2),
-                op("rotate", 6, 7, told=4, request_id="b", expected=2),
+                op("rotate", 4, 5, reported=3, request_id="b", expected=2),
+                op("rotate", 6, 7, reported=4, request_id="b", expected=2),
             ],
             "version=4",
             id="one request had two effects",
         ),
         pytest.param(
             [
-                op("rotate", 4, 5, told=3, request_id="b", expected=2),
-                op("rotate", 6, 7, told=3, request_id="b", expected=2, replayed=False),
+                op("rotate", 4, 5, reported=3, request_id="b", expected=2),
+                op("rotate", 6, 7, reported=3, request_id="b", expected=2, replayed=False),
             ],
             "replayed=False",
             id="a repetition not marked as one",
         ),
         pytest.param(
             [
-                op("rotate", 4, 5, told=3, request_id="b", expected=2),
+                op("rotate", 4, 5, reported=3, request_id="b", expected=2),
                 op("rotate", 6, 7, REFUSED, "VERSION_CONFLICT", request_id="b", expected=2),
             ],
             "VERSION_CONFLICT",
             id="a repetition refused for its precondition",
         ),
         pytest.param(
-            [op("disable", 4, 5, request_id="d", version=2), op("encrypt", 6, 7, told=2)],
+            [op("disable", 4, 5, request_id="d", version=2), op("encrypt", 6, 7, reported=2)],
             "disabled: 2",
             id="encrypted under a disabled version",
         ),
-        pytest.param([op("create", 4, 5, told=1, request_id="z")], "create k1", id="created twice"),
+        pytest.param([op("create", 4, 5, reported=1, request_id="z")], "create k1", id="created twice"),
         pytest.param(
             [op("get", 4, 5, REFUSED, "KEY_NOT_FOUND")], "KEY_NOT_FOUND", id="an acknowledged key is missing"
         ),
@@ -276,9 +280,9 @@ def test_an_impossible_history_is_explained(history: list[Op], words: str) -> No
 
 
 def test_the_explanation_names_only_operations_at_the_point_of_failure() -> None:
-    before = [op("get", 3.1 + n / 100, 3.11 + n / 100, told=2) for n in range(50)]
-    broken = [op("get", 10, 12, told=1), op("rotate", 11, 13, told=3, request_id="b", expected=2)]
-    after = [op("get", 20 + n, 20.5 + n, told=3) for n in range(50)]
+    before = [op("get", 3.1 + n / 100, 3.11 + n / 100, reported=2) for n in range(50)]
+    broken = [op("get", 10, 12, reported=1), op("rotate", 11, 13, reported=3, request_id="b", expected=2)]
+    after = [op("get", 20 + n, 20.5 + n, reported=3) for n in range(50)]
     words = check_key(KEY, [CREATED, ROTATED, *before, *broken, *after]).words
     assert "53 of 104" in words
     assert "the primary version is 3, versions 1 to 3, after" in words
@@ -287,7 +291,7 @@ def test_the_explanation_names_only_operations_at_the_point_of_failure() -> None
 
 
 def test_a_key_older_than_the_history_is_undecided() -> None:
-    assert check_key(KEY, [op("get", 4, 5, told=1)]).result is Result.UNDECIDED
+    assert check_key(KEY, [op("get", 4, 5, reported=1)]).result is Result.UNDECIDED
 
 
 def test_a_search_beyond_the_budget_is_undecided() -> None:
@@ -307,8 +311,8 @@ def test_a_long_history_of_one_key() -> None:
 def test_one_stale_read_among_many_operations() -> None:
     ops = busy_key(8, 1_500, 32, 0.01)
     stale = [n for n, one in enumerate(ops) if one.call == "get" and one.outcome is Outcome.OK][-50]
-    told = ops[stale].answer
-    ops[stale] = replace(ops[stale], answer={**told, "primary": int(str(told["primary"])) - 40})
+    reported = ops[stale].answer
+    ops[stale] = replace(ops[stale], answer={**reported, "primary": int(str(reported["primary"])) - 40})
     found = check_key(KEY, ops)
     assert found.result is Result.BROKEN
     assert str(ops[stale]) in found.words

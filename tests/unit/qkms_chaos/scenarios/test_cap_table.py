@@ -11,7 +11,7 @@ from qkms_chaos.checking.history import Op, Outcome
 from qkms_chaos.faults.nemesis import Happened
 from qkms_chaos.scenarios.cap import table
 from qkms_chaos.scenarios.cap_command import BEGIN, END, cap_table_command
-from qkms_chaos.scenarios.saved import HISTORY, Record, record_of, save
+from qkms_chaos.scenarios.saved import HISTORY, Record, build_record, save
 from qkms_chaos.scenarios.verdict import Verdict
 from qkms_chaos.workload.faulted import FaultedRun
 
@@ -67,7 +67,7 @@ def saved(folder: Path, name: str, run: FaultedRun = RUN, **changed: object) -> 
     place = folder / name
     place.mkdir(parents=True)
     (place / HISTORY).write_bytes(b"".join(msgspec.json.encode(one) + b"\n" for one in run.ops))
-    record = record_of("split-brain-writes", 1, 30.0, "toxiproxy", run, Verdict([], {}))
+    record = build_record("split-brain-writes", 1, 30.0, "toxiproxy", run, Verdict([], {}))
     record = msgspec.structs.replace(record, **changed)
     save(place, record)
     return record

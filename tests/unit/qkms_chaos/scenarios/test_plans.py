@@ -7,7 +7,7 @@ import pytest
 from qkms_chaos.faults.kinds import KillKme, KmeLies, QuantumFault, Revive, Slow
 from qkms_chaos.faults.schedule import Step, decode, encode
 from qkms_chaos.scenarios import network, processes, qkd
-from qkms_chaos.scenarios.running import Order, plan_of
+from qkms_chaos.scenarios.running import RunRequest, plan_faults
 
 SCENARIOS = {**network.SCENARIOS, **processes.SCENARIOS, **qkd.SCENARIOS}
 SEEDS = 40
@@ -37,13 +37,13 @@ def test_a_schedule_is_in_order_and_calls_no_dead_kme(name: str) -> None:
 
 def test_random_schedules_omit_faults_that_the_network_cannot_make() -> None:
     def slow(name: str, network: str) -> int:
-        order = Order(name, SCENARIOS[name], 2, 600.0, network)
-        return sum(isinstance(step.fault, Slow) for step in plan_of(order).steps)
+        order = RunRequest(name, SCENARIOS[name], 2, 600.0, network)
+        return sum(isinstance(step.fault, Slow) for step in plan_faults(order).steps)
 
     assert slow("mixed", "toxiproxy") > 5
     assert slow("mixed", "netns") == 0
     steps = [Step(1.0, Slow(10, 0))]
-    replayed = Order("mixed", SCENARIOS["mixed"], 2, 600.0, "netns", steps)
-    assert plan_of(replayed).steps == steps, (
+    replayed = RunRequest("mixed", SCENARIOS["mixed"], 2, 600.0, "netns", steps)
+    assert plan_faults(replayed).steps == steps, (
         "explicitly requested faults are kept, and refused when they are carried out"
     )

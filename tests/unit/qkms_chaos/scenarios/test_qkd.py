@@ -31,7 +31,7 @@ def breaches(
     )
     scenario = SCENARIOS["kme-lies"]
     assert isinstance(scenario, Scenario)
-    return scenario.look(run).breaches
+    return scenario.check(run).breaches
 
 
 def test_a_detected_fault_is_no_breach() -> None:

@@ -26,13 +26,13 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "run"
 
 
-def judged(run: Path, since_s: float = 0.0, traffic: int | None = None) -> tuple[list[str], str]:
+def check_run(run: Path, since_s: float = 0.0, traffic: int | None = None) -> tuple[list[str], str]:
     found = nothing_leaked(run, Planted(CANARIES, traffic), ["node-1"], since_s)
     return found.breaches, found.undecided
 
 
 def test_a_clean_run_leaks_nothing(run: Path) -> None:
-    assert judged(run) == ([], "")
+    assert check_run(run) == ([], "")
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_a_clean_run_leaks_nothing(run: Path) -> None:
 def test_a_leak_is_found(run: Path, file: str, content: bytes) -> None:
     (run / file).parent.mkdir(exist_ok=True)
     (run / file).write_bytes(content)
-    breaches, _ = judged(run)
+    breaches, _ = check_run(run)
     # Two where both base64 alphabets give the same text.
     assert breaches
     assert all(breach.startswith("a key is in ") and Path(file).name in breach for breach in breaches)
@@ -61,23 +61,23 @@ def test_core_files_of_earlier_runs_are_ignored(run: Path) -> None:
     core = run.parent / "core"
     core.write_bytes(SECRET)
     os.utime(core, (0, 0))
-    assert judged(run, time.time()) == ([], "")
+    assert check_run(run, time.time()) == ([], "")
 
 
 def test_a_search_that_misses_a_ledger_is_undecided(run: Path) -> None:
     (run / "cluster" / "node-1" / "data" / "journal").unlink()
-    assert judged(run) == ([], "the search could not cover the ledger of node-1")
+    assert check_run(run) == ([], "the search could not cover the ledger of node-1")
 
 
 def test_raft_traffic_with_the_label_is_a_breach(run: Path) -> None:
     (run / TRAFFIC).mkdir()
     (run / TRAFFIC / "lo").write_bytes(b"an entry with a label that is no secret")
-    breaches, undecided = judged(run, traffic=100)
+    breaches, undecided = check_run(run, traffic=100)
     assert f"the label is in {TRAFFIC}/lo (raw)" in breaches
     assert not undecided
 
 
 def test_an_empty_capture_is_undecided(run: Path) -> None:
-    assert judged(run, traffic=0) == ([], "the search could not cover any Raft traffic")
-    assert judged(run, traffic=1) == ([], "")
-    assert judged(run, traffic=None) == ([], ""), "without a capture only files are searched"
+    assert check_run(run, traffic=0) == ([], "the search could not cover any Raft traffic")
+    assert check_run(run, traffic=1) == ([], "")
+    assert check_run(run, traffic=None) == ([], ""), "without a capture only files are searched"

@@ -33,7 +33,7 @@ _DEFINITE = {
 }
 _LEADER = 2
 _TICK_S = 0.02
-_LOOK_S = 0.0005
+_CLOCK_STEP_S = 0.0005
 
 
 class _Memory:
@@ -136,7 +136,7 @@ class StockNode(Node):
     _engine: _Engine
 
     def load(self) -> None:
-        self._looks = 0
+        self._clock_reads = 0
         limits, root = self.world.limits, f"{ROOT}/{self.name}"
         self.outgoing: list[tuple[str, bytes]] = []
         configuration = SyncObjConf(
@@ -153,27 +153,27 @@ class StockNode(Node):
             logCompactionBatchSize=limits.snapshot_chunk_bytes,
             journalFile=f"{root}/journal",
             fullDumpFile=f"{root}/dump",
-            dynamicMembershipChange=self.world.founders != self.world.names,
+            dynamicMembershipChange=self.world.initial_members != self.world.names,
         )
-        founders = [name for name in self.world.founders if name != self.name]
-        self._engine = _Engine(self, founders, configuration)
+        initial_members = [name for name in self.world.initial_members if name != self.name]
+        self._engine = _Engine(self, initial_members, configuration)
         self._engine.doTick(0.0)  # loads the dump
         self._take_state()
 
     def local_time(self) -> float:
         """Advances with each call within a round, because some loops of the library end only by the clock."""
-        self._looks += 1
-        return self.clock.now() + self._looks * _LOOK_S
+        self._clock_reads += 1
+        return self.clock.now() + self._clock_reads * _CLOCK_STEP_S
 
     def discard(self) -> None:
         self.outgoing = []
 
     def tick(self) -> float:
-        self._looks = 0
+        self._clock_reads = 0
         try:
             self._engine.doTick(0.0)
         except Exception as error:  # the library's own thread logs it and continues
-            self.world.say(self.name, "swallowed", repr(error))
+            self.world.trace_event(self.name, "swallowed", repr(error))
         self._take_state()
         outgoing, self.outgoing = self.outgoing, []
         for peer, data in sorted(outgoing, key=lambda item: item[0]):
@@ -248,7 +248,7 @@ class StockNode(Node):
         try:
             self._engine._SyncObj__onMessageReceived(LibraryNode(peer), message)
         except Exception as error:  # as in tick
-            self.world.say(self.name, "swallowed", repr(error))
+            self.world.trace_event(self.name, "swallowed", repr(error))
         if not self.disk.dead:
             self.world.oracles.doing = "snapshot" if "serialized" in message else message["type"]
             self._take_state()

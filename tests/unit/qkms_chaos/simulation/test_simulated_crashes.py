@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from qkms_chaos.simulation.disk import Killed
-from qkms_chaos.simulation.qkms_engine import MendedNode
+from qkms_chaos.simulation.qkms_engine import QkmsNode
 from qkms_chaos.simulation.system_calls import SimulatedPath, path_on
 from qkms_chaos.simulation.world import World, simulated
 from qkms_node.consensus.journal.journal import DurableJournal
@@ -19,7 +19,7 @@ NAMES = ("node-1", "node-2", "node-3")
 
 @pytest.fixture
 def world() -> Iterator[World]:
-    world = World("crashes", NAMES, NAMES, Limits(), MendedNode, trace=False)
+    world = World("crashes", NAMES, NAMES, Limits(), QkmsNode, trace=False)
     with simulated(world):
         yield world
 
@@ -71,7 +71,7 @@ def test_a_loaded_snapshot_survives_a_power_loss(world: World, changes: int) -> 
 
 def test_an_interrupted_founding_is_resumed() -> None:
     """All members are killed while the first leader and one follower hold an uncommitted entry."""
-    world = World("founding", NAMES, NAMES, Limits(), MendedNode, trace=False)
+    world = World("founding", NAMES, NAMES, Limits(), QkmsNode, trace=False)
     with simulated(world):
         for node in world.nodes.values():
             node.start()

@@ -61,7 +61,7 @@ def test_a_write_after_healing_is_repeated_at_the_restarted_process() -> None:
 def test_a_run_does_not_depend_on_string_hashes() -> None:
     program = (
         "from hashlib import sha256; from qkms_chaos.simulation.run import *;"
-        "print(sha256(repr(run(Task('mixed', 5, 7), trace=True).said).encode()).hexdigest())"
+        "print(sha256(repr(run(Task('mixed', 5, 7), trace=True).timeline).encode()).hexdigest())"
     )
     digests = {
         subprocess.run(
@@ -92,4 +92,4 @@ def test_profiles_cause_the_faults_they_are_named_for() -> None:
         "lost-disk": "lost its disk",
     }.items():
         outcomes = (run(Task(profile, 3, seed), trace=True) for seed in range(12))
-        assert any(sign in f"{what} {details}" for o in outcomes for _, _, _, what, details in o.said), profile
+        assert any(sign in f"{what} {details}" for o in outcomes for _, _, _, what, details in o.timeline), profile

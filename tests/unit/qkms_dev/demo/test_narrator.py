@@ -61,7 +61,7 @@ def test_a_long_step_shows_progress_notes(terminal: bool) -> None:
     page = Page()
     voice = narrator(page, terminal=terminal)
     with voice.step("wait"):
-        voice.told("for the root")
+        voice.on_progress("for the root")
         page.wait_for("for the root")
         assert "✓" not in page.getvalue()
     page.wait_for("✓  1/2 wait")
@@ -77,6 +77,6 @@ def test_a_wait_reports_each_attempt() -> None:
             raise outcome
         return "there"
 
-    told: Callable[[str], None] = heard.append
-    assert wait_for("it", probe, 10, told=told) == "there"
+    on_progress: Callable[[str], None] = heard.append
+    assert wait_for("it", probe, 10, on_progress=on_progress) == "there"
     assert heard == ["first", "second"]

@@ -3,7 +3,7 @@
 from html.parser import HTMLParser
 
 from qkms_dev.demo.page import page
-from qkms_dev.demo.watching import Call, LinkSight, Record, Sight, Step
+from qkms_dev.demo.watching import Call, LinkSample, NodeSample, Record, Step
 
 
 class Reader(HTMLParser):
@@ -33,8 +33,11 @@ def test_states_follow_each_other_and_a_failure_is_named():
         (1.0, "down", ""),
         (2.0, "follower", "epoch 2, PQC"),
     ):
-        record.sights += [Sight(at_s, "node-1", role, root), Sight(at_s, "node-2", "follower", "epoch 1, PQC")]
-    record.links += [LinkSight(at_s, ("node-1", "node-2"), at_s != 1.0) for at_s in (0.0, 1.0, 2.0)]
+        record.samples += [
+            NodeSample(at_s, "node-1", role, root),
+            NodeSample(at_s, "node-2", "follower", "epoch 1, PQC"),
+        ]
+    record.links += [LinkSample(at_s, ("node-1", "node-2"), at_s != 1.0) for at_s in (0.0, 1.0, 2.0)]
     record.calls += [Call(0.5, 0.002), Call(1.0, 0.4), Call(1.5, None)]
     record.steps += [Step("kill <b>it</b>", "done", 0.0, 1.5, True), Step("heal", "a & b", 1.5, 3.0, False)]
     texts = Reader(page(record, "1.0")).texts

@@ -30,15 +30,15 @@ class StandIn:
     def __exit__(self, *ending: object) -> None:
         type(self).closed = True
 
-    def start(self, told: Callable[[str], None]) -> None:
-        told("starting")
+    def start(self, on_progress: Callable[[str], None]) -> None:
+        on_progress("starting")
 
     def stop(self) -> dict[str, int]:
         return self.codes
 
 
 @contextmanager
-def no_world(cluster: object, told: object) -> Iterator[object]:
+def no_world(cluster: object, on_progress: object) -> Iterator[object]:
     yield cluster
 
 
@@ -51,7 +51,7 @@ def run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
     monkeypatch.setattr(demo, "Cluster", StandIn)
     monkeypatch.setattr(demo, "world_of", no_world)
     monkeypatch.setattr(demo, "watched", no_world)
-    monkeypatch.setattr(demo, "Tour", lambda world, told: world)
+    monkeypatch.setattr(demo, "Tour", lambda world, on_progress: world)
     # The durations of long steps are printed; on a busy machine any step may be long.
     monkeypatch.setattr("qkms_dev.demo.narrator.FIRST_NOTE_S", 600.0)
 

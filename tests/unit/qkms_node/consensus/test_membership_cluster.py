@@ -140,7 +140,7 @@ async def test_a_joining_member_does_not_found_a_cluster(
 
 
 async def test_two_of_three_members_cannot_found_a_cluster(make_cluster: MakeCluster) -> None:
-    """If two were enough, two members that lost their disks could found a second cluster beside the third."""
+    """If two were enough, two members that lost their disks could bootstrap a second cluster beside the third."""
     cluster = make_cluster()
     *two, third = cluster.members.values()
     for member in two:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from qkms_node.consensus.journal.journal import DurableJournal
-from qkms_node.consensus.model.configuration import Configuration, Placed
+from qkms_node.consensus.model.configuration import Configuration, LoggedConfiguration
 from qkms_node.consensus.model.entries import (
     decode_batch,
     decode_configuration,
@@ -51,7 +51,7 @@ def test_it_becomes_the_only_voter_after_its_last_entry(folder: Path) -> None:
     journal = reopened(folder)
     assert (journal.getCurrentTerm(), journal.getVotedForNodeId()) == (6, "n1")
     configuration, removals = journal[-2], journal[-1]
-    assert decode_configuration(configuration) == Placed(5, 6, Configuration({"n1": "a:1"}, {}))
+    assert decode_configuration(configuration) == LoggedConfiguration(5, 6, Configuration({"n1": "a:1"}, {}))
     assert decode_batch(removals) == (700, [b"n2", b"n4"]), "the ledger's time stands still"
     assert not journal.newcomer.active
     with closing(survivor(folder)) as again, pytest.raises(NotASurvivor, match="only member already"):
@@ -59,7 +59,13 @@ def test_it_becomes_the_only_voter_after_its_last_entry(folder: Path) -> None:
 
 
 def test_a_snapshot_beyond_the_log_replaces_it(folder: Path) -> None:
-    meta = Meta(cluster_id="c", index=9, term=4, time_ms=900, configuration=Placed(2, 1, Configuration(FOUNDERS)))
+    meta = Meta(
+        cluster_id="c",
+        index=9,
+        term=4,
+        time_ms=900,
+        configuration=LoggedConfiguration(2, 1, Configuration(FOUNDERS)),
+    )
     SnapshotStore(folder / "snapshots", "c").write(meta, [b"state"])
     with closing(survivor(folder)) as one:
         assert (one.log.term, one.log.index, one.log.time_ms, one.log.members) == (4, 9, 900, FOUNDERS)

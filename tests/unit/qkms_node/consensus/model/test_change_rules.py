@@ -3,7 +3,7 @@
 import pytest
 
 from qkms_node.consensus.model.change_rules import MAX_VOTERS, Change, ChangeImpossible, Kind, changed
-from qkms_node.consensus.model.configuration import Configuration, ConfigurationLog, Placed
+from qkms_node.consensus.model.configuration import Configuration, ConfigurationLog, LoggedConfiguration
 
 A, B, C, D = "a", "b", "c", "d"
 
@@ -75,18 +75,18 @@ def test_majorities_before_and_after_a_change_share_a_voter() -> None:
 
 def test_truncating_the_log_restores_the_previous_configuration() -> None:
     log = ConfigurationLog(THREE)
-    log.append(Placed(5, 2, WITH_LEARNER))
-    log.append(Placed(9, 2, LONE))
+    log.append(LoggedConfiguration(5, 2, WITH_LEARNER))
+    log.append(LoggedConfiguration(9, 2, LONE))
     assert log.newest.configuration == LONE
     log.cut(9)
-    assert log.newest == Placed(5, 2, WITH_LEARNER)
+    assert log.newest == LoggedConfiguration(5, 2, WITH_LEARNER)
     log.cut(2)
-    assert log.newest == Placed(0, 0, THREE)
+    assert log.newest == LoggedConfiguration(0, 0, THREE)
 
 
 def test_the_log_returns_the_configuration_at_an_index() -> None:
     log = ConfigurationLog(THREE)
-    log.append(Placed(5, 2, WITH_LEARNER))
+    log.append(LoggedConfiguration(5, 2, WITH_LEARNER))
     assert log.at(4).configuration == THREE
     assert log.at(5).configuration == WITH_LEARNER
     log.forget(7)
@@ -95,20 +95,20 @@ def test_the_log_returns_the_configuration_at_an_index() -> None:
 
 def test_a_removed_member_takes_part_until_the_removal_is_committed() -> None:
     log = ConfigurationLog(THREE)
-    log.append(Placed(5, 2, Configuration(members(A, B))))
+    log.append(LoggedConfiguration(5, 2, Configuration(members(A, B))))
     assert set(log.members_since(4)) == {A, B, C}
     assert set(log.members_since(5)) == {A, B}
 
 
 def test_a_snapshot_replaces_the_configurations_that_it_covers() -> None:
     log = ConfigurationLog(LONE)
-    log.append(Placed(5, 2, WITH_LEARNER))
-    log.append(Placed(30, 3, THREE))
-    log.cover(20, Placed(15, 2, LONE))
-    assert log.at(20) == Placed(15, 2, LONE)
-    assert log.newest == Placed(30, 3, THREE)
+    log.append(LoggedConfiguration(5, 2, WITH_LEARNER))
+    log.append(LoggedConfiguration(30, 3, THREE))
+    log.cover(20, LoggedConfiguration(15, 2, LONE))
+    assert log.at(20) == LoggedConfiguration(15, 2, LONE)
+    assert log.newest == LoggedConfiguration(30, 3, THREE)
 
 
 def test_a_configuration_of_a_later_term_is_newer() -> None:
-    assert Placed(3, 5, THREE).is_newer_than(Placed(9, 4, LONE))
-    assert not Placed(3, 5, THREE).is_newer_than(Placed(4, 5, LONE))
+    assert LoggedConfiguration(3, 5, THREE).is_newer_than(LoggedConfiguration(9, 4, LONE))
+    assert not LoggedConfiguration(3, 5, THREE).is_newer_than(LoggedConfiguration(4, 5, LONE))

@@ -12,7 +12,7 @@ from tests.unit.qkms_node.consensus.net.test_mesh import Recorder, run
 from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.messages import Forward, Hello, KeyAnswer, KeyOffer, Message, Probe
 from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing
-from qkms_node.consensus.net.frames import SEALED, FrameReader, FrameRejected, frame, framed
+from qkms_node.consensus.net.frames import ENCRYPTED, FrameReader, FrameRejected, frame, framed
 from qkms_node.consensus.net.mesh import Mesh
 from qkms_node.consensus.net.peer_keys import Drawn
 from qkms_node.consensus.net.sealed_frames import Opening, Sealing
@@ -82,7 +82,7 @@ class Node(Recorder):
         self.mesh.admit(world.members)
         self.mesh.bind(world.members[me])
 
-    def told(self, event: str) -> list[dict[str, Any]]:
+    def reported(self, event: str) -> list[dict[str, Any]]:
         return [fields for name, fields in self.reports if name == event]
 
 
@@ -107,8 +107,8 @@ class World:
     def up(self) -> bool:
         return all(node.up for node in self.nodes.values())
 
-    def sealed(self) -> bool:
-        return self.up() and all(node.mesh.sealed_peers for node in self.nodes.values())
+    def encrypted(self) -> bool:
+        return self.up() and all(node.mesh.encrypted_peers for node in self.nodes.values())
 
     def cut(self) -> None:
         """Closes every connection; the members keep running."""
@@ -139,27 +139,27 @@ def test_each_direction_gets_its_own_key(world: World) -> None:
     one, two = world.start("node-1"), world.start("node-2")
     world.run(world.up)
     deliver(world, "node-1", "node-2", 1)
-    world.run(world.sealed)
+    world.run(world.encrypted)
     deliver(world, "node-1", "node-2", 2)
     deliver(world, "node-2", "node-1", 3)
     assert sorted(world.quantum.drawn) == ["node-1>node-2", "node-2>node-1"]
     assert not world.quantum.stored, "both keys were collected"
-    assert [len(node.told("consensus.link_sealed")) for node in (one, two)] == [1, 1]
+    assert [len(node.reported("consensus.link_sealed")) for node in (one, two)] == [1, 1]
 
 
 def test_a_reconnection_reuses_keys_and_a_restart_replaces_lost_ones(world: World) -> None:
     world.start("node-1")
     world.start("node-2")
-    world.run(world.sealed)
+    world.run(world.encrypted)
     # Drops the route, as in a partition, without removing the members.
     for node, peer in (("node-1", "node-2"), ("node-2", "node-1")):
         mesh = world.nodes[node].mesh
         mesh._take_down(peer, mesh._routes[peer], "the test cuts it")
-    world.run(world.sealed)
+    world.run(world.encrypted)
     deliver(world, "node-1", "node-2", 1)
     assert len(world.quantum.drawn) == 2, "the same keys, with fresh nonces"
     world.start("node-2")
-    world.run(world.sealed)
+    world.run(world.encrypted)
     deliver(world, "node-1", "node-2", 2)
     deliver(world, "node-2", "node-1", 3)
     assert sorted(world.quantum.drawn) == ["node-1>node-2"] * 2 + ["node-2>node-1"] * 2
@@ -168,9 +168,9 @@ def test_a_reconnection_reuses_keys_and_a_restart_replaces_lost_ones(world: Worl
 def test_a_readmitted_member_gets_a_new_key(world: World) -> None:
     world.start("node-1")
     world.start("node-2")
-    world.run(world.sealed)
+    world.run(world.encrypted)
     world.cut()
-    world.run(world.sealed)
+    world.run(world.encrypted)
     assert world.quantum.drawn.count("node-1>node-2") == 2
 
 
@@ -179,10 +179,10 @@ def test_a_key_is_replaced_in_use(world: World, bound: dict[str, Any]) -> None:
     sealing = LinkSealing(retry_min_s=0.05, retry_max_s=0.1, **bound)
     one = world.start("node-1", sealing=sealing)
     world.start("node-2")
-    world.run(world.sealed)
+    world.run(world.encrypted)
     for number in range(20):
         deliver(world, "node-1", "node-2", number)
-    world.run(lambda: len(one.told("consensus.link_sealed")) >= 3)
+    world.run(lambda: len(one.reported("consensus.link_sealed")) >= 3)
     deliver(world, "node-1", "node-2", 21)
     assert one.losses == 0
 
@@ -190,11 +190,11 @@ def test_a_key_is_replaced_in_use(world: World, bound: dict[str, Any]) -> None:
 def test_the_old_key_stays_in_use_while_no_new_one_is_available(world: World) -> None:
     one = world.start("node-1", sealing=LinkSealing(rekey_s=0.1, retry_min_s=0.05, retry_max_s=0.1))
     world.start("node-2")
-    world.run(world.sealed)
+    world.run(world.encrypted)
     world.quantum.problem = "the fibre is cut"
-    world.run(lambda: one.told("consensus.link_key_missing"))
+    world.run(lambda: one.reported("consensus.link_key_missing"))
     deliver(world, "node-1", "node-2", 1)
-    assert one.mesh.sealed_peers == {"node-2"}
+    assert one.mesh.encrypted_peers == {"node-2"}
     assert one.losses == 0
 
 
@@ -204,11 +204,11 @@ def test_prefer_qkd_uses_tls_alone_until_keys_are_available(world: World) -> Non
     world.start("node-2")
     world.run(world.up)
     deliver(world, "node-1", "node-2", 1)
-    world.run(lambda: one.told("consensus.link_key_missing"))
-    assert not one.mesh.sealed_peers
+    world.run(lambda: one.reported("consensus.link_key_missing"))
+    assert not one.mesh.encrypted_peers
     world.quantum.problem = ""
-    world.run(world.sealed)
-    assert len(one.told("consensus.link_key_missing")) == 1, "reported once, not with each attempt"
+    world.run(world.encrypted)
+    assert len(one.reported("consensus.link_key_missing")) == 1, "reported once, not with each attempt"
 
 
 def test_a_key_that_differs_between_the_ends_is_not_used(world: World) -> None:
@@ -216,14 +216,14 @@ def test_a_key_that_differs_between_the_ends_is_not_used(world: World) -> None:
     one = world.start("node-1")
     two = world.start("node-2")
     world.run(world.up)
-    world.run(lambda: one.told("consensus.link_key_missing") and two.told("consensus.link_key_missing"))
+    world.run(lambda: one.reported("consensus.link_key_missing") and two.reported("consensus.link_key_missing"))
     deliver(world, "node-1", "node-2", 1)
     deliver(world, "node-2", "node-1", 2)
-    assert not one.mesh.sealed_peers
-    assert not two.mesh.sealed_peers
-    assert "node-2 holds a different key" in one.told("consensus.link_key_missing")[0]["problem"]
+    assert not one.mesh.encrypted_peers
+    assert not two.mesh.encrypted_peers
+    assert "node-2 holds a different key" in one.reported("consensus.link_key_missing")[0]["problem"]
     world.quantum.lies = False
-    world.run(world.sealed)
+    world.run(world.encrypted)
     deliver(world, "node-1", "node-2", 3)
     assert one.losses == two.losses == 0
 
@@ -231,11 +231,11 @@ def test_a_key_that_differs_between_the_ends_is_not_used(world: World) -> None:
 def test_a_replacement_that_differs_leaves_the_key_in_use(world: World) -> None:
     one = world.start("node-1", sealing=LinkSealing(rekey_s=0.1, retry_min_s=0.05, retry_max_s=0.1))
     world.start("node-2")
-    world.run(world.sealed)
+    world.run(world.encrypted)
     world.quantum.lies = True
-    world.run(lambda: one.told("consensus.link_key_missing"))
+    world.run(lambda: one.reported("consensus.link_key_missing"))
     deliver(world, "node-1", "node-2", 1)
-    assert one.mesh.sealed_peers == {"node-2"}
+    assert one.mesh.encrypted_peers == {"node-2"}
     assert one.losses == 0
 
 
@@ -243,12 +243,12 @@ def test_require_qkd_allows_no_traffic_without_keys(world: World) -> None:
     world.quantum.problem = "the fibre is cut"
     one = world.start("node-1", sealing=LinkSealing(required=True, retry_min_s=0.05, retry_max_s=0.1))
     two = world.start("node-2")
-    world.run(lambda: one.told("consensus.link_key_missing") and two.told("consensus.link_key_missing"))
+    world.run(lambda: one.reported("consensus.link_key_missing") and two.reported("consensus.link_key_missing"))
     assert not one.up
     assert not two.up, "it waits because the other end requires a key"
     assert not one.losses
     world.quantum.problem = ""
-    world.run(world.sealed)
+    world.run(world.encrypted)
     deliver(world, "node-1", "node-2", 1)
     deliver(world, "node-2", "node-1", 2)
 
@@ -256,24 +256,24 @@ def test_require_qkd_allows_no_traffic_without_keys(world: World) -> None:
 def test_a_member_without_qkd_is_told_what_to_change(world: World) -> None:
     world.start("node-1", sealing=LinkSealing(required=True, retry_min_s=0.05, retry_max_s=0.1))
     two = world.start("node-2", keys=False)
-    world.run(lambda: any("prefer_qkd" in f["problem"] for f in two.told("consensus.stranger_refused")))
+    world.run(lambda: any("prefer_qkd" in f["problem"] for f in two.reported("consensus.stranger_refused")))
     assert not two.up
 
 
 def test_prefer_qkd_works_with_a_peer_without_qkd(world: World) -> None:
     one = world.start("node-1")
     world.start("node-2", keys=False)
-    world.run(lambda: world.up() and one.told("consensus.link_key_missing"))
-    assert "it has no QKD link" in one.told("consensus.link_key_missing")[0]["problem"]
+    world.run(lambda: world.up() and one.reported("consensus.link_key_missing"))
+    assert "it has no QKD link" in one.reported("consensus.link_key_missing")[0]["problem"]
     deliver(world, "node-1", "node-2", 1)
     deliver(world, "node-2", "node-1", 2)
 
 
-def test_frames_of_the_maximum_size_can_be_sealed(world: World) -> None:
+def test_frames_of_the_maximum_size_can_be_encrypted(world: World) -> None:
     limits = Limits(frame_bytes=300_000)
     world.start("node-1", limits=limits)
     two = world.start("node-2", limits=limits)
-    world.run(world.sealed)
+    world.run(world.encrypted)
     sent: list[Message] = [Forward(seq, [b"x" * 299_000]) for seq in range(8)]
     world.nodes["node-1"].mesh.send("node-2", sent)
     world.run(lambda: len(two.messages) == 8)
@@ -302,9 +302,9 @@ def ends() -> tuple[Sealing, Opening]:
 
 
 @contextmanager
-def reading(*, sealed_only: bool = False) -> Iterator[tuple[FrameReader, Sealing]]:
+def reading(*, encrypted_only: bool = False) -> Iterator[tuple[FrameReader, Sealing]]:
     sealing, opening = ends()
-    reader = FrameReader(4096, opening.opened, sealed_only=sealed_only)
+    reader = FrameReader(4096, opening.opened, encrypted_only=encrypted_only)
     reader.feed(frame(Hello("dev", "node-1", "node-2")))
     yield reader, sealing
 
@@ -312,7 +312,7 @@ def reading(*, sealed_only: bool = False) -> Iterator[tuple[FrameReader, Sealing
 PROBE = frame(Probe(1, 1))
 
 
-def test_a_plain_frame_after_a_sealed_one_is_refused() -> None:
+def test_a_plain_frame_after_an_encrypted_one_is_refused() -> None:
     with reading() as (reader, sealing):
         assert reader.feed(PROBE) == [Probe(1, 1)]
         assert reader.feed(sealing.sealed(PROBE * 2)) == [Probe(1, 1)] * 2
@@ -320,27 +320,29 @@ def test_a_plain_frame_after_a_sealed_one_is_refused() -> None:
             reader.feed(PROBE)
 
 
-def test_with_sealed_only_only_the_key_agreement_is_accepted_in_plain() -> None:
-    with reading(sealed_only=True) as (reader, _):
+def test_with_encrypted_only_only_the_key_agreement_is_accepted_in_plain() -> None:
+    with reading(encrypted_only=True) as (reader, _):
         offer, answer = KeyOffer("k", bytes(32), bytes(32)), KeyAnswer("k", bytes(32), "")
         assert reader.feed(frame(offer) + frame(answer)) == [offer, answer]
         with pytest.raises(FrameRejected, match="plain frame"):
             reader.feed(PROBE)
 
 
-@pytest.mark.parametrize("content", [PROBE[:-1], PROBE + b"\0", framed(SEALED, b"x" * 40), b"\0" * 5, b"garbage!"])
-def test_a_sealed_frame_must_contain_complete_plain_frames(content: bytes) -> None:
+@pytest.mark.parametrize(
+    "content", [PROBE[:-1], PROBE + b"\0", framed(ENCRYPTED, b"x" * 40), b"\0" * 5, b"garbage!"]
+)
+def test_an_encrypted_frame_must_contain_complete_plain_frames(content: bytes) -> None:
     with reading() as (reader, sealing), pytest.raises(FrameRejected):
         reader.feed(sealing.sealed(content))
 
 
 @given(st.binary(max_size=200))
-def test_arbitrary_bytes_are_not_accepted_as_a_sealed_record(body: bytes) -> None:
+def test_arbitrary_bytes_are_not_accepted_as_an_encrypted_record(body: bytes) -> None:
     with reading() as (reader, _), pytest.raises(FrameRejected):
-        reader.feed(framed(SEALED, body))
+        reader.feed(framed(ENCRYPTED, body))
 
 
-def test_a_sealed_frame_needs_a_hello_and_an_agreed_key() -> None:
+def test_an_encrypted_frame_needs_a_hello_and_an_agreed_key() -> None:
     sealing, opening = ends()
     with pytest.raises(FrameRejected, match="before the Hello"):
         FrameReader(4096, opening.opened).feed(sealing.sealed(PROBE))

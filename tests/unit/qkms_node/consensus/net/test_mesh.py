@@ -200,7 +200,7 @@ def test_a_member_that_sends_invalid_frames_is_disconnected(
         assert not one.up
 
 
-def test_the_member_reached_must_be_the_one_dialled(authority: Any, three_members: dict[str, str]) -> None:
+def test_the_member_reached_must_be_the_one_dialed(authority: Any, three_members: dict[str, str]) -> None:
     crossed = {**three_members, "node-2": three_members["node-3"]}
     one, _ = start(crossed, "node-1", authority.node("node-1"))
     three = start(three_members, "node-3", authority.node("node-3"))[0]

@@ -37,9 +37,9 @@ def test_a_leader_whose_disk_fills_up_suddenly_hands_over(make_world: MakeWorld)
     write(world, first, 3)
     raft = world.nodes[first].raft
     assert raft is not None
-    assert "free space there" in raft.room.problem
+    assert "free space there" in raft.disk_space.problem
     world.nodes[first].free_bytes = 2**40
-    assert world.run(10, until=lambda: not raft.room.problem)
+    assert world.run(10, until=lambda: not raft.disk_space.problem)
 
 
 def test_a_new_leader_with_a_full_disk_refuses_what_waited_for_a_leader(make_world: MakeWorld) -> None:
