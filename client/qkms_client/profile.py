@@ -52,13 +52,21 @@ class Profile:
     """
 
     endpoints: Mapping[str, str]
+    """The gRPC address of each node by its id, the preferred one first."""
     ca: PemSource
+    """Certificate of the cluster's CA."""
     certificate: PemSource
+    """The caller's certificate. A running client picks up a renewed file."""
     private_key: PemSource
+    """Private key of `certificate`."""
     timeout_s: float = 15.0
+    """Timeout of a call, all attempts together; at most 3,600."""
     attempt_timeout_s: float = 3.0
+    """Timeout of one attempt at one node; at most 3,600."""
     proxy: str = ""
+    """HTTP proxy for connections to the nodes, as http://host:port; empty for none."""
     renew: bool = False
+    """Whether the client renews `certificate` and `private_key` before they expire."""
 
     def __post_init__(self) -> None:
         if not self.endpoints:

@@ -25,3 +25,4 @@ class IntegrationsSection(Section, frozen=True):
     """The transit engine of HashiCorp Vault and OpenBao."""
     xks: XksSection | None = None
     kmip: ListenerSection | None = None
+    """This one serves KMIP 1.0 to 2.1."""

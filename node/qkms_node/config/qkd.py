@@ -154,11 +154,15 @@ class NorthboundSection(Section, frozen=True):
     sae_identity: SaeIdentity = "cn"
     """Part of the certificate that holds the SAE id."""
     etsi014: ListenerSection | None = None
+    """This one serves ETSI GS QKD 014."""
     skip: ListenerSection | None = None
+    """This one serves SKIP."""
     size_bits: Bits = 256
     """Size of a key if the request names none."""
     min_size_bits: Bits = 64
+    """Smallest key size that a request may name."""
     max_size_bits: Bits = 1024
+    """Largest key size that a request may name."""
     max_waiting: Annotated[int, msgspec.Meta(ge=1, le=100_000)] = 1_000
     """Maximum number of uncollected keys for a master and a slave."""
     max_per_request: Annotated[int, msgspec.Meta(ge=1, le=1_024)] = 128

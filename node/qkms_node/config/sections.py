@@ -22,6 +22,7 @@ class Member(Section, frozen=True):
     """[[cluster.members]] one member."""
 
     id: Name
+    """Id of the node."""
     raft_address: Address
     """Address for Raft connections from other members."""
     rpc_address: Address
@@ -45,6 +46,7 @@ class RaftSection(Section, frozen=True):
     """[raft] Raft listener and timing. The defaults suit a local network."""
 
     listen: Address
+    """Address of the listener for other members."""
     election_timeout_min_ms: Milliseconds = 150
     """Lower bound of the random election timeout."""
     election_timeout_max_ms: Milliseconds = 450
@@ -78,6 +80,7 @@ class RpcSection(Section, frozen=True):
     """[rpc] the gRPC listener."""
 
     listen: Address
+    """Address of the listener for clients."""
     crypto_listen: Address | None = None
     """A listener for CryptoService alone, which takes a fraction of the CPU per call."""
     drain_ms: Milliseconds = 5_000
@@ -90,8 +93,11 @@ class TlsSection(Section, frozen=True):
     """[tls] PEM files for Raft, gRPC, and as SAE towards the KME."""
 
     ca: Path
+    """Certificate of the cluster's CA."""
     certificate: Path
+    """The node's certificate. A replaced file takes effect without a restart."""
     private_key: Path
+    """Private key of `certificate`."""
     trust_domain: str = "qkms.dev"
     """Trust domain of the SPIFFE ids."""
 
@@ -112,6 +118,7 @@ class EnrolSection(Section, frozen=True):
     client certificate."""
 
     listen: Address
+    """Address to listen on."""
     address: str = ""
     """Address given to new nodes; default: `listen`."""
 
@@ -134,10 +141,13 @@ class SealSection(Section, frozen=True):
     argon2_memory_kib: Annotated[int, msgspec.Meta(ge=8 * 1024, le=4 * 1024 * 1024)] = 64 * 1024
     """Argon2 parameters apply when a passphrase is set; an existing store keeps its own."""
     argon2_passes: Annotated[int, msgspec.Meta(ge=1, le=64)] = 3
+    """Number of Argon2id passes, for a new passphrase."""
     argon2_lanes: Annotated[int, msgspec.Meta(ge=1, le=64)] = 4
+    """Number of Argon2id lanes, for a new passphrase."""
     module: Path | None = None
     """PKCS #11 library."""
     token_label: str = ""
+    """Label of the PKCS #11 token."""
     key_label: str = "qkms-root"
     """Label of the AES key on the token."""
 
@@ -146,8 +156,11 @@ class Rule(Section, frozen=True):
     """[[access.rules]] one access rule. Patterns support `*`."""
 
     principals: tuple[str, ...]
+    """Patterns of the principals that the rule applies to."""
     actions: tuple[str, ...]
+    """Patterns of actions."""
     keys: tuple[str, ...] = ("*",)
+    """Patterns of key ids or SAE pairs."""
     effect: Literal["allow", "deny"] = "allow"
     """A deny overrides every allow."""
 
@@ -225,6 +238,7 @@ class LogSection(Section, frozen=True):
     """[log] the log on standard error, in JSON lines."""
 
     level: Literal["debug", "info", "warning", "error"] = "info"
+    """Lowest level that is logged."""
 
 
 def check_seal(path: Path, seal: SealSection) -> None:

@@ -33,6 +33,7 @@ class ListenerSection(ListenerTls, frozen=True):
     """The listener of one protocol; without the section there is none."""
 
     listen: Address
+    """Address to listen on."""
 
 
 def check_listener_tls(path: Path, where: str, section: ListenerTls) -> None:

@@ -45,7 +45,7 @@ def qkms_chaos() -> NoReturn:
 
 def missing_extra(program: str, extra: str, error: ModuleNotFoundError) -> str:
     """Explains how to install the extra. Names the source, because `qkms` on a package index is not ours."""
-    return f"{program} needs the package {error.name}: in the qkms source folder, run pip install '.[{extra}]'"
+    return f"{program} needs the package {error.name}: in the checkout, run pip install '.[{extra}]'"
 
 
 def _refuse_secret_arguments() -> None:

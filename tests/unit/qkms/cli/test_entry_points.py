@@ -52,7 +52,7 @@ def test_a_second_kme_refuses_a_folder_in_use(tmp_path: Path) -> None:
 
 def test_missing_extra_is_installed_from_the_source() -> None:
     message = entry_points.missing_extra("qkms-node", "node", ModuleNotFoundError(name="msgspec"))
-    assert message == "qkms-node needs the package msgspec: in the qkms source folder, run pip install '.[node]'"
+    assert message == "qkms-node needs the package msgspec: in the checkout, run pip install '.[node]'"
 
 
 def test_unexpected_errors_show_only_their_type_and_location(capsys: pytest.CaptureFixture[str]) -> None:
