@@ -31,7 +31,7 @@ from qkms.fs.atomic import Stamp, stamp
 from qkms.fs.paths import refuse_secret
 from qkms.fs.pem import PemSource, PemText, is_pem, read_pem
 from qkms.fs.redaction import redact
-from qkms.fs.text import plain
+from qkms.fs.text import to_utf8
 from qkms_client.errors import ProfileInvalid
 
 VARIABLE = "QKMS_PROFILE"
@@ -142,7 +142,7 @@ def load_profile(path: str | Path | None = None) -> Profile:
             f"there is no home directory to look for a profile; set ${VARIABLE} or pass an absolute path"
         ) from None
     try:
-        text = plain(chosen.read_bytes()).decode()
+        text = to_utf8(chosen.read_bytes()).decode()
     except FileNotFoundError:
         raise ProfileInvalid(f"{chosen}: no such file ({source})") from None
     except (OSError, UnicodeDecodeError) as error:

@@ -29,7 +29,7 @@ MAX_BATCH_BYTES = 480 * 1024
 
 
 @dataclass(frozen=True)
-class Carried:
+class BatchableMethod:
     """One method: its name, path, message classes, and its fields in CryptoCall and CryptoAnswer."""
 
     method: str
@@ -44,13 +44,13 @@ class Carried:
         return pb.CryptoCall(**{self.call_field: request})
 
 
-def _build_table() -> Mapping[str, Carried]:
+def _build_table() -> Mapping[str, BatchableMethod]:
     files: Any = pb.DESCRIPTOR
     service = files.services_by_name["CryptoService"]
     calls = {f.message_type.full_name: f.name for f in files.message_types_by_name["CryptoCall"].fields}
     answers = {f.message_type.full_name: f.name for f in files.message_types_by_name["CryptoAnswer"].fields}
     return {
-        calls[method.input_type.full_name]: Carried(
+        calls[method.input_type.full_name]: BatchableMethod(
             method.name,
             f"/{SERVICE}/{method.name}",
             getattr(pb, method.input_type.name),
@@ -63,8 +63,8 @@ def _build_table() -> Mapping[str, Carried]:
     }
 
 
-BY_FIELD: Mapping[str, Carried] = _build_table()
+BY_FIELD: Mapping[str, BatchableMethod] = _build_table()
 """The batchable methods, by their field in CryptoCall."""
 
-BY_PATH: Mapping[str, Carried] = {method.path: method for method in BY_FIELD.values()}
+BY_PATH: Mapping[str, BatchableMethod] = {method.path: method for method in BY_FIELD.values()}
 """The batchable methods, by their path `/qkms.v1.CryptoService/{method}`."""

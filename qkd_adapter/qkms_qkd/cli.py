@@ -6,7 +6,6 @@ from typing import NoReturn
 import click
 
 from qkms.cli.parameters import expand_prefixes
-from qkms.cli.program import ServerProgram
 
 PROGRAM = "qkms-kme"
 BAD_INPUT = 2
@@ -19,10 +18,6 @@ class KmeCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parses the arguments."""
         return super().parse_args(ctx, expand_prefixes(ctx, args))
-
-
-class KmeProgram(KmeCommand, ServerProgram):
-    """The command group of `qkms-kme`."""
 
 
 def report(message: object) -> None:

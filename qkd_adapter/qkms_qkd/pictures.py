@@ -4,7 +4,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from qkms.cli.arguments import STREAM
+from qkms.cli.parameters import STREAM
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -25,7 +25,7 @@ def new_figure(width: float, height: float) -> "Figure":
         from matplotlib.figure import Figure
     except ImportError:
         raise PlottingUnavailable(
-            f"a plot needs matplotlib: pip install 'qkms[plot]' [{PlottingUnavailable.code}]"
+            f"a plot needs matplotlib: in the checkout, run pip install '.[plot]' [{PlottingUnavailable.code}]"
         ) from None
     return Figure(figsize=(width, height), dpi=DPI, layout="constrained")
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qkms.fs.secret_files import exposure
+from qkms.fs.permissions import describe_exposure
 
 KEY_BYTES = 32
 _NONCE_BYTES = 12
@@ -66,7 +66,7 @@ def load_wrapping_key(path: Path) -> WrappingKey:
 
 
 def _read(path: Path) -> bytes:
-    if exposed := exposure(path):
+    if exposed := describe_exposure(path):
         raise KeyWrapError(f"{path}: {exposed}")
     key = path.read_bytes()
     if len(key) != KEY_BYTES:

@@ -10,7 +10,7 @@ import pytest
 from qkms import tls
 from qkms.addresses import split_address
 from qkms.pki.development import Identity
-from qkms.tls.adapter import shake_hands_over
+from qkms.tls.adapter import handshake_over
 from qkms_client import AsyncClient, Client, Profile
 from qkms_dev.cluster.network import HOST, Loopback
 from qkms_dev.cluster.ports import free_ports
@@ -104,7 +104,7 @@ def test_every_listener(world, member, count):
             Wiretap(split_address(address)) as tap,
             socket.create_connection(split_address(tap.address), patient(10)) as sock,
         ):
-            shake_hands_over(sock, tls.Session(context, HOST))
+            handshake_over(sock, tls.Session(context, HOST))
             groups[name] = negotiated_group(tap.recordings[0].from_server)
     assert groups == dict.fromkeys(listeners, X25519MLKEM768)
     assert len(groups) == count

@@ -53,9 +53,9 @@ def test_the_base_installs_the_sdk_and_names_missing_extras(tmp_path: Path) -> N
     assert environment.run("qkms", "--version").stdout.startswith("qkms, version ")
     assert environment.run("python", "-c", "from qkms_client import Client").returncode == 0
     for command, extra in (("qkms-node", "node"), ("qkms-kme", "kme"), ("qkms-chaos", "dev")):
-        assert f"pip install 'qkms[{extra}]'" in environment.run(command, "--help").stderr
-    assert "pip install 'qkms[dev]'" in environment.run("qkms", "dev").stderr
-    assert "pip install 'qkms[testing]'" in environment.run("python", "-c", USE).stderr
+        assert f"pip install '.[{extra}]'" in environment.run(command, "--help").stderr
+    assert "pip install '.[dev]'" in environment.run("qkms", "dev").stderr
+    assert "pip install '.[testing]'" in environment.run("python", "-c", USE).stderr
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="nodes run on Linux")

@@ -17,10 +17,9 @@ from local_node import ALICE, ANYTHING, BOB, LocalNode, local_node
 from qkms_client import AsyncClient
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
-from qkms_node.config.integrations import IntegrationsSection, XksSection
 from qkms_node.config.qkd import NorthboundSection
 from qkms_node.config.sections import EnrolSection, MetricsSection
-from qkms_node.config.tls import ListenerSection
+from qkms_node.config.tls import IntegrationsSection, ListenerSection, XksSection
 from signed_by_aws import CALLER
 
 ACCESS_KEY = "A" * 20, "s" * 43

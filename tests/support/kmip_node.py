@@ -7,9 +7,8 @@ from contextlib import asynccontextmanager
 from local_node import ALICE, BOB, local_node
 from qkms_client import AsyncClient
 from qkms_dev.cluster.ports import free_ports
-from qkms_node.config.integrations import IntegrationsSection
 from qkms_node.config.sections import Rule
-from qkms_node.config.tls import ListenerSection
+from qkms_node.config.tls import IntegrationsSection, ListenerSection
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 

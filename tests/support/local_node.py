@@ -19,7 +19,6 @@ from qkms_client.profile import Profile
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.assembly.node import Node
-from qkms_node.config.integrations import IntegrationsSection
 from qkms_node.config.node import Config
 from qkms_node.config.qkd import NorthboundSection, RootSection
 from qkms_node.config.sections import (
@@ -39,6 +38,7 @@ from qkms_node.config.sections import (
     TlsSection,
     TracingSection,
 )
+from qkms_node.config.tls import IntegrationsSection
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.model.replica import StateMachine
 from qkms_node.service.qkd.links import Links

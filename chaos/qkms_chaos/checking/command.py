@@ -5,8 +5,7 @@ import sys
 
 import click
 
-from qkms.cli.arguments import describe_input
-from qkms.cli.parameters import Duration
+from qkms.cli.parameters import Duration, describe_input
 from qkms_chaos.checking.history import HistoryInvalid, parse
 from qkms_chaos.checking.invariants import check_history
 from qkms_chaos.checking.linearizability import BUDGET

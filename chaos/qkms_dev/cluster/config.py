@@ -16,7 +16,6 @@ from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_dev.cluster.frontends import integrations_table, write_aws_credentials
 from qkms_dev.cluster.layout import CLUSTER_ID, OPERATOR, Layout
 from qkms_dev.cluster.network import HOST, Network
-from qkms_node.pki.ca import encrypt_key
 
 Table = dict[str, object]
 Overrides = Mapping[str, Mapping[str, object]]
@@ -184,7 +183,7 @@ def _hand_out_ca(home: Path, authority: DevelopmentPki) -> None:
     if not passphrase.exists():
         passphrase.touch(mode=0o600)
         passphrase.write_text(secrets.token_urlsafe(32))
-        encrypt_key(authority.key_path, home / "ca.key", passphrase.read_bytes())
+        authority.authority.save_key(home / "ca.key", passphrase.read_bytes())
 
 
 def overlaid(table: Table, overrides: Overrides, *names: str) -> Table:

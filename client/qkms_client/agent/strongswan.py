@@ -145,7 +145,9 @@ def vici_session(path: str) -> Iterator[Any]:
     try:
         from vici import Session  # an extra, needed for strongSwan only
     except ImportError as error:
-        raise TargetFailed("install the strongswan extra: pip install 'qkms[strongswan]'") from error
+        raise TargetFailed(
+            "strongSwan needs an extra: in the checkout, run pip install '.[strongswan]'"
+        ) from error
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
         connection.connect(path)

@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from qkms.batchable import BY_PATH, MAX_BATCH_BYTES, SERVICE, Carried
+from qkms.batchable import BY_PATH, MAX_BATCH_BYTES, SERVICE, BatchableMethod
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client.errors import DeadlineExceeded, Unavailable
 from qkms_client.transport.flow import Event, Send
@@ -103,7 +103,7 @@ class _Stream:
         """The number of calls in progress."""
         return len(self._waiting)
 
-    async def send(self, method: Carried, step: Send) -> Event:
+    async def send(self, method: BatchableMethod, step: Send) -> Event:
         """Sends one call and waits for its response. Raises NotServed."""
         number = next(self._ids)
         loop = asyncio.get_running_loop()

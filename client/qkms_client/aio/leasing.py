@@ -81,7 +81,7 @@ class AsyncLeasedKey:
                 self.name, plaintext, context=context, aad=aad, timeout=self._remaining(begun)
             )
         r = secrets.token_bytes(wire.RANDOM_BYTES)
-        data = lease.cipher.seal(lease.version, bytes(plaintext), bytes(aad), r)
+        data = lease.cipher.encrypt(lease.version, bytes(plaintext), bytes(aad), r)
         return Encrypted(data, lease.version, lease.grade)
 
     async def decrypt(
@@ -97,7 +97,7 @@ class AsyncLeasedKey:
                 return await self._client.decrypt(
                     self.name, data, context=context, aad=aad, timeout=self._remaining(begun)
                 )
-            return Decrypted(lease.cipher.open(data, bytes(aad)), version)
+            return Decrypted(lease.cipher.decrypt(data, bytes(aad)), version)
         except c.CiphertextMalformed as error:
             raise e.CiphertextMalformed(f"ciphertext {error}") from None
         except c.CiphertextRejected:

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from qkms.batchable import MAX_BATCH_BYTES, MAX_BATCH_CALLS
-from qkms.cli.arguments import STREAM
+from qkms.cli.parameters import STREAM
 from qkms_client import batch
 from qkms_client.batch import Item
 from qkms_client.cli.batch_lines import (

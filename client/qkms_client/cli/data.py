@@ -11,8 +11,8 @@ from typing import BinaryIO
 
 import click
 
-from qkms.cli.arguments import STREAM, describe_input
-from qkms.fs.text import plain
+from qkms.cli.parameters import STREAM, describe_input
+from qkms.fs.text import to_utf8
 from qkms_client.cli.output import print_json, print_record, warn
 from qkms_client.cli.output_files import FileOutput, Output
 
@@ -47,7 +47,7 @@ def read_data(source: str, *, encoded: bool) -> bytes:
     if not encoded:
         return data
     try:
-        return base64.b64decode(b"".join(plain(data).split()), validate=True)
+        return base64.b64decode(b"".join(to_utf8(data).split()), validate=True)
     except (binascii.Error, ValueError):
         # Not chained: the input may be a secret.
         raise click.UsageError(f"{describe_input(source)} is not base64; omit --base64 for raw bytes") from None

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import click
 
-from qkms.cli.program import status_of, told
+from qkms.cli.program import describe_failure, status_of
 from qkms_client.cli.failure import DONE_UNSEEN, NOT_WRITTEN, UNKNOWN, describe_retry
 
 
@@ -36,7 +36,7 @@ def effects() -> Effects:
 
 def explain_interruption(error: BaseException, recorded: Effects) -> tuple[str, int]:
     """Returns the message and the exit code of a command that was interrupted."""
-    why = told(error)
+    why = describe_failure(error)
     effect = recorded.last
     if effect is None:
         return f"qkms: {why}" if why else "", NOT_WRITTEN if isinstance(error, OSError) else status_of(error)

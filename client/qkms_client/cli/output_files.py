@@ -17,8 +17,8 @@ from typing import Self
 
 import click
 
-from qkms.cli.arguments import STREAM as STREAM
 from qkms.cli.exits import stdout_is_closed
+from qkms.cli.parameters import STREAM as STREAM
 
 _ROOM_BYTES = 4096
 

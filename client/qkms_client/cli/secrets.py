@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 import click
 
-from qkms.cli.arguments import STREAM, describe_input
+from qkms.cli.parameters import STREAM, describe_input
 from qkms.crypto.recovery import PREFIX, read_share
 from qkms.errors import SharesRejected
 from qkms.fs.passphrases import (

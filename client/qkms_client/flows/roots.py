@@ -13,7 +13,7 @@ from uuid import uuid4
 
 from qkms.crypto.backup import handover as restore_handover
 from qkms.crypto.backup import passphrase_backup_key
-from qkms.crypto.hybrid_encryption import open_sealed_to, seal_to
+from qkms.crypto.hybrid_encryption import decrypt_with, encrypt_to
 from qkms.crypto.kem import HybridPublicKey
 from qkms.crypto.passphrase import SALT_BYTES, Argon2Parameters
 from qkms.crypto.recovery import (
@@ -23,7 +23,7 @@ from qkms.crypto.recovery import (
     RecoveryKey,
     handover,
     make_shares,
-    sealed_root,
+    root_purpose,
     share_text,
 )
 from qkms.errors import SealedRejected
@@ -98,7 +98,7 @@ def open_recovery(rules: Rules, node: str, texts: Sequence[str], timeout: float 
     node_key = HybridPublicKey(known.node_key.mlkem, known.node_key.x25519)
     request = pb.OpenRecoveryRequest(set_id=key.set_id)
     for epoch, root in _unwrap_roots(known, key).items():
-        sealed = seal_to(node_key, root, handover(known.cluster_id, key.set_id, epoch, known.header.node_id))
+        sealed = encrypt_to(node_key, root, handover(known.cluster_id, key.set_id, epoch, known.header.node_id))
         request.roots.add(epoch=epoch, sealed=sealed)
     response = yield from call(rules, request, pb.OpenRecoveryResponse, timeout=timeout, only=node)
     return tuple(response.open_epochs)
@@ -127,8 +127,8 @@ def _join_current_shares(known: pb.GetRecoveryResponse, texts: Sequence[str]) ->
 def _unwrap_roots(known: pb.GetRecoveryResponse, key: RecoveryKey) -> dict[int, bytes]:
     try:
         return {
-            root.epoch: open_sealed_to(
-                key.private, root.sealed, sealed_root(known.cluster_id, key.set_id, root.epoch)
+            root.epoch: decrypt_with(
+                key.private, root.sealed, root_purpose(known.cluster_id, key.set_id, root.epoch)
             )
             for root in known.roots
         }
@@ -203,7 +203,7 @@ def restore_backup(
     restore_id = str(uuid4())
     node_key = HybridPublicKey(known.node_key.mlkem, known.node_key.x25519)
     binding = restore_handover(known.cluster_id, known.header.node_id, restore_id)
-    wrapped_key = seal_to(node_key, opened.file_key, binding)
+    wrapped_key = encrypt_to(node_key, opened.file_key, binding)
     file.seek(0)
     offset, data = 0, file.read(PART_BYTES)
     while True:

@@ -16,11 +16,11 @@ from qkms.crypto.backup import (
     CHUNK_BYTES,
     MAGIC,
     MAX_HEADER_BYTES,
-    ChunkOpener,
+    ChunkDecryptor,
     FrameReader,
-    open_file_key,
     passphrase_backup_key,
     read_preamble,
+    unwrap_file_key,
 )
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.passphrase import Argon2Parameters
@@ -77,7 +77,7 @@ def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str])
     for candidate in candidates:
         private = _backup_key(header, candidate, shares)
         with suppress(SealedRejected):
-            file_key = open_file_key(private, header.sealed_file_key, header.cluster_id, header.recovery_set_id)
+            file_key = unwrap_file_key(private, header.sealed_file_key, header.cluster_id, header.recovery_set_id)
             return OpenedBackup(_info(header), before, file_key, candidate in truncated)
     raise BackupInvalid("the key does not open this backup: wrong passphrase, or altered header")
 
@@ -85,7 +85,7 @@ def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str])
 def verify(file: BinaryIO, opened: OpenedBackup) -> BackupCheck:
     """Decrypts a backup completely and checks every byte. Raises BackupInvalid."""
     file.seek(len(opened.before))
-    opener, frames = ChunkOpener(opened.file_key, opened.before), FrameReader()
+    opener, frames = ChunkDecryptor(opened.file_key, opened.before), FrameReader()
     records = 0
     try:
         for data in _read_chunks(file, CHUNK_BYTES):

@@ -13,7 +13,7 @@ try:
     from qkms_client.testing.server import MemoryServer
 except ModuleNotFoundError as error:
     raise ImportError(
-        f"qkms_client.testing needs the package {error.name}: pip install 'qkms[testing]'"
+        f"qkms_client.testing needs the package {error.name}: in the checkout, run pip install '.[testing]'"
     ) from error
 
 __all__ = ["MemoryServer"]

@@ -7,7 +7,7 @@ import logging
 import threading
 from datetime import UTC, datetime, timedelta
 
-from qkms.pki.renewal import is_due, is_ending, moves, validity
+from qkms.pki.renewal import is_due, is_expiring, needs_new_ca, validity
 from qkms_client.errors import ProfileInvalid, QkmsError
 from qkms_client.profile import Profile
 from qkms_client.transport.renewal import expired, renew
@@ -32,7 +32,7 @@ class Expiry:
     def loaded(self, ca: bytes, certificate: bytes) -> None:
         """Records the valid files (PEM) that the client has loaded."""
         self._begin, self._end = validity(certificate)
-        self._changes_ca = moves(certificate, ca)
+        self._changes_ca = needs_new_ca(certificate, ca)
 
     @property
     def problem(self) -> str:
@@ -68,7 +68,7 @@ class Expiry:
 
     def _warn(self, problem: str, *, at_once: bool = False) -> None:
         """Logs each problem once, when a sixth of the lifetime is left or `at_once`."""
-        if problem != self._reported and (at_once or is_ending(self._begin, self._end, datetime.now(UTC))):
+        if problem != self._reported and (at_once or is_expiring(self._begin, self._end, datetime.now(UTC))):
             self._reported = problem
             log.warning(
                 "your certificate %s expires on %s UTC; %s",

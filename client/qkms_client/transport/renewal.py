@@ -23,9 +23,9 @@ import grpc
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource
-from qkms.pki.renewal import is_due, moves, request_like, validity
+from qkms.pki.renewal import create_renewal_request, is_due, needs_new_ca, validity
 from qkms.tls.node_identity import NotANode, node_certificate
-from qkms.tls.pair_files import NotReplaced, replace_pair, settle
+from qkms.tls.pair_files import NotReplaced, recover_replacement, replace_pair
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
 from qkms_client.errors import PermissionDenied, ProfileInvalid, QkmsError, Unavailable
@@ -39,7 +39,7 @@ def is_needed(profile: Profile) -> bool:
     """Whether a third of the lifetime is left, or another CA replaces the certificate's. Raises ProfileInvalid."""
     ca, certificate, _ = profile.read_tls()
     try:
-        return moves(certificate, ca) or is_due(*validity(certificate), datetime.now(UTC))
+        return needs_new_ca(certificate, ca) or is_due(*validity(certificate), datetime.now(UTC))
     except UNREADABLE:
         raise ProfileInvalid(f"certificate: {profile.certificate} or {profile.ca} is not valid PEM") from None
 
@@ -67,15 +67,19 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
         with _locked(files, wait=False) as acquired:
             if not acquired:
                 return False
-            settle(files)
+            recover_replacement(files)
             if only_if_needed and not is_needed(profile):
                 return False
             ca, certificate, private_key = profile.read_tls()
             if problem := expired(profile, validity(certificate)[1]):
                 raise ProfileInvalid(problem)
-            new_key, request = request_like(certificate)
+            new_key, request = create_renewal_request(certificate)
             renewed = _request_certificate(profile, request, ca, certificate, private_key)
-            if only_if_needed and moves(renewed, ca) and not is_due(*validity(certificate), datetime.now(UTC)):
+            if (
+                only_if_needed
+                and needs_new_ca(renewed, ca)
+                and not is_due(*validity(certificate), datetime.now(UTC))
+            ):
                 return False  # the nodes do not sign with the new CA yet
             replace_pair(files, renewed, new_key)
             return True
@@ -91,7 +95,7 @@ def complete(profile: Profile) -> None:
     """Completes a renewal that a crash interrupted, or waits until another process has. Raises OSError."""
     if files := _find_files(profile):
         with _locked(files, wait=True):
-            settle(files)
+            recover_replacement(files)
 
 
 class _Files(NamedTuple):

@@ -2,13 +2,14 @@
 
 import time
 from collections.abc import Coroutine
-from datetime import timedelta
 from typing import Any
 
+from qkms.pki.authority import Authority
+from qkms.tls.reload import Reloader
 from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.assembly.signers import NodeSigners
 from qkms_node.config.node import Config
-from qkms_node.pki.ca import SigningCa
+from qkms_node.pki.ca import load_ca
 from qkms_node.service.audit.anchoring import Anchorer
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.cluster.enrolment import Enrolment
@@ -118,9 +119,9 @@ class Background:
         self._base.work.wipe()
 
 
-def make_ca(config: Config) -> SigningCa | None:
-    """Opens the CA at a node that can sign. Raises CaUnusable."""
+def make_ca(config: Config) -> Reloader[Authority] | None:
+    """Opens the CA at a node that can sign. Raises AuthorityUnusable."""
     ca = config.ca
     if ca is None:
         return None
-    return SigningCa(config.tls.ca, ca.key_file, ca.passphrase_file, timedelta(seconds=ca.leaf_lifetime_s))
+    return load_ca(config.tls.ca, ca.key_file, ca.passphrase_file)

@@ -19,7 +19,7 @@ from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.lock import is_locked
 from qkms.fs.pem import read_pem
-from qkms.fs.secret_files import exposure
+from qkms.fs.permissions import describe_exposure
 from qkms.pki.authority import AuthorityUnusable
 from qkms.pki.leaf import host_names, list_names, list_uris
 from qkms.pki.pem_pair import PairInvalid, check_pair
@@ -111,7 +111,7 @@ def warnings(config: Config) -> Iterator[str]:
             "access.admin: is empty, so nobody can manage access unless a policy in the ledger allows it; name an "
             "operator's principal"
         )
-    if exposed := exposure(config.tls.private_key):
+    if exposed := describe_exposure(config.tls.private_key):
         yield f"tls.private_key: {config.tls.private_key}: {exposed}"
     archive = config.audit.archive_dir
     if archive is not None and not (archive.is_dir() and os.access(archive, os.W_OK | os.X_OK)):
@@ -130,7 +130,7 @@ def _certificate_errors(config: Config) -> Iterator[str]:
     tls = config.tls
     try:
         pem = tls_files.read(tls)
-        tls_files.shake_hands(tls.ca, tls.certificate, tls.private_key)
+        tls_files.check_handshake(tls.ca, tls.certificate, tls.private_key)
     except tls_files.TlsFilesInvalid as error:
         yield f"tls: {error}"
         return
@@ -173,7 +173,7 @@ def _listener_warnings(config: Config, listener: ListenerSettings) -> Iterator[s
         end = earliest_expiry(tls.certificate)
         if end is not None and end - datetime.now(UTC) < SOON:
             yield f"{listener.section}.certificate: expires on {end:%Y-%m-%d %H:%M} UTC; replace the file"
-        if exposed := exposure(tls.private_key):
+        if exposed := describe_exposure(tls.private_key):
             yield f"{listener.section}.private_key: {tls.private_key}: {exposed}"
 
 

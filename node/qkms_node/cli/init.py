@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import click
 
 from qkms_node.cli.options import PATH, NodeCommand
-from qkms_node.setup.bootstrap import OPERATOR, Founder, FoundingFailed, Plan, found
+from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec, InitialNode, bootstrap_cluster
 
 
 @dataclass(frozen=True)
@@ -50,14 +50,14 @@ def init(options: InitOptions) -> str:
     """Writes the folders and returns the next steps. Raises FoundingFailed."""
     addresses = options.node or list(_prompt_for_nodes())
     if not addresses:
-        raise FoundingFailed("--node: name at least one node, such as --node node-1=10.0.0.1")
+        raise BootstrapFailed("--node: name at least one node, such as --node node-1=10.0.0.1")
     kmes = dict(text.partition("=")[::2] for text in options.kme)
     if len(kmes) < len(options.kme):
-        raise FoundingFailed("--kme: name one KME per node; add others to its node.toml (docs/qkd/alarms.md)")
-    nodes = [Founder.parse(text) for text in addresses]
-    spec = Plan(options.cluster, nodes, options.trust_domain or options.cluster, kmes)
+        raise BootstrapFailed("--kme: name one KME per node; add others to its node.toml (docs/qkd/alarms.md)")
+    nodes = [InitialNode.parse(text) for text in addresses]
+    spec = ClusterSpec(options.cluster, nodes, options.trust_domain or options.cluster, kmes)
     folder = options.dir or Path(spec.cluster)
-    found(folder, spec, company_ca=options.company_ca)
+    bootstrap_cluster(folder, spec, company_ca=options.company_ca)
     return "\n".join(_list_next_steps(folder, spec, company_ca=options.company_ca))
 
 
@@ -71,7 +71,7 @@ def _prompt_for_nodes() -> Iterator[str]:
         number += 1
 
 
-def _list_next_steps(folder: Path, spec: Plan, *, company_ca: bool) -> Iterator[str]:
+def _list_next_steps(folder: Path, spec: ClusterSpec, *, company_ca: bool) -> Iterator[str]:
     yield f"{folder} has a folder for each of the {len(spec.nodes)} nodes."
     if spec.kmes:
         yield from _explain_kmes(folder, spec, company_ca=company_ca)
@@ -91,7 +91,7 @@ def _list_next_steps(folder: Path, spec: Plan, *, company_ca: bool) -> Iterator[
     yield f"     {_format_qkms(folder)} status"
 
 
-def _explain_kmes(folder: Path, spec: Plan, *, company_ca: bool) -> Iterator[str]:
+def _explain_kmes(folder: Path, spec: ClusterSpec, *, company_ca: bool) -> Iterator[str]:
     if len(spec.nodes) == 1:
         yield "A single node has no QKD link: the root has grade PQC until you add and promote a second one."
     yield "If the KMEs have their vendor's certificates, follow docs/qkd/attach-kme.md before you start the nodes."

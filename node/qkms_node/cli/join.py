@@ -6,9 +6,9 @@ from pathlib import Path
 
 import click
 
-from qkms.cli.arguments import STREAM
+from qkms.cli.parameters import STREAM
 from qkms_node.cli.options import PATH, NodeCommand
-from qkms_node.setup.join import Place, join, review_config
+from qkms_node.setup.join import JoinOptions, join, review_config
 
 _FROM_RECORD = "Default: the address in the member record."
 
@@ -41,7 +41,7 @@ def command(
     """
     if ctx.find_root().params["config_file"] is not None:
         ctx.fail("join takes no --config: it writes a new configuration to --dir")
-    options = Place(folder, **settings)
+    options = JoinOptions(folder, **settings)
     config = join(_read_token() if token == STREAM else token, server, ca_fingerprint, options)
     for warning in review_config(config, options):
         print(f"qkms-node: {config}: warning: {warning}", file=sys.stderr)

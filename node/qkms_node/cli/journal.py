@@ -9,12 +9,12 @@ from uuid import uuid4
 
 import click
 
-from qkms.fs.lock import lock_folder
 from qkms.fs.permissions import keep_owner
 from qkms_node.cli.options import NodeCommand, config_option, load_config
 from qkms_node.config.node import Config
 from qkms_node.consensus.journal import newcomer
 from qkms_node.consensus.journal.listing import list_journal
+from qkms_node.consensus.model.files import lock_data_dir
 from qkms_node.consensus.survivor import Survivor
 from qkms_node.ledger.command import Request
 from qkms_node.ledger.commands import PromoteMember, RemoveMember, encode_command
@@ -65,13 +65,13 @@ def accept_loss_command(config_file: Path | None, yes: bool) -> None:
 
 
 def accept_loss(data_dir: Path, *, confirmed: bool) -> str:
-    """Lets this stopped node vote; returns the result as a message. Raises NotChanged, FolderInUse, DiskFault."""
+    """Lets this stopped node vote; returns the result as a message. Raises NotChanged, DataDirInUse, DiskFault."""
     raft = data_dir / "raft"
     if not (raft / "journal").is_dir():
         raise NotChanged(f"{raft} has no journal: this node has never run here")
     if not confirmed:
         raise NotChanged(_LOSS_WARNING)
-    lock = lock_folder(raft)
+    lock = lock_data_dir(raft)
     try:
         with keep_owner(raft):
             was_restricted = newcomer.accept_loss(raft / "journal")

@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from qkms.cli.signals import notify
-from qkms.fs.lock import held_folder
+from qkms.fs.lock import locked_folder
 from qkms_node.assembly.node import Node
 from qkms_node.assembly.wiring import make_links, replica_maker
 from qkms_node.cli import check
@@ -27,7 +27,7 @@ from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config, load
 from qkms_node.frontends.descriptors import raise_limit
 from qkms_node.memory_protection import protect_memory
-from qkms_node.pki.tls_files import settle
+from qkms_node.pki.tls_files import recover_replacement
 
 log = structlog.get_logger(__name__)
 
@@ -50,12 +50,12 @@ def serve(config: Config, path: Path) -> None:
     raise_limit()
     _log_as_json(config)
     # Lock the folder before opening anything in it: a second process would overwrite the files of the first.
-    with held_folder(config.node.data_dir):
+    with locked_folder(config.node.data_dir):
         _run(_serve(config, path))
 
 
 async def _serve(config: Config, path: Path) -> None:
-    settle(config.tls)
+    recover_replacement(config.tls)
     links = make_links(config)
     node = Node(config, replica_maker(config, links), links)
     stop = asyncio.Event()

@@ -13,7 +13,7 @@ from typing import Any
 import click
 import grpc
 
-from qkms.cli.arguments import STREAM
+from qkms.cli.parameters import STREAM
 from qkms.errors import InvalidInput
 from qkms.fs.passphrases import MAX_SEAL_INPUT_BYTES, describe_pitfall, list_unseal_attempts
 from qkms.fs.pem import read_pem

@@ -13,9 +13,8 @@ import msgspec
 
 from qkms.fs.paths import configured_path
 from qkms.fs.redaction import redact
-from qkms.fs.text import plain
+from qkms.fs.text import to_utf8
 from qkms_node.config.fields import ConfigError, Section
-from qkms_node.config.integrations import IntegrationsSection
 from qkms_node.config.qkd import NorthboundSection, QkdSection, RootSection, check_northbound, check_qkd
 from qkms_node.config.sections import (
     AccessSection,
@@ -35,7 +34,7 @@ from qkms_node.config.sections import (
     TracingSection,
     check_seal,
 )
-from qkms_node.config.tls import ListenerSection, ListenerTls, check_listener_tls
+from qkms_node.config.tls import IntegrationsSection, ListenerSection, ListenerTls, check_listener_tls
 
 
 class Config(Section, frozen=True):
@@ -82,7 +81,7 @@ class Config(Section, frozen=True):
 def load(path: Path) -> Config:
     """Reads and validates `path`. Raises ConfigError."""
     try:
-        text = plain(path.read_bytes())
+        text = to_utf8(path.read_bytes())
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:

@@ -1,4 +1,4 @@
-"""The TLS fields that the section of every listener for third-party clients has."""
+"""Sections of the listeners for third-party clients: the TLS fields that all have, and [integrations]."""
 
 from pathlib import Path
 from typing import Annotated, Literal
@@ -45,3 +45,24 @@ def check_listener_tls(path: Path, where: str, section: ListenerTls) -> None:
     for name in ("client_namespace", "client_identity", "client_names"):
         if section.client_ca is None and getattr(section, name) is not None:
             raise ConfigError(f"{path}: {where}.{name}: needs client_ca")
+
+
+class XksSection(ListenerSection, frozen=True, kw_only=True):
+    """[integrations.xks] the external key store for AWS KMS."""
+
+    credentials_file: Path
+    """File with the credentials that AWS signs its requests with; mode 0600."""
+    prefix: str = ""
+    """Path before `/kms/xks/v1`."""
+    check_callers: tuple[Literal["awsPrincipalArn", "kmsKeyArn"], ...] = ()
+    """Fields of a request with ARNs that policy must allow too: the AWS caller, and the key in AWS KMS."""
+
+
+class IntegrationsSection(Section, frozen=True):
+    """[integrations] listeners for programs that speak the protocols of other key management systems."""
+
+    vault: ListenerSection | None = None
+    """The transit engine of HashiCorp Vault and OpenBao."""
+    xks: XksSection | None = None
+    kmip: ListenerSection | None = None
+    """This one serves KMIP 1.0 to 2.1."""

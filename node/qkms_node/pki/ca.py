@@ -12,7 +12,7 @@ import structlog
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from qkms.pki.authority import CERTIFICATE, Authority, AuthorityUnusable, Subject
+from qkms.pki.authority import Authority, AuthorityUnusable, Subject
 from qkms.tls.reload import Reloader
 from qkms_node.pki.csr import node_uri
 
@@ -52,29 +52,3 @@ def sign_node(
     """Issues a certificate (DER) for a node with these hosts."""
     subject = Subject(node_uri(trust_domain, node_id), node_id, hosts)
     return authority.sign(public_key, subject, lifetime).public_bytes(serialization.Encoding.DER)
-
-
-CaUnusable = AuthorityUnusable
-
-
-class SigningCa:
-    """The result of `load_ca`, with the lifetime of its certificates."""
-
-    def __init__(self, certificate: Path, key: Path, passphrase: Path, lifetime: timedelta) -> None:
-        self._ca = load_ca(certificate, key, passphrase)
-        self._lifetime = lifetime
-
-    def sign(
-        self, public_key: ec.EllipticCurvePublicKey, trust_domain: str, node_id: str, hosts: Collection[str]
-    ) -> bytes:
-        """See `sign_node`."""
-        return sign_node(self._ca.get_current(), public_key, trust_domain, node_id, hosts, self._lifetime)
-
-    def renew(self, present: bytes, lifetime: timedelta, public_key: ec.EllipticCurvePublicKey) -> bytes:
-        """See `Authority.renew`."""
-        return self._ca.get_current().renew(present, min(lifetime, self._lifetime), public_key)
-
-
-def encrypt_key(clear: Path, encrypted: Path, passphrase: bytes) -> None:
-    """Writes an encrypted copy of a development CA's key."""
-    Authority.load(clear.with_name(CERTIFICATE), clear, None).save_key(encrypted, passphrase)

@@ -14,11 +14,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki.leaf import create_request, list_names, named
-from qkms.pki.signing_requests import RequestRefused
+from qkms.pki.leaf import build_name, create_request, list_names
+from qkms.pki.signing_requests import CsrRefused
 
 MAX_BYTES = 4096
-CsrRefused = RequestRefused
 
 
 def node_uri(trust_domain: str, node_id: str) -> str:
@@ -29,7 +28,7 @@ def node_uri(trust_domain: str, node_id: str) -> str:
 def make_csr(trust_domain: str, node_id: str) -> tuple[bytes, bytes]:
     """Creates a P-256 key (PKCS#8 PEM, unencrypted) and a request for it (DER)."""
     key, request = create_request(
-        named(node_id), [x509.UniformResourceIdentifier(node_uri(trust_domain, node_id))]
+        build_name(node_id), [x509.UniformResourceIdentifier(node_uri(trust_domain, node_id))]
     )
     return key, request.public_bytes(serialization.Encoding.DER)
 

@@ -13,8 +13,8 @@ from qkms.fs.pem import read_pem
 from qkms.pki import pem_pair, renewal
 from qkms.tls import pair_files
 from qkms.tls.pair_files import TlsPaths as TlsPaths
-from qkms.tls.pair_files import settle as settle
-from qkms.tls.pair_files import shake_hands as shake_hands
+from qkms.tls.pair_files import check_handshake as check_handshake
+from qkms.tls.pair_files import recover_replacement as recover_replacement
 
 
 class TlsFilesInvalid(Exception):
@@ -63,16 +63,16 @@ def validity(paths: TlsPaths) -> tuple[datetime, datetime]:
         raise TlsFilesInvalid(f"{paths.certificate}: cannot be read: {_describe_read_error(error)}") from None
 
 
-def moves(paths: TlsPaths) -> bool:
+def needs_new_ca(paths: TlsPaths) -> bool:
     """Whether the certificate must be renewed under a new CA (`qkms.pki.renewal`). Raises TlsFilesInvalid."""
     try:
-        return renewal.moves(read_pem(paths.certificate), read_pem(paths.ca))
+        return renewal.needs_new_ca(read_pem(paths.certificate), read_pem(paths.ca))
     except OSError as error:
         raise TlsFilesInvalid(f"{error.filename}: cannot be read: {error.strerror}") from None
 
 
 def replace_pair(paths: TlsPaths, certificate: bytes, private_key: bytes) -> None:
-    """Installs a new certificate and key (PEM). `settle` can complete this after a crash.
+    """Installs a new certificate and key (PEM). `recover_replacement` can complete this after a crash.
 
     Raises OSError, and TlsFilesInvalid if other nodes would refuse the certificate; the old pair then stays.
     """

@@ -38,14 +38,14 @@ _AUDITOR_ACTIONS = [
 ]
 
 
-class FoundingFailed(Exception):
+class BootstrapFailed(Exception):
     """Nothing was written; the message says why."""
 
     code = "FOUNDING_FAILED"
 
 
 @dataclass(frozen=True)
-class Founder:
+class InitialNode:
     """A node and its address. The ports of RPC, enrolment and CryptoService are offsets from the Raft port."""
 
     id: str
@@ -61,11 +61,11 @@ class Founder:
         )
         host = (host if colon else address).strip("[]")
         if not (equals and _ID.fullmatch(name)):
-            raise FoundingFailed(f"--node: {text!r} is not ID=HOST[:PORT]; an id is 1 to 63 of a-z 0-9 . _ -")
+            raise BootstrapFailed(f"--node: {text!r} is not ID=HOST[:PORT]; an id is 1 to 63 of a-z 0-9 . _ -")
         if not (_is_ip(host) or _HOST.fullmatch(host)):
-            raise FoundingFailed(f"--node: {host!r} is neither an IP address nor a host name")
+            raise BootstrapFailed(f"--node: {host!r} is neither an IP address nor a host name")
         if colon and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65_535 - CRYPTO_OFFSET):
-            raise FoundingFailed(f"--node: {port!r} is not a port from 1 to {65_535 - CRYPTO_OFFSET}")
+            raise BootstrapFailed(f"--node: {port!r} is not a port from 1 to {65_535 - CRYPTO_OFFSET}")
         return cls(name, host, int(port) if colon else RAFT_PORT)
 
     def address(self, offset: int = 0) -> str:
@@ -79,34 +79,34 @@ class Founder:
 
 
 @dataclass(frozen=True)
-class Plan:
+class ClusterSpec:
     """A cluster to bootstrap. `kmes`: the URL of each node's KME; without any, the root uses no QKD."""
 
     cluster: str
-    nodes: Sequence[Founder]
+    nodes: Sequence[InitialNode]
     trust_domain: str
     kmes: Mapping[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         ids, addresses = [node.id for node in self.nodes], [node.address() for node in self.nodes]
         if not _ID.fullmatch(self.cluster):
-            raise FoundingFailed(f"--cluster: {self.cluster!r} must be 1 to 63 of a-z 0-9 . _ -")
+            raise BootstrapFailed(f"--cluster: {self.cluster!r} must be 1 to 63 of a-z 0-9 . _ -")
         if not ids or len(set(ids)) < len(ids) or len(set(addresses)) < len(ids) or not len(ids) <= 9:
-            raise FoundingFailed("--node: name 1 to 9 nodes, each with an id and an address of its own")
+            raise BootstrapFailed("--node: name 1 to 9 nodes, each with an id and an address of its own")
         taken: dict[str, str] = {}
         for node in self.nodes:
             for address in map(node.address, (0, RPC_OFFSET, ENROL_OFFSET, CRYPTO_OFFSET)):
                 if (other := taken.setdefault(address, node.id)) != node.id:
-                    raise FoundingFailed(
+                    raise BootstrapFailed(
                         f"--node: {other} and {node.id} would both use {address}; on one host, give them ports "
                         "that are 10 apart"
                     )
         if self.kmes and set(self.kmes) != set(ids):
             mismatched = ", ".join(sorted(set(ids) ^ set(self.kmes)))
-            raise FoundingFailed(f"--kme: every node needs a KME, or none: see {mismatched}")
+            raise BootstrapFailed(f"--kme: every node needs a KME, or none: see {mismatched}")
         for node_id, url in self.kmes.items():
             if not is_kme_url(url):
-                raise FoundingFailed(f"--kme: {redact(url)!r} is not valid; write {node_id}=https://HOST[:PORT]")
+                raise BootstrapFailed(f"--kme: {redact(url)!r} is not valid; write {node_id}=https://HOST[:PORT]")
 
     @property
     def kme_ids(self) -> dict[str, str]:
@@ -117,10 +117,10 @@ class Plan:
         return ids
 
 
-def found(folder: Path, spec: Plan, *, company_ca: bool = False) -> None:
+def bootstrap_cluster(folder: Path, spec: ClusterSpec, *, company_ca: bool = False) -> None:
     """Writes everything, or nothing. Raises FoundingFailed."""
     if folder.exists():
-        raise FoundingFailed(f"--dir: {folder} exists; choose a new folder")
+        raise BootstrapFailed(f"--dir: {folder} exists; choose a new folder")
     staging = folder.with_name(f".{folder.name}.new")
     try:
         shutil.rmtree(staging, ignore_errors=True)
@@ -148,7 +148,7 @@ def found(folder: Path, spec: Plan, *, company_ca: bool = False) -> None:
         write_durably(staging / OPERATOR / "profile.toml", tomli_w.dumps(profile).encode())
         staging.rename(folder)
     except OSError as error:
-        raise FoundingFailed(f"{error.filename or folder}: {error.strerror}") from error
+        raise BootstrapFailed(f"{error.filename or folder}: {error.strerror}") from error
     finally:
         shutil.rmtree(staging, ignore_errors=True)
 
@@ -158,7 +158,7 @@ def _operator_uri(trust_domain: str) -> str:
     return f"spiffe://{trust_domain}/operator/{OPERATOR}"
 
 
-def _build_config(spec: Plan, node: Founder, *, signs: bool) -> dict[str, Any]:
+def _build_config(spec: ClusterSpec, node: InitialNode, *, signs: bool) -> dict[str, Any]:
     """Returns the configuration of one node."""
     members = [
         {"id": each.id, "raft_address": each.address(), "rpc_address": each.address(RPC_OFFSET), "sae_id": each.id}

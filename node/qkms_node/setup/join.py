@@ -32,10 +32,10 @@ from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.paths import configured_path
 from qkms.fs.pem import normalize_pem
 from qkms.fs.redaction import redact
-from qkms.fs.text import plain
+from qkms.fs.text import to_utf8
 from qkms.redacted import Redacted
 from qkms.tls import Session, unverified_context
-from qkms.tls.adapter import shake_hands_over
+from qkms.tls.adapter import handshake_over
 from qkms.tls.node_identity import DIRECT
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
@@ -43,7 +43,7 @@ from qkms_node.config.fields import ConfigError
 from qkms_node.config.kme_checks import derive_kme_id, find_kme_errors, find_kme_warnings, is_kme_url
 from qkms_node.config.node import load
 from qkms_node.pki.csr import make_csr
-from qkms_node.pki.tls_files import TlsFilesInvalid, TlsPaths, replace_pair, settle
+from qkms_node.pki.tls_files import TlsFilesInvalid, TlsPaths, recover_replacement, replace_pair
 from qkms_node.setup.join_input import (
     JoinFailed,
     find_trusted_ca,
@@ -67,7 +67,7 @@ RETRY_POLICY = {
 
 
 @dataclass(frozen=True)
-class Place:
+class JoinOptions:
     """This machine's own settings. Empty addresses: those in the member record."""
 
     folder: Path
@@ -99,7 +99,7 @@ class _PendingRequest(Redacted, msgspec.Struct, frozen=True, forbid_unknown_fiel
     private_key: bytes
 
 
-def join(token: str, server: str, fingerprint: str, options: Place) -> Path:
+def join(token: str, server: str, fingerprint: str, options: JoinOptions) -> Path:
     """Creates the folder, or renews its certificate; returns the path of node.toml. Raises JoinFailed."""
     node_id, secret = parse_token(token)
     if options.kme_url and not is_kme_url(options.kme_url):
@@ -110,10 +110,10 @@ def join(token: str, server: str, fingerprint: str, options: Place) -> Path:
     options.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     pending = _load_or_create_request(options, node_id, trust_domain)
     response = _enrol(server, ssl.DER_cert_to_PEM_cert(presented[0]), pending, secret)
-    return _settle(server, options, pending, response, files, ca, trust_domain)
+    return _install(server, options, pending, response, files, ca, trust_domain)
 
 
-def review_config(path: Path, options: Place) -> Iterator[str]:
+def review_config(path: Path, options: JoinOptions) -> Iterator[str]:
     """Yields warnings about a joined node's file: options that it does not reflect, and unusable KME settings."""
     config = load(path)
     kmes = config.qkd.sources if config.qkd else ()
@@ -137,7 +137,7 @@ def check_folder(config: Path, node_id: str) -> TlsPaths:
     if not config.exists():
         return _Files(*(folder / name for name in NAMES.values()))
     try:
-        table = tomllib.loads(plain(config.read_bytes()).decode())
+        table = tomllib.loads(to_utf8(config.read_bytes()).decode())
         configured_id, tls = table["node"]["id"], table["tls"]
         files = _Files(*(configured_path(folder, tls[field]) for field in NAMES))
     except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
@@ -153,7 +153,7 @@ def _fetch_certificates(server: str) -> list[bytes]:
         host, port = split_address(server)
         session = Session(unverified_context(alpn=["h2"]), host, check_host=False)
         with socket.create_connection((host, port), CONNECT_S) as sock:
-            shake_hands_over(sock, session)
+            handshake_over(sock, session)
     except (OSError, ValueError) as error:
         raise JoinFailed(f"--server: {server} cannot be reached over TLS: {error}") from None
     return session.unverified_certificates
@@ -167,7 +167,7 @@ def read_pending(path: Path) -> _PendingRequest:
         raise JoinFailed(f"{path} cannot be read; remove it, and request a new token") from None
 
 
-def _load_or_create_request(options: Place, node_id: str, trust_domain: str) -> _PendingRequest:
+def _load_or_create_request(options: JoinOptions, node_id: str, trust_domain: str) -> _PendingRequest:
     """Returns the pending request of this node, or creates and stores a new one."""
     path = options.folder / "join.json"
     if path.exists():
@@ -197,9 +197,9 @@ def _enrol(server: str, node: str, pending: _PendingRequest, secret: bytes) -> p
             raise JoinFailed(f"{server}: {failed.details()}") from None
 
 
-def _settle(
+def _install(
     server: str,
-    options: Place,
+    options: JoinOptions,
     pending: _PendingRequest,
     response: pb.EnrolResponse,
     files: TlsPaths,
@@ -210,7 +210,7 @@ def _settle(
     certificate = verify_issued(server, response.certificate, trusted)
     config = options.folder.resolve() / "node.toml"
     try:
-        settle(files)
+        recover_replacement(files)
         replace_durably(files.ca.resolve(), trusted, 0o644)
         replace_pair(files, certificate, pending.private_key)
         if not config.exists():
@@ -229,15 +229,17 @@ def _settle(
     return config
 
 
-def _add_kme(config: Path, options: Place, node_id: str) -> None:
+def _add_kme(config: Path, options: JoinOptions, node_id: str) -> None:
     """Appends [qkd] to node.toml, if a KME is named and the file has none."""
-    text = plain(config.read_bytes()).decode()
+    text = to_utf8(config.read_bytes()).decode()
     if options.kme_url and "qkd" not in tomllib.loads(text):
         qkd = {"kme_id": options.kme_id or derive_kme_id(node_id), "kme_url": options.kme_url}
         replace_durably(config.resolve(), f"{text}\n{tomli_w.dumps({'qkd': qkd})}".encode())
 
 
-def _build_config(server: str, options: Place, node_id: str, trust_domain: str, shared: str) -> dict[str, Any]:
+def _build_config(
+    server: str, options: JoinOptions, node_id: str, trust_domain: str, shared: str
+) -> dict[str, Any]:
     """Merges the shared sections with this machine's own. Raises JoinFailed."""
     table, raft_address, rpc_address = parse_shared_config(server, shared, node_id)
     own: dict[str, Any] = {

@@ -67,7 +67,7 @@ def verify_issued(server: str, certificate: bytes, ca: bytes) -> bytes:
     """Converts the issued certificate from DER to PEM, if one of the CAs (PEM) signed it. Raises JoinFailed."""
     try:
         leaf = x509.load_der_x509_certificate(certificate)
-        is_signed = any(authority.issued(leaf, by) for by in x509.load_pem_x509_certificates(ca))
+        is_signed = any(authority.is_issued_by(leaf, by) for by in x509.load_pem_x509_certificates(ca))
         pem = leaf.public_bytes(serialization.Encoding.PEM)
     except UNREADABLE:
         is_signed = False

@@ -77,7 +77,8 @@ class OtlpSpans:
             from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
         except ImportError as error:
             raise TracingUnavailable(
-                "tracing is configured, but OpenTelemetry is not installed; run pip install 'qkms[tracing]'"
+                "tracing is configured, but OpenTelemetry is not installed; "
+                "in the checkout, run pip install '.[tracing]'"
             ) from error
         resource = Resource.create(
             {"service.name": "qkms-node", "service.instance.id": node_id, "service.namespace": cluster_id}

@@ -23,7 +23,7 @@ _SHOWN_FRAMES = 4
 _STREAM_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF, errno.EIO)
 
 
-def ended(program: str, command: Callable[[], object]) -> int:
+def run_and_report(program: str, command: Callable[[], object]) -> int:
     """Runs `command` and returns its exit status; reports any exception except SystemExit on stderr."""
     repair_streams()
     try:
@@ -39,13 +39,13 @@ def ended(program: str, command: Callable[[], object]) -> int:
     except OSError as error:
         discard_output()
         quiet = error.errno == errno.EPIPE  # the reader of the output has closed it
-        status = FAILED if quiet else _report(f"{program}: {system_fault(error)}", FAILED)
+        status = FAILED if quiet else _report(f"{program}: {describe_os_error(error)}", FAILED)
     except Exception as error:
-        status = _report(f"{program}: {fault(error)}", FAILED)
+        status = _report(f"{program}: {describe_error(error)}", FAILED)
     return status if isinstance(status, int) else 0
 
 
-def system_fault(error: OSError) -> str:
+def describe_os_error(error: OSError) -> str:
     """Describes an error of the operating system, with the file if it is known."""
     reason = error.strerror or str(error)
     if isinstance(error.filename, str | bytes):
@@ -53,7 +53,7 @@ def system_fault(error: OSError) -> str:
     return f"cannot read or write: {reason}" if error.errno in _STREAM_ERRORS else reason
 
 
-def fault(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Describes an exception. Errors of qkms have a readable message. Any other is a bug: only its type and
     location are shown, because its message may contain a secret."""
     if type(error).__module__.startswith("qkms"):

@@ -1,13 +1,17 @@
-"""Click types of durations and paths, and abbreviated options, for all programs."""
+"""Durations, paths and abbreviated options on the command line. The file name "-" means stdin or stdout.
 
+A name that may be "-" stays a string, because `Path` turns "./-" into "-".
+"""
+
+import sys
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import click
 
-from qkms.cli.arguments import NO_STREAM, STREAM
 from qkms.durations import UNIT_SECONDS, describe_duration, parse_duration
+from qkms.fs.redaction import redact
 
 
 class Duration(click.ParamType[float]):
@@ -75,3 +79,17 @@ def expand_prefixes(ctx: click.Context, args: list[str]) -> list[str]:
         if takes_value.get(name) and not equals:
             expanded += islice(words, 1)
     return expanded
+
+
+STREAM = "-"
+NO_STREAM = "must be a path on disk, but - means stdin or stdout; write ./- for that name"
+
+
+def read_input(name: str | Path) -> bytes:
+    """Reads a file, or stdin for the string "-". Raises OSError."""
+    return sys.stdin.buffer.read() if name == STREAM else Path(name).read_bytes()
+
+
+def describe_input(name: str | Path) -> str:
+    """Names an input in a message, unless it looks like a secret given in place of a file name."""
+    return "stdin" if name == STREAM else redact(str(name))

@@ -24,7 +24,7 @@ class Program(click.Group):
         run = super().main if self._styled else escape_streams()(super().main)
         if not extra.get("standalone_mode", True):
             return run(*args, **extra)
-        sys.exit(exits.ended(self.name or "", lambda: run(*args, **extra)))
+        sys.exit(exits.run_and_report(self.name or "", lambda: run(*args, **extra)))
 
     def invoke(self, ctx: click.Context) -> Any:
         """Runs the command."""
@@ -44,7 +44,7 @@ class Program(click.Group):
 
     def ending(self, ctx: click.Context, error: BaseException) -> tuple[str, int]:
         """Returns the message and the exit code for an error that no command has handled."""
-        reason = told(error)
+        reason = describe_failure(error)
         return f"{ctx.info_name}: {reason}" if reason else "", status_of(error)
 
 
@@ -59,20 +59,20 @@ class ServerProgram(Program):
         """Reports an OSError as it is: here it comes from a socket or a store more often than from stdout."""
         text, status = super().ending(ctx, error)
         if text and isinstance(error, OSError):
-            reason = exits.system_fault(error)
+            reason = exits.describe_os_error(error)
             text = f"{self.name}: {reason}"
         return text, status
 
 
-def told(error: BaseException) -> str:
+def describe_failure(error: BaseException) -> str:
     """Describes why a command stopped; empty if the reader of its output closed the pipe."""
     if isinstance(error, KeyboardInterrupt | click.Abort):
         return "interrupted"
     if isinstance(error, OSError):
         if error.errno == errno.EPIPE:
             return ""
-        return exits.system_fault(error) if error.filename else f"cannot write the result: {error.strerror}"
-    return exits.fault(error)
+        return exits.describe_os_error(error) if error.filename else f"cannot write the result: {error.strerror}"
+    return exits.describe_error(error)
 
 
 def status_of(error: BaseException) -> int:

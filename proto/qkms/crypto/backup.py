@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from qkms.crypto import labels
 from qkms.crypto.hkdf import expand
-from qkms.crypto.hybrid_encryption import Purpose, open_sealed_to, seal_to
+from qkms.crypto.hybrid_encryption import Purpose, decrypt_with, encrypt_to
 from qkms.crypto.kem import MLKEM_SEED_BYTES, X25519_BYTES, HybridPrivateKey, HybridPublicKey
 from qkms.crypto.passphrase import Argon2Parameters, passphrase_keys
 from qkms.errors import BackupRejected, InvalidInput
@@ -59,7 +59,7 @@ def read_preamble(start: bytes) -> tuple[bytes, bytes]:
     return start[_PREFIX : _PREFIX + size], start[: _PREFIX + size]
 
 
-def seal_chunks(file_key: bytes, preamble: bytes, payload: Iterable[bytes]) -> Iterator[bytes]:
+def encrypt_chunks(file_key: bytes, preamble: bytes, payload: Iterable[bytes]) -> Iterator[bytes]:
     """Encrypts `payload` into chunks while the iterator is consumed."""
     cipher = _cipher(file_key, preamble)
     buffer = bytearray()
@@ -73,7 +73,7 @@ def seal_chunks(file_key: bytes, preamble: bytes, payload: Iterable[bytes]) -> I
     yield cipher.encrypt(_nonce(counter, last=True), bytes(buffer), None)
 
 
-class ChunkOpener:
+class ChunkDecryptor:
     """Decrypts chunks as their bytes arrive, in pieces of any size."""
 
     def __init__(self, file_key: bytes, preamble: bytes) -> None:
@@ -124,14 +124,14 @@ def passphrase_backup_key(passphrase: bytes, parameters: Argon2Parameters) -> Hy
     return HybridPrivateKey.from_bytes(seed)
 
 
-def seal_file_key(public: HybridPublicKey, file_key: bytes, cluster_id: str, recovery_set: str) -> bytes:
+def wrap_file_key(public: HybridPublicKey, file_key: bytes, cluster_id: str, recovery_set: str) -> bytes:
     """Wraps a file key to a backup key; `recovery_set` is empty if the backup key comes from a passphrase."""
-    return seal_to(public, file_key, (labels.BACKUP_KEY, cluster_id, recovery_set))
+    return encrypt_to(public, file_key, (labels.BACKUP_KEY, cluster_id, recovery_set))
 
 
-def open_file_key(private: HybridPrivateKey, wrapped: bytes, cluster_id: str, recovery_set: str) -> bytes:
-    """The inverse of `seal_file_key`. Raises SealedRejected."""
-    return open_sealed_to(private, wrapped, (labels.BACKUP_KEY, cluster_id, recovery_set))
+def unwrap_file_key(private: HybridPrivateKey, wrapped: bytes, cluster_id: str, recovery_set: str) -> bytes:
+    """The inverse of `wrap_file_key`. Raises SealedRejected."""
+    return decrypt_with(private, wrapped, (labels.BACKUP_KEY, cluster_id, recovery_set))
 
 
 def handover(cluster_id: str, node_id: str, restore_id: str) -> Purpose:

@@ -35,21 +35,26 @@ _X25519_END = MLKEM_CIPHERTEXT_BYTES + X25519_BYTES
 _NONCE = bytes(12)
 
 
-def seal_to(public: HybridPublicKey, payload: bytes | memoryview, purpose: Purpose) -> bytes:
+def encrypt_to(public: HybridPublicKey, payload: bytes | memoryview, purpose: Purpose) -> bytes:
     """Encrypts `payload` to `public`. Generates randomness. Raises KemRejected for an invalid key."""
     ciphertext, secrets = encapsulate(public)
     key = _derive_key(secrets, public, ciphertext, purpose)
     return ciphertext.mlkem + ciphertext.x25519 + AESGCM(key).encrypt(_NONCE, payload, None)
 
 
-def open_sealed_to(private: HybridPrivateKey, sealed: bytes, purpose: Purpose) -> bytes:
-    """The inverse of `seal_to`. Raises SealedRejected if the key or purpose differs or `sealed` was altered."""
+def decrypt_with(private: HybridPrivateKey, sealed: bytes, purpose: Purpose) -> bytes:
+    """The inverse of `encrypt_to`. Raises SealedRejected if the key or purpose differs or `sealed` was altered."""
     try:
         ciphertext = HybridCiphertext(sealed[:MLKEM_CIPHERTEXT_BYTES], sealed[MLKEM_CIPHERTEXT_BYTES:_X25519_END])
         key = _derive_key(private.decapsulate(ciphertext), private.public, ciphertext, purpose)
         return AESGCM(key).decrypt(_NONCE, sealed[_X25519_END:], None)
     except (InvalidTag, KemRejected) as error:
         raise SealedRejected("it cannot be decrypted: it is for another key or purpose, or was altered") from error
+
+
+# The names in `qkms.sealed`, to which the .proto files of 0.1.0 refer.
+seal_to = encrypt_to
+open_sealed_to = decrypt_with
 
 
 def _derive_key(

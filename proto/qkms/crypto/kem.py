@@ -108,7 +108,7 @@ def encapsulate(public: HybridPublicKey) -> tuple[HybridCiphertext, SharedSecret
     return ciphertext, SharedSecrets(mlkem_secret, x25519_secret)
 
 
-def try_out(public: HybridPublicKey) -> None:
+def validate_public_key(public: HybridPublicKey) -> None:
     """Raises KemRejected if nothing can be encrypted to this key, although its length is right."""
     encapsulate(public)
 

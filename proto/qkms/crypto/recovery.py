@@ -55,7 +55,7 @@ class RecoveryKey(Redacted):
     private: HybridPrivateKey
 
 
-def sealed_root(cluster_id: str, set_id: str, epoch: int) -> Purpose:
+def root_purpose(cluster_id: str, set_id: str, epoch: int) -> Purpose:
     """The purpose that a root is bound to when it is wrapped to the recovery key for the ledger."""
     return (labels.RECOVERY_ROOT, cluster_id, set_id, epoch)
 

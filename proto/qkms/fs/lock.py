@@ -38,7 +38,7 @@ def lock_folder(folder: Path, in_use: type[FolderInUse] = FolderInUse) -> int:
 
 
 @contextmanager
-def held_folder(folder: Path) -> Iterator[None]:
+def locked_folder(folder: Path) -> Iterator[None]:
     """Locks a folder during the block, and creates it if it is missing. Raises FolderInUse, OSError."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor = lock_folder(folder)

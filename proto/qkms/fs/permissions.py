@@ -49,3 +49,16 @@ def _open_root_files(folder: Path) -> Iterator[tuple[Path, int]]:
                     yield Path(parent, name), descriptor
             finally:
                 os.close(descriptor)
+
+
+def describe_exposure(path: Path) -> str:
+    """Returns how others can access the file, and the remedy; empty if they cannot. Raises OSError.
+
+    The group may read a file that root owns and another user needs: Kubernetes mounts a secret for a pod this way.
+    """
+    status = path.stat()
+    mode = stat.S_IMODE(status.st_mode)
+    allowed = 0o640 if status.st_uid == 0 and os.geteuid() != 0 else 0o600
+    if not mode & 0o077 & ~allowed:
+        return ""
+    return f"mode {mode:04o} lets other users access it; set it to {allowed:04o}"

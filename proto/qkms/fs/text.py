@@ -43,7 +43,7 @@ def keep_ascii(content: bytes) -> bytes:
     return content.translate(None, _NOT_ASCII)
 
 
-def plain(content: bytes) -> bytes:
+def to_utf8(content: bytes) -> bytes:
     """The text in UTF-8 without a byte order mark. Raises UnicodeDecodeError if UTF-16 text is damaged."""
     if detect_encoding(content) == "utf-8-sig":
         return content.removeprefix(codecs.BOM_UTF8)

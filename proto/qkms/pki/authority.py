@@ -28,19 +28,19 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.passphrases import list_candidates
 from qkms.fs.pem import normalize_pem, read_pem
+from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
-from qkms.fs.secret_files import exposure
 from qkms.pki.leaf import (
     CLIENT_AND_SERVER,
     LeafKey,
+    build_key_usage,
+    build_name,
     create_request,
     generate_key,
     host_names,
     list_names,
-    named,
     private_pem,
     sign_leaf,
-    usage,
     usages_of,
 )
 
@@ -140,7 +140,9 @@ class Authority:
 
     def sign(self, key: LeafKey, subject: Subject, lifetime: timedelta) -> x509.Certificate:
         """Returns a new certificate for a key that its owner keeps."""
-        return self._sign_from_now(key, named(subject.common_name), subject.names(), lifetime, CLIENT_AND_SERVER)
+        return self._sign_from_now(
+            key, build_name(subject.common_name), subject.names(), lifetime, CLIENT_AND_SERVER
+        )
 
     def renew(
         self,
@@ -154,7 +156,7 @@ class Authority:
         """
         try:
             old = x509.load_pem_x509_certificate(normalize_pem(certificate))
-            if not any(issued(old, by) for by in self._trusted):
+            if not any(is_issued_by(old, by) for by in self._trusted):
                 raise ValueError
             key = new_key or old.public_key()
             names = list_names(old)
@@ -191,7 +193,7 @@ class Authority:
         return self.sign_for_period(key, owner, names, begin, end, usages)
 
 
-def succeed(folder: Path, present: bytes) -> Authority:
+def create_successor(folder: Path, present: bytes) -> Authority:
     """Creates a CA in a new folder, to replace the present one (PEM). Raises OSError, AuthorityUnusable."""
     try:
         old = x509.load_pem_x509_certificate(normalize_pem(present))
@@ -205,7 +207,7 @@ def succeed(folder: Path, present: bytes) -> Authority:
     return Authority.create(folder, f"{base[:58]} {int(number) + 1}", _pem(old))
 
 
-def issued(certificate: x509.Certificate, by: x509.Certificate) -> bool:
+def is_issued_by(certificate: x509.Certificate, by: x509.Certificate) -> bool:
     """Whether a CA has signed the certificate."""
     try:
         certificate.verify_directly_issued_by(by)
@@ -216,7 +218,7 @@ def issued(certificate: x509.Certificate, by: x509.Certificate) -> bool:
 
 def _read_passphrases(path: Path) -> list[bytes]:
     try:
-        exposed = exposure(path)
+        exposed = describe_exposure(path)
         candidates = list_candidates(path.read_bytes())
     except OSError as error:
         name = path if path.name == PASSPHRASE else describe_secret_file(path)
@@ -255,7 +257,7 @@ def _decrypt_key(path: Path, pem: bytes, passphrase: Path) -> PrivateKeyTypes:
 
 def certificate_request(subject: Subject) -> tuple[bytes, bytes]:
     """Returns a request (PKCS#10) for another CA and its unencrypted private key, both PEM."""
-    key, request = create_request(named(subject.common_name), subject.names())
+    key, request = create_request(build_name(subject.common_name), subject.names())
     return request.public_bytes(serialization.Encoding.PEM), key
 
 
@@ -267,14 +269,14 @@ def _self_sign(key: ec.EllipticCurvePrivateKey, name: str) -> x509.Certificate:
     begin = datetime.now(UTC) - CLOCK_SLACK
     return (
         x509.CertificateBuilder()
-        .subject_name(named(name))
-        .issuer_name(named(name))
+        .subject_name(build_name(name))
+        .issuer_name(build_name(name))
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(begin)
         .not_valid_after(begin + CA_LIFETIME)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(usage(key_cert_sign=True, crl_sign=True), critical=True)
+        .add_extension(build_key_usage(key_cert_sign=True, crl_sign=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, hashes.SHA256())
     )

@@ -20,8 +20,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from qkms.fs.atomic import replace_durably
-from qkms.pki.authority import CERTIFICATE, CLOCK_SLACK, KEY, LEAF_LIFETIME, Authority, AuthorityUnusable, issued
-from qkms.pki.leaf import generate_key, list_uris, named, private_pem
+from qkms.pki.authority import (
+    CERTIFICATE,
+    CLOCK_SLACK,
+    KEY,
+    LEAF_LIFETIME,
+    Authority,
+    AuthorityUnusable,
+    is_issued_by,
+)
+from qkms.pki.leaf import build_name, generate_key, list_uris, private_pem
 
 TRUST_DOMAIN = "qkms.dev"
 # A certificate that expires sooner is issued again on request.
@@ -87,7 +95,6 @@ class DevelopmentPki:
             self.authority = Authority.load(self.certificate_path, self.key_path, None)
         except AuthorityUnusable as error:
             raise ValueError(f"{error}; delete {KEY} and {CERTIFICATE} to create a new CA") from None
-        self._key, self._certificate = self.authority._key, self.authority.certificate  # read by two tests
 
     def issue(
         self,
@@ -112,7 +119,7 @@ class DevelopmentPki:
             names += [x509.DNSName("localhost"), *(x509.IPAddress(IPv4Address(a)) for a in addresses)]
         key = generate_key()
         certificate = self.authority.sign_for_period(
-            key.public_key(), named(identity.common_name), names, begin, not_after or begin + LEAF_LIFETIME
+            key.public_key(), build_name(identity.common_name), names, begin, not_after or begin + LEAF_LIFETIME
         )
         folder.mkdir(exist_ok=True, mode=0o700)
         # Write the key first: after a crash in between, `_is_current` refuses the pair.
@@ -126,8 +133,8 @@ class DevelopmentPki:
         leaf = x509.load_pem_x509_certificate(material.certificate.read_bytes())
         key = serialization.load_pem_private_key(material.private_key.read_bytes(), None)
         return (
-            issued(leaf, self.authority.certificate)
-            and leaf.subject == named(identity.common_name)
+            is_issued_by(leaf, self.authority.certificate)
+            and leaf.subject == build_name(identity.common_name)
             and leaf.not_valid_after_utc > datetime.now(UTC) + RENEW_BEFORE
             and leaf.not_valid_before_utc <= datetime.now(UTC)
             and leaf.public_key() == key.public_key()

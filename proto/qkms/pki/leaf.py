@@ -43,16 +43,16 @@ def sign_leaf(
     issuer: x509.Certificate,
     issuer_key: ec.EllipticCurvePrivateKey,
     public_key: LeafKey,
-    owner: str | x509.Name,
+    owner: x509.Name,
     names: Sequence[x509.GeneralName],
     not_before: datetime,
     not_after: datetime,
     usages: x509.ExtendedKeyUsage = CLIENT_AND_SERVER,
 ) -> x509.Certificate:
-    """Signs a leaf certificate for `public_key`; times are aware. `owner`: its subject, or only a common name."""
+    """Signs a leaf certificate for `public_key`; times are aware."""
     return (
         x509.CertificateBuilder()
-        .subject_name(named(owner) if isinstance(owner, str) else owner)
+        .subject_name(owner)
         .issuer_name(issuer.subject)
         .public_key(public_key)
         .serial_number(x509.random_serial_number())
@@ -60,7 +60,8 @@ def sign_leaf(
         .not_valid_after(not_after)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(
-            usage(digital_signature=True, key_encipherment=isinstance(public_key, rsa.RSAPublicKey)), critical=True
+            build_key_usage(digital_signature=True, key_encipherment=isinstance(public_key, rsa.RSAPublicKey)),
+            critical=True,
         )
         .add_extension(usages, critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
@@ -97,12 +98,12 @@ def _authority_key_id(issuer: x509.Certificate, key: ec.EllipticCurvePublicKey) 
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(given)
 
 
-def named(common_name: str) -> x509.Name:
+def build_name(common_name: str) -> x509.Name:
     """Returns a distinguished name with only a common name."""
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
-def usage(
+def build_key_usage(
     *,
     digital_signature: bool = False,
     key_encipherment: bool = False,

@@ -6,7 +6,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki.authority import issued
+from qkms.pki.authority import is_issued_by
 from qkms.pki.leaf import create_request, list_names
 
 RENEW_AT = 1 / 3
@@ -25,12 +25,12 @@ def is_due(begin: datetime, end: datetime, now: datetime) -> bool:
     return end - now <= (end - begin) * RENEW_AT
 
 
-def is_ending(begin: datetime, end: datetime, now: datetime) -> bool:
+def is_expiring(begin: datetime, end: datetime, now: datetime) -> bool:
     """Whether a certificate that has not been renewed deserves a warning."""
     return end - now <= (end - begin) * WARN_AT
 
 
-def moves(certificate: bytes, ca: bytes) -> bool:
+def needs_new_ca(certificate: bytes, ca: bytes) -> bool:
     """Whether another CA replaces the one that issued a certificate, so that it must be renewed. Both are PEM.
 
     The CA file then begins with the new CA. An intermediate CA after its root is no other CA. Files that cannot be
@@ -41,17 +41,19 @@ def moves(certificate: bytes, ca: bytes) -> bool:
         first, *others = x509.load_pem_x509_certificates(ca)
     except UNREADABLE:
         return False
-    return not issued(leaf, first) and any(issued(leaf, each) for each in others if each.issuer == each.subject)
+    return not is_issued_by(leaf, first) and any(
+        is_issued_by(leaf, each) for each in others if each.issuer == each.subject
+    )
 
 
 def issuer(certificate: bytes, ca: bytes) -> bytes | None:
     """Returns the SHA-256 fingerprint of the CA (PEM) that issued a certificate, or None. Raises UNREADABLE."""
     leaf = x509.load_pem_x509_certificate(certificate)
-    found = (each for each in x509.load_pem_x509_certificates(ca) if issued(leaf, each))
+    found = (each for each in x509.load_pem_x509_certificates(ca) if is_issued_by(leaf, each))
     return next((each.fingerprint(hashes.SHA256()) for each in found), None)
 
 
-def request_like(certificate: bytes) -> tuple[bytes, bytes]:
+def create_renewal_request(certificate: bytes) -> tuple[bytes, bytes]:
     """Creates a new key, and a request (DER) for it with the names of a certificate (PEM).
 
     Returns the key in PEM, unencrypted, and the request. Raises UNREADABLE.

@@ -10,14 +10,14 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import is_pem, normalize_pem
 from qkms.pki.authority import Subject
-from qkms.pki.leaf import LeafKey, named
+from qkms.pki.leaf import LeafKey, build_name
 
 MAX_BYTES = 65536
 _RSA_BITS = range(2048, 8193)
 _KEYS = "RSA of 2048 to 8192 bits, EC P-256 or EC P-384"  # what the TLS of every listener accepts
 
 
-class RequestRefused(Exception):
+class CsrRefused(Exception):
     """The request cannot be signed; the message says why and what to do."""
 
     code = "CSR_REFUSED"
@@ -32,9 +32,9 @@ class SigningRequest:
 
 
 def read_request(content: bytes, subject: Subject) -> SigningRequest:
-    """Reads PEM or DER, checks key and signature, and compares it with `subject`. Raises RequestRefused."""
+    """Reads PEM or DER, checks key and signature, and compares it with `subject`. Raises CsrRefused."""
     if len(content) > MAX_BYTES:
-        raise RequestRefused(f"it has over {MAX_BYTES} bytes, so it is not a certificate signing request")
+        raise CsrRefused(f"it has over {MAX_BYTES} bytes, so it is not a certificate signing request")
     try:
         if is_pem(content):
             request = x509.load_pem_x509_csr(normalize_pem(content))
@@ -43,12 +43,12 @@ def read_request(content: bytes, subject: Subject) -> SigningRequest:
         key = _accept_key(request)
         ignored = _list_ignored(request, subject)
     except UNREADABLE as error:
-        raise RequestRefused(
+        raise CsrRefused(
             f"it is not a readable certificate signing request in PEM or DER ({type(error).__name__}); "
             "create one with: openssl req -new -key KEY -subj /CN=NAME"
         ) from None
     if not _is_signed(request, key):
-        raise RequestRefused("its signature is wrong, or uses MD5; create the request again, with SHA-256")
+        raise CsrRefused("its signature is wrong, or uses MD5; create the request again, with SHA-256")
     return SigningRequest(key, ignored)
 
 
@@ -66,7 +66,7 @@ def _accept_key(request: x509.CertificateSigningRequest) -> LeafKey:
         found = f"RSA of {key.key_size} bits" if plain else "restricted to RSA-PSS"
     else:
         found = type(key).__name__.removesuffix("PublicKey")
-    raise RequestRefused(f"its key is {found}; create a key with {_KEYS}")
+    raise CsrRefused(f"its key is {found}; create a key with {_KEYS}")
 
 
 def _is_signed(request: x509.CertificateSigningRequest, key: LeafKey) -> bool:
@@ -85,7 +85,7 @@ def _is_signed(request: x509.CertificateSigningRequest, key: LeafKey) -> bool:
 
 def _list_ignored(request: x509.CertificateSigningRequest, subject: Subject) -> list[str]:
     ignored = []
-    if request.subject.rdns and request.subject != named(subject.common_name):
+    if request.subject.rdns and request.subject != build_name(subject.common_name):
         ignored.append(f"the subject {request.subject.rfc4514_string()}")
     granted = subject.names()
     for extension in request.extensions:

@@ -127,7 +127,7 @@ class AdaptedSession:
         return ssl.SSLWantReadError(ssl.SSL_ERROR_WANT_READ, "more bytes are needed")
 
 
-def shake_hands_over(sock: socket.socket, session: Session) -> bytes:
+def handshake_over(sock: socket.socket, session: Session) -> bytes:
     """Completes a handshake on a blocking socket; returns plaintext that came with it. Raises OSError."""
     plaintext = session.receive(b"")
     while not session.established:

@@ -18,7 +18,7 @@ from qkms.addresses import split_address
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource, PemText, read_pem
 from qkms.pki.leaf import list_uris
-from qkms.tls.adapter import receive_over, shake_hands_over
+from qkms.tls.adapter import handshake_over, receive_over
 
 DIRECT = (("grpc.enable_http_proxy", 0),)
 """Options of gRPC channels between nodes: they ignore proxies that are set in the environment."""
@@ -47,7 +47,7 @@ def node_certificate(
         context = tls.client_context([PemText(ca)], certificate, private_key, alpn=["h2"], partial_chain=True)
         session = tls.Session(context, host, check_host=False)
         with _connect(host, port, timeout_s, proxy) as sock:
-            plaintext = shake_hands_over(sock, session)
+            plaintext = handshake_over(sock, session)
             assert session.peer is not None
             presented = session.peer.certificates[0]
             require_node(address, presented)

@@ -3,7 +3,7 @@
 They are two files, and a crash may occur between their renames. Both are therefore first written under temporary
 names and made durable, and the key is renamed first. Symbolic links stay: the files they name are replaced.
 
-`settle` completes an interrupted replacement: a temporary certificate that matches the
+`recover_replacement` completes an interrupted replacement: a temporary certificate that matches the
 installed key belongs to it.
 """
 
@@ -18,7 +18,7 @@ from qkms.fs.atomic import sync_folder, write_durably
 from qkms.fs.pem import PemSource
 from qkms.pki import pem_pair
 
-ASIDE = ".renewed"
+TEMPORARY_SUFFIX = ".renewed"
 
 
 class NotReplaced(Exception):
@@ -48,7 +48,7 @@ class TlsPaths(PairPaths, Protocol):
 def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> None:
     """Installs a new certificate and key (PEM) with the owners and modes of the old ones.
 
-    `settle` can complete this after a crash at any point.
+    `recover_replacement` can complete this after a crash at any point.
     Raises OSError, and NotReplaced if nodes would refuse the new certificate.
     """
     key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
@@ -58,7 +58,7 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
     try:
         _write_like(key_file, private_key, 0o600)
         _write_like(certificate_file, certificate, 0o644)
-        shake_hands(paths.ca, temporaries[1], temporaries[0])
+        check_handshake(paths.ca, temporaries[1], temporaries[0])
     except (OSError, tls.TlsFilesError) as error:  # TlsError is an OSError
         for temporary in temporaries:
             with suppress(OSError):
@@ -75,7 +75,7 @@ def replace_pair(paths: PairPaths, certificate: bytes, private_key: bytes) -> No
         sync_folder(folder)
 
 
-def settle(paths: PairPaths) -> None:
+def recover_replacement(paths: PairPaths) -> None:
     """Completes a replacement that a crash interrupted between the renames; discards an earlier one."""
     key_file, certificate_file = paths.private_key.resolve(), paths.certificate.resolve()
     temporary = _temporary_path(certificate_file)
@@ -92,7 +92,7 @@ def settle(paths: PairPaths) -> None:
     sync_folder(certificate_file.parent)
 
 
-def shake_hands(ca: PemSource, certificate: Path, private_key: Path) -> None:
+def check_handshake(ca: PemSource, certificate: Path, private_key: Path) -> None:
     """Tests that two ends with this certificate accept each other under the CA. Raises TlsError, TlsFilesError."""
     client = tls.Session(tls.client_context([ca], certificate, private_key))
     server = tls.Session(tls.server_context([ca], certificate, private_key))
@@ -114,4 +114,4 @@ def _write_like(path: Path, content: bytes, mode: int) -> None:
 
 
 def _temporary_path(path: Path) -> Path:
-    return path.with_name(path.name + ASIDE)
+    return path.with_name(path.name + TEMPORARY_SUFFIX)

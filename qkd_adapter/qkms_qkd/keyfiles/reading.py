@@ -18,7 +18,7 @@ import re
 
 import msgspec
 
-from qkms.fs.text import plain
+from qkms.fs.text import to_utf8
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.messages import Key, KeyContainer
 from qkms_qkd.unreadable import UNREADABLE
@@ -41,7 +41,7 @@ def is_drawn_by(local: str, peer: str, key_id: str) -> bool:
 def read_key(source: str, key_id: str, content: bytes, size_bits: int) -> bytes:
     """The key in the file of `key_id`, of exactly `size_bits`. Raises LinkError."""
     try:
-        parsed = _parse(plain(content))
+        parsed = _parse(to_utf8(content))
         text = "".join(parsed.key.split())
         key = base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
     except (*UNREADABLE, ValueError):

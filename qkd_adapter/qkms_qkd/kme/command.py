@@ -11,10 +11,10 @@ from pathlib import Path
 import click
 import structlog
 
-from qkms.cli.arguments import describe_input
 from qkms.cli.exits import FAILED
+from qkms.cli.parameters import describe_input
 from qkms.fs.atomic import stamp
-from qkms.fs.lock import held_folder
+from qkms.fs.lock import locked_folder
 from qkms_qkd.cli import KmeCommand, fail, verbatim
 from qkms_qkd.kme.config.network_loader import read_network
 from qkms_qkd.kme.config.resolution import resolve_settings
@@ -169,7 +169,7 @@ async def _serve_until_signal(settings: list[Settings], file: Path) -> None:
 async def _serve_one(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) -> None:
     structlog.contextvars.bind_contextvars(kme=settings.kme.id)
     try:
-        with held_folder(settings.kme.folder()):
+        with locked_folder(settings.kme.folder()):
             await serve(settings, stop, reload)
     finally:
         stop.set()

@@ -4,8 +4,8 @@ import sys
 
 import click
 
-from qkms.cli.arguments import STREAM, describe_input
 from qkms.cli.exits import FAILED
+from qkms.cli.parameters import STREAM, describe_input
 from qkms_qkd.cli import KmeCommand, fail, report, verbatim
 from qkms_qkd.kme.config.toml_files import SettingsError
 

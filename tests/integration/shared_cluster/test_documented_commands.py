@@ -45,7 +45,7 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
 from qkms_dev.up import say_how_to_reach
-from qkms_node.setup.bootstrap import Founder, Plan, found
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 # By the beginning of the command line; the longest match applies.
 ONLY_PARSED = {
@@ -119,7 +119,9 @@ def checkout(healthy: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         (tmp_path / name).write_bytes(transfer.public_bytes(encoding, PublicFormat.SubjectPublicKeyInfo))
     (tmp_path / "kme-7.csr").write_bytes(certificate_request(Subject("urn:device:7", "KME 7"))[0])
     (tmp_path / "network.toml").write_text(network_of_the_page())
-    found(tmp_path / "example", Plan("example", [Founder("node-1", "127.0.0.1")], "example"))
+    bootstrap_cluster(
+        tmp_path / "example", ClusterSpec("example", [InitialNode("node-1", "127.0.0.1")], "example")
+    )
     with contextlib.suppress(KeyExists):
         healthy.payments.create_key("backups")
     with contextlib.suppress(KeyExists):

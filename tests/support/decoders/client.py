@@ -242,7 +242,7 @@ def _length(length: str) -> bytes:
 def _backup(header: cluster_pb2.BackupHeader) -> bytes:
     before = backup.preamble(header.SerializeToString())
     records = [backup.frame(b"roots"), backup.frame(b"ledger")]
-    return before + b"".join(backup.seal_chunks(KEY, before, records))
+    return before + b"".join(backup.encrypt_chunks(KEY, before, records))
 
 
 TEXTS = [recovery.share_text(share) for share in SHARES[:2]]
@@ -250,7 +250,7 @@ RECOVERY = backup_file.join_share_texts(TEXTS)
 BACKUP = cluster_pb2.BackupHeader(
     cluster_id="c",
     recovery_set_id=SET_ID.hex(),
-    sealed_file_key=backup.seal_file_key(RECOVERY.private.public, KEY, "c", SET_ID.hex()),
+    sealed_file_key=backup.wrap_file_key(RECOVERY.private.public, KEY, "c", SET_ID.hex()),
 )
 UNDER_PASSPHRASE = cluster_pb2.BackupHeader(
     cluster_id="c", passphrase=cluster_pb2.PassphraseKey(salt=bytes(16), memory_kib=1, passes=1, lanes=1)

@@ -102,7 +102,7 @@ def _certificate() -> None:
 
 def _settle() -> None:
     """A renewal with a damaged certificate is abandoned, and the current pair stays."""
-    tls_files.settle(RENEWED)
+    tls_files.recover_replacement(RENEWED)
     RENEWED.certificate.write_bytes(LEAF.certificate.read_bytes())
 
 
@@ -180,10 +180,10 @@ DECODERS = (
         "certificate whose renewal may be due",
         ("qkms.pki.renewal",),
         lambda raw: (
-            renewal.moves(raw, CA_PEM),
+            renewal.needs_new_ca(raw, CA_PEM),
             renewal.issuer(raw, CA_PEM),
             renewal.validity(raw),
-            renewal.request_like(raw),
+            renewal.create_renewal_request(raw),
         ),
         LEAF.certificate.read_bytes(),
         UNREADABLE,
@@ -213,7 +213,7 @@ DECODERS = (
     Decoder(
         "certificate of a renewal that a crash left",
         ("qkms.tls.pair_files",),
-        file(RENEWED.certificate.with_name("node.pem" + pair_files.ASIDE), _settle),
+        file(RENEWED.certificate.with_name("node.pem" + pair_files.TEMPORARY_SUFFIX), _settle),
         LEAF.certificate.read_bytes(),
     ),
     Decoder(

@@ -73,7 +73,7 @@ def _anchor(raw: bytes) -> bool:
 def _stream(raw: bytes) -> Iterator[bytes]:
     """Header and records of a backup that arrives in pieces."""
     header, before = backup.read_preamble(raw)
-    opener, frames = backup.ChunkOpener(KEY, before), backup.FrameReader()
+    opener, frames = backup.ChunkDecryptor(KEY, before), backup.FrameReader()
     yield header
     for place in range(len(before), len(raw), 30_011):
         yield from frames.feed(opener.feed(raw[place : place + 30_011]))
@@ -81,7 +81,7 @@ def _stream(raw: bytes) -> Iterator[bytes]:
     frames.finish()
 
 
-CHUNKS = list(backup.seal_chunks(KEY, BEFORE, map(backup.frame, (b"roots", bytes(90_000), bytes(60_000)))))
+CHUNKS = list(backup.encrypt_chunks(KEY, BEFORE, map(backup.frame, (b"roots", bytes(90_000), bytes(60_000)))))
 
 SET_ID = bytes(recovery.SET_ID_BYTES)
 SHARES = recovery.make_shares(KEY, SET_ID, 2, 3, bytes(48))[1]
@@ -111,8 +111,8 @@ DECODERS = (
     Decoder(
         "sealed to a key",
         ("qkms.crypto.hybrid_encryption", "qkms.crypto.kem"),
-        lambda raw: hybrid_encryption.open_sealed_to(PRIVATE, raw, PURPOSE),
-        hybrid_encryption.seal_to(PRIVATE.public, b"payload", PURPOSE),
+        lambda raw: hybrid_encryption.decrypt_with(PRIVATE, raw, PURPOSE),
+        hybrid_encryption.encrypt_to(PRIVATE.public, b"payload", PURPOSE),
         (SealedRejected,),
     ),
     Decoder(
@@ -151,9 +151,9 @@ DECODERS = (
             BEFORE + CHUNKS[1] + CHUNKS[0] + CHUNKS[2],
             BEFORE + CHUNKS[0] * 2 + b"".join(CHUNKS[1:]),
             backup.preamble(b"other!") + b"".join(CHUNKS),
-            BEFORE + b"".join(backup.seal_chunks(bytes(32), BEFORE, [backup.frame(b"another key")])),
-            BEFORE + b"".join(backup.seal_chunks(KEY, BEFORE, [b"\xff\xff\xff\xff"])),
-            BEFORE + b"".join(backup.seal_chunks(KEY, BEFORE, [backup.frame(b"x")[:-1]])),
+            BEFORE + b"".join(backup.encrypt_chunks(bytes(32), BEFORE, [backup.frame(b"another key")])),
+            BEFORE + b"".join(backup.encrypt_chunks(KEY, BEFORE, [b"\xff\xff\xff\xff"])),
+            BEFORE + b"".join(backup.encrypt_chunks(KEY, BEFORE, [backup.frame(b"x")[:-1]])),
         ),
     ),
     Decoder(

@@ -20,7 +20,7 @@ from qkms.fs.passphrases import (
     list_unseal_attempts,
 )
 from qkms.pki.authority import Subject
-from qkms.pki.signing_requests import RequestRefused, read_request
+from qkms.pki.signing_requests import CsrRefused, read_request
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, key_pb2
 from qkms_client.errors import PrivateKeyInvalid
 from qkms_client.formats.key_material import Format, decode_material
@@ -70,8 +70,8 @@ DECODERS = (
     Decoder(
         "ciphertext",
         ("qkms.crypto.ciphertext",),
-        lambda raw: Cipher(KEY).open(raw, b"aad"),
-        Cipher(KEY).seal(1, b"plaintext", b"aad", bytes(24)),
+        lambda raw: Cipher(KEY).decrypt(raw, b"aad"),
+        Cipher(KEY).encrypt(1, b"plaintext", b"aad", bytes(24)),
         (CiphertextMalformed, CiphertextRejected),
     ),
     Decoder(
@@ -168,7 +168,7 @@ DECODERS = (
         ("qkms.pki.signing_requests",),
         lambda raw: read_request(raw, Subject("spiffe://t/service/s", "s")),
         csr.make_csr("t", "n")[1],
-        (RequestRefused,),
+        (CsrRefused,),
     ),
     Decoder(
         "SPIFFE name of a caller",

@@ -10,7 +10,7 @@ from typing import BinaryIO
 
 import click
 
-from qkms.cli.arguments import STREAM, describe_input
+from qkms.cli.parameters import STREAM, describe_input
 from qkms.fs.passphrases import parse_passphrase
 from qkms_client.cli import options, secrets
 from qkms_client.cli.data import open_input

@@ -13,13 +13,12 @@ import click
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from qkms.cli.arguments import STREAM, describe_input
-from qkms.cli.parameters import DiskPath, Duration
+from qkms.cli.parameters import STREAM, DiskPath, Duration, describe_input
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.pem import PemSource, normalize_pem, read_pem
-from qkms.pki.authority import BUNDLE, Authority, AuthorityUnusable, Subject, succeed
-from qkms.pki.signing_requests import RequestRefused, SigningRequest, read_request
+from qkms.pki.authority import BUNDLE, Authority, AuthorityUnusable, Subject, create_successor
+from qkms.pki.signing_requests import CsrRefused, SigningRequest, read_request
 from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
 from qkms_client.cli.data import read_data
@@ -151,7 +150,7 @@ def issue(
 def _read_request(path: str, subject: Subject) -> SigningRequest:
     try:
         return read_request(read_data(path, encoded=False), subject)
-    except RequestRefused as error:
+    except CsrRefused as error:
         raise click.UsageError(f"--csr: {describe_input(path)}: {error}") from None
 
 
@@ -332,7 +331,7 @@ def ca(settings: Settings, folder: Path, old: str) -> None:
       qkms cert ca example/ca-2 --replaces example/ca/ca.pem
     """
     try:
-        succeed(folder, read_data(old, encoded=False))
+        create_successor(folder, read_data(old, encoded=False))
     except AuthorityUnusable as error:
         raise click.UsageError(f"--replaces: {describe_input(old)}: {error}") from None
     except OSError as error:

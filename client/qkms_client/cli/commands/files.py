@@ -8,8 +8,8 @@ from typing import BinaryIO, cast
 
 import click
 
-from qkms.cli.arguments import STREAM
 from qkms.cli.escaping import bypass_escaping
+from qkms.cli.parameters import STREAM
 from qkms.printable import escape_controls
 from qkms_client.cli import options
 from qkms_client.cli.data import open_input, pairs

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from qkms.cli.arguments import describe_input
+from qkms.cli.parameters import describe_input
 from qkms.fs.text import decode
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import GRADES, Command, FileName

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import click
 
-from qkms.cli.arguments import STREAM
+from qkms.cli.parameters import STREAM
 from qkms_client.cli import options
 from qkms_client.cli.data import refuse_binary_on_terminal, text, write_result
 from qkms_client.cli.options import Settings

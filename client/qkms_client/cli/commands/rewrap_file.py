@@ -12,7 +12,7 @@ from pathlib import Path
 
 import click
 
-from qkms.cli.arguments import STREAM, describe_input
+from qkms.cli.parameters import STREAM, describe_input
 from qkms_client.cli import options
 from qkms_client.cli.batch_lines import read_lines
 from qkms_client.cli.data import open_input, pairs

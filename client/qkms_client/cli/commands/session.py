@@ -5,8 +5,7 @@ from uuid import UUID
 
 import click
 
-from qkms.cli.arguments import STREAM
-from qkms.cli.parameters import Duration
+from qkms.cli.parameters import STREAM, Duration
 from qkms_client.cli import options
 from qkms_client.cli.options import GRADES, Settings
 from qkms_client.cli.output import print_json, print_record, warn

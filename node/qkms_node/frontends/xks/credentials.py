@@ -16,7 +16,7 @@ import msgspec
 import structlog
 
 from qkms.fs.atomic import stamp
-from qkms.fs.text import plain
+from qkms.fs.text import to_utf8
 from qkms_node.errors import QkmsError
 
 log = structlog.get_logger(__name__)
@@ -76,7 +76,7 @@ class Credentials:
     def _read(self) -> dict[str, Credential]:
         try:
             exposed = self._path.stat().st_mode & 0o077
-            read = msgspec.toml.decode(plain(self._path.read_bytes()), type=_File)
+            read = msgspec.toml.decode(to_utf8(self._path.read_bytes()), type=_File)
         except (ValueError, RecursionError):  # the text of a decoding error could quote a secret
             raise QkmsError(
                 "CONFIG_INVALID", f"{self._path} is not a list of [[credentials]] with valid ids and secrets"

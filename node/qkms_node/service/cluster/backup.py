@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import msgspec
 import structlog
 
-from qkms.crypto.backup import FILE_KEY_BYTES, frame, preamble, seal_chunks, seal_file_key
+from qkms.crypto.backup import FILE_KEY_BYTES, encrypt_chunks, frame, preamble, wrap_file_key
 from qkms.crypto.kem import HybridPublicKey
 from qkms.errors import CryptoError
 from qkms.v1 import cluster_pb2 as pb
@@ -96,7 +96,7 @@ class Backup:
         header.create_time.FromMilliseconds(self._now_ms())
         file_key = secrets.token_bytes(FILE_KEY_BYTES)
         try:
-            header.sealed_file_key = seal_file_key(key.public, file_key, self._cluster_id, key.recovery_set)
+            header.sealed_file_key = wrap_file_key(key.public, file_key, self._cluster_id, key.recovery_set)
         except CryptoError as error:
             raise InvalidField("passphrase.public_key", str(error)) from error
         if key.passphrase is not None:
@@ -107,7 +107,7 @@ class Backup:
         before = preamble(header.SerializeToString())
         log.warning("backup.begun", principal=principal, revision=header.revision, keys=header.key_count)
         piece = bytearray(before)
-        for chunk in seal_chunks(file_key, before, _records(first, rows)):
+        for chunk in encrypt_chunks(file_key, before, _records(first, rows)):
             piece += chunk
             if len(piece) >= MESSAGE_BYTES:
                 yield bytes(piece), False

@@ -6,7 +6,7 @@ The node never renews the latter, because a KME may recognise the node by that e
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 
-from qkms.pki.renewal import is_ending
+from qkms.pki.renewal import is_expiring
 from qkms_node.config.qkd import KmeSection
 from qkms_node.pki import tls_files
 from qkms_qkd.http.tls import TlsFiles
@@ -15,7 +15,7 @@ from qkms_qkd.http.tls import TlsFiles
 def describe_expiry(whose: str, begin: datetime, end: datetime, now: datetime) -> str:
     """Warns if at most a sixth of a certificate's lifetime is left; returns an empty string otherwise."""
     left = end - now
-    if not is_ending(begin, end, now):
+    if not is_expiring(begin, end, now):
         return ""
     state = "has expired" if left <= timedelta(0) else f"expires in {_format_duration(left)}"
     return f"the certificate {whose} {state}, at {end:%Y-%m-%d %H:%M} UTC"

@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from qkms.fs.pem import read_pem
-from qkms.pki.renewal import is_due, moves
+from qkms.pki.renewal import is_due, needs_new_ca
 from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
@@ -91,7 +91,7 @@ class Certificates:
             key, request = make_csr(self._tls.trust_domain, self._node_id)
             certificate = x509.load_der_x509_certificate(await self._renew(request))
             renewed = certificate.public_bytes(serialization.Encoding.PEM)
-            if only_if_moved and moves(renewed, read_pem(self._tls.ca)):
+            if only_if_moved and needs_new_ca(renewed, read_pem(self._tls.ca)):
                 return
             tls_files.replace_pair(self._tls, renewed, key)
         except (QkmsError, tls_files.TlsFilesInvalid, OSError, ValueError) as error:
@@ -110,7 +110,7 @@ class Certificates:
             return
         try:
             self._begin, self._end = tls_files.validity(self._tls)
-            self._moves = tls_files.moves(self._tls)
+            self._moves = tls_files.needs_new_ca(self._tls)
             self._stamp = seen
         except tls_files.TlsFilesInvalid as problem:
             self._failure = str(problem)

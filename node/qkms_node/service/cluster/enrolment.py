@@ -13,6 +13,7 @@ import hashlib
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -22,7 +23,10 @@ import tomli_w
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 
 from qkms.fs.pem import read_pem
+from qkms.pki.authority import Authority, AuthorityUnusable
+from qkms.pki.signing_requests import CsrRefused
 from qkms.tls.node_identity import NODE
+from qkms.tls.reload import Reloader
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call
 from qkms_node.config.node import Config
@@ -30,8 +34,8 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.commands import Outcome, RedeemToken, Request
 from qkms_node.ledger.members.joining import check_token
 from qkms_node.ledger.members.records import MemberRecord
-from qkms_node.pki.ca import CaUnusable, SigningCa
-from qkms_node.pki.csr import CsrRefused, check_csr, check_renewal, hosts_of, node_uri
+from qkms_node.pki.ca import sign_node
+from qkms_node.pki.csr import check_csr, check_renewal, hosts_of, node_uri
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger_store import LedgerStore
@@ -75,7 +79,7 @@ class Enrolment:
         self,
         config: Config,
         members: Members,
-        ca: SigningCa | None,
+        ca: Reloader[Authority] | None,
         signers: Signers,
         store: LedgerStore,
         proposer: Proposer,
@@ -86,6 +90,7 @@ class Enrolment:
         self._domain = config.tls.trust_domain
         self._members = members
         self._ca = ca
+        self._lifetime = timedelta(seconds=config.ca.leaf_lifetime_s if config.ca else 0)
         self._signers = signers
         self._store = store
         self._guard = Guard(config.access.rules, config.access.admin, store.view)
@@ -111,7 +116,7 @@ class Enrolment:
             if not forward:
                 raise _ca_not_here(self._config.node.id)
             return await self._signers.enrol(application), False
-        certificate = self._ca.sign(key, self._domain, node_id, hosts)
+        certificate = sign_node(self._ca.get_current(), key, self._domain, node_id, hosts, self._lifetime)
         outcome: Outcome = await self._proposer.execute(
             RedeemToken(request, node_id, token_hash, csr_hash, certificate)
         )
@@ -147,11 +152,18 @@ class Enrolment:
             hosts = hosts_of(present_pem)
         except CsrRefused as refusal:
             raise InvalidField("csr", str(refusal), CsrRefused.code) from None
-        certificate = self._ca.sign(self._check_csr(csr, node_id, hosts), self._domain, node_id, hosts)
+        certificate = sign_node(
+            self._ca.get_current(),
+            self._check_csr(csr, node_id, hosts),
+            self._domain,
+            node_id,
+            hosts,
+            self._lifetime,
+        )
         log.info("enrolment.certificate_renewed", member=node_id)
         return certificate
 
-    def _renew_client(self, ca: SigningCa, principal: str, present_pem: bytes, csr: bytes) -> bytes:
+    def _renew_client(self, ca: Reloader[Authority], principal: str, present_pem: bytes, csr: bytes) -> bytes:
         try:
             self._guard.require(principal, "certificates.renew")
         except QkmsError as error:
@@ -164,10 +176,10 @@ class Enrolment:
             raise QkmsError(error.code, problem, None, **error.metadata) from None
         try:
             key, lifetime = check_renewal(csr, present_pem)
-            certificate = ca.renew(present_pem, lifetime, key)
+            certificate = ca.get_current().renew(present_pem, min(lifetime, self._lifetime), key)
         except CsrRefused as refusal:
             raise InvalidField("csr", str(refusal), CsrRefused.code) from None
-        except CaUnusable as error:
+        except AuthorityUnusable as error:
             raise QkmsError(
                 "CA_NOT_HERE", f"{self._config.node.id} cannot renew the certificate: {error}"
             ) from None

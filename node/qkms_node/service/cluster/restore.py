@@ -14,8 +14,8 @@ import msgspec
 import structlog
 from google.protobuf.message import DecodeError
 
-from qkms.crypto.backup import ChunkOpener, FrameReader, handover, read_preamble
-from qkms.crypto.hybrid_encryption import open_sealed_to
+from qkms.crypto.backup import ChunkDecryptor, FrameReader, handover, read_preamble
+from qkms.crypto.hybrid_encryption import decrypt_with
 from qkms.errors import BackupRejected, CryptoError, SealedRejected
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
@@ -47,7 +47,7 @@ class _Incoming:
 
     restore_id: str
     cluster_id: str
-    opener: ChunkOpener
+    opener: ChunkDecryptor
     frames: FrameReader = field(default_factory=FrameReader)
     offset: int = 0
     complete: bool = False
@@ -134,10 +134,10 @@ class Restore:
             raise _conflict(f"restore {restore_id} is not in progress at this node")
         try:
             header, before = read_preamble(data)
-            file_key = open_sealed_to(
+            file_key = decrypt_with(
                 self._roots.envelope_key, sealed_file_key, handover(self._cluster_id, self._node_id, restore_id)
             )
-            incoming = _Incoming(restore_id, read_header(header).cluster_id, ChunkOpener(file_key, before))
+            incoming = _Incoming(restore_id, read_header(header).cluster_id, ChunkDecryptor(file_key, before))
             self._read_bytes(incoming, data[len(before) :])
         except SealedRejected as error:
             raise _rejected("the file key was not wrapped for this node and this restore") from error

@@ -81,7 +81,7 @@ class Encryption(KeyUseCases):
                 if (named := ciphertext_version(ciphertext)) != selection.number:
                     raise InvalidField("version", f"is {number}, but the ciphertext is under version {named}")
                 used = self._versions.to_process(selection, ENCRYPTION, "decrypt")
-                return used.derived.cipher(context).open(ciphertext, aad), used.version, effective
+                return used.derived.cipher(context).decrypt(ciphertext, aad), used.version, effective
             used = self._versions.to_process(self._versions.select(key_id, number), ENCRYPTION, "decrypt")
             _require_unbound(used.key.algorithm, context, aad)
             plaintext = self._compute(principal, used, "decrypt", scheme.decrypt, used.material, ciphertext)
@@ -110,7 +110,7 @@ class Encryption(KeyUseCases):
         try:
             number = ciphertext_version(ciphertext)
             source = self._versions.to_process(selection, SEALING, "rewrap")
-            plaintext = source.derived.cipher(context).open(ciphertext, aad)
+            plaintext = source.derived.cipher(context).decrypt(ciphertext, aad)
         except (CiphertextMalformed, CiphertextRejected) as error:
             raise _bad_ciphertext(error) from error
         target = self._versions.to_protect(self._versions.select(key_id), SEALING, "rewrap")
@@ -161,7 +161,7 @@ class Encryption(KeyUseCases):
         return os.urandom(length)
 
     def _encrypt(self, used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
-        return used.derived.cipher(context).seal(used.version.version, plaintext, aad, next(self._nonces))
+        return used.derived.cipher(context).encrypt(used.version.version, plaintext, aad, next(self._nonces))
 
     @cached_property
     def _nonces(self) -> Iterator[bytes]:

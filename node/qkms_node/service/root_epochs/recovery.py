@@ -10,9 +10,9 @@ from dataclasses import dataclass
 
 import structlog
 
-from qkms.crypto.hybrid_encryption import open_sealed_to, seal_to
-from qkms.crypto.kem import HybridPublicKey, try_out
-from qkms.crypto.recovery import handover, sealed_root
+from qkms.crypto.hybrid_encryption import decrypt_with, encrypt_to
+from qkms.crypto.kem import HybridPublicKey, validate_public_key
+from qkms.crypto.recovery import handover, root_purpose
 from qkms.errors import CryptoError
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
@@ -70,8 +70,8 @@ class Recovery:
         for root in behind:
             if not self._redistribution.is_responsible(root, leader_id, connected):
                 continue
-            purpose = sealed_root(self._cluster_id, recovery.set_id, root.epoch)
-            sealed = seal_to(public, self._roots.root(root).reveal(), purpose)
+            purpose = root_purpose(self._cluster_id, recovery.set_id, root.epoch)
+            sealed = encrypt_to(public, self._roots.root(root).reveal(), purpose)
             outcome = await self._proposer.execute(SealToRecovery(root.epoch, recovery.set_id, sealed))
             log.info("root.sealed_to_recovery", epoch=root.epoch, set=recovery.set_id, note=outcome.note)
 
@@ -92,7 +92,7 @@ class Recovery:
         if not 2 <= command.threshold <= command.share_count <= 255:
             raise InvalidField("recovery.threshold", "must be between 2 and the number of shares (at most 255)")
         try:
-            try_out(HybridPublicKey(command.mlkem_public, command.x25519_public))
+            validate_public_key(HybridPublicKey(command.mlkem_public, command.x25519_public))
         except CryptoError as error:
             raise InvalidField("recovery.public_key", str(error)) from error
         return await self._proposer.execute(command)
@@ -111,7 +111,7 @@ class Recovery:
                 continue
             try:
                 root = RootSecret(
-                    open_sealed_to(key, sealed, handover(self._cluster_id, set_id, epoch, self._node_id))
+                    decrypt_with(key, sealed, handover(self._cluster_id, set_id, epoch, self._node_id))
                 )
                 check_commitment(root, self._cluster_id, epoch, record.commitment)
             except CryptoError as error:

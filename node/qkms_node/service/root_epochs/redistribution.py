@@ -20,7 +20,7 @@ from functools import lru_cache
 
 import structlog
 
-from qkms.crypto.kem import HybridPublicKey, KemRejected, try_out
+from qkms.crypto.kem import HybridPublicKey, KemRejected, validate_public_key
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.root_envelope import Binding, seal_envelope
 from qkms_node.keys.secret import RootSecret
@@ -178,7 +178,7 @@ def has_valid_keys(node: NodeRecord) -> bool:
 @lru_cache(maxsize=256)
 def _is_valid_key(mlkem: bytes, x25519: bytes) -> bool:
     try:
-        try_out(HybridPublicKey(mlkem, x25519))
+        validate_public_key(HybridPublicKey(mlkem, x25519))
     except KemRejected:
         return False
     return True

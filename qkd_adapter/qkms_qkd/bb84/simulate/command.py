@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from qkms.cli.arguments import STREAM
 from qkms.cli.escaping import bypass_escaping
+from qkms.cli.parameters import STREAM
 from qkms_qkd.cli import KmeCommand, fail
 
 if TYPE_CHECKING:

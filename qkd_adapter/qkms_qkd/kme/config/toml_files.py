@@ -6,8 +6,8 @@ from typing import TypeVar
 
 import msgspec
 
-from qkms.cli.arguments import describe_input, read_input
-from qkms.fs.text import plain
+from qkms.cli.parameters import describe_input, read_input
+from qkms.fs.text import to_utf8
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 _WHERE = re.compile(r"(?P<what>.*?)(?: - at `(?P<where>[^`]*)`)?\Z", re.DOTALL)
@@ -28,7 +28,7 @@ class SettingsError(Exception):
 def read_bytes(path: str | Path) -> bytes:
     """Reads the file, or stdin for "-". Raises SettingsError."""
     try:
-        return plain(read_input(path))
+        return to_utf8(read_input(path))
     except OSError as error:
         raise SettingsError(describe_input(path), f"cannot be read ({error.strerror})") from None
     except UnicodeDecodeError as error:

@@ -5,7 +5,7 @@ from itertools import combinations
 import click
 import msgspec
 
-from qkms.cli.arguments import describe_input
+from qkms.cli.parameters import describe_input
 from qkms_qkd.bb84.decoy import GYS, figures
 from qkms_qkd.cli import KmeCommand, fail, report, verbatim
 from qkms_qkd.kme.config.network_loader import read_network

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from qkms.cli import entry_points
-from qkms.cli.exits import ended
-from qkms.fs.lock import FolderInUse, held_folder
+from qkms.cli.exits import run_and_report
+from qkms.fs.lock import FolderInUse, locked_folder
 from sample_files import KME_TOML
 
 PROGRAMS = ("qkms", "qkms_agent", "qkms_node", "qkms_kme", "qkms_chaos")
@@ -43,7 +43,7 @@ def test_help_fails_on_a_full_disk(program: str, tmp_path: Path) -> None:
 @pytest.mark.cluster
 def test_a_second_kme_refuses_a_folder_in_use(tmp_path: Path) -> None:
     (tmp_path / "kme.toml").write_text(KME_TOML)
-    with held_folder(tmp_path / "data"):
+    with locked_folder(tmp_path / "data"):
         done = shell("qkms_kme", "PROGRAM serve --config kme.toml", tmp_path)
     assert done.returncode == 1
     assert done.stderr == "qkms-kme: data is in use by another process; stop it, or use another data_dir\n"
@@ -65,11 +65,17 @@ def test_unexpected_errors_show_only_their_type_and_location(capsys: pytest.Capt
     def refused() -> None:
         raise PermissionError(13, "Permission denied", "a.key")
 
-    assert [ended("p", each) for each in (own, other, refused, lambda: None, lambda: 3)] == [1, 1, 1, 0, 3]
+    assert [run_and_report("p", each) for each in (own, other, refused, lambda: None, lambda: 3)] == [
+        1,
+        1,
+        1,
+        0,
+        3,
+    ]
     one, two, three = capsys.readouterr().err.splitlines()
     assert one == "p: data is in use"
     assert two.startswith("p: internal error: LookupError at ")
     assert "secret" not in two
     assert three == "p: a.key: Permission denied"
     with pytest.raises(SystemExit):
-        ended("p", lambda: sys.exit(2))
+        run_and_report("p", lambda: sys.exit(2))

@@ -7,12 +7,12 @@ from hypothesis import strategies as st
 from qkms.crypto.backup import (
     CHUNK_BYTES,
     TAG_BYTES,
-    ChunkOpener,
+    ChunkDecryptor,
     FrameReader,
+    encrypt_chunks,
     frame,
     preamble,
     read_preamble,
-    seal_chunks,
 )
 from qkms.crypto.passphrase import Argon2Parameters, passphrase_keys
 from qkms.errors import BackupRejected, InvalidInput, PassphraseRejected
@@ -20,13 +20,13 @@ from qkms.errors import BackupRejected, InvalidInput, PassphraseRejected
 KEY = bytes(range(32))
 BEFORE = preamble(b"header")
 PAYLOAD = bytes(i * 7 % 251 for i in range(2 * CHUNK_BYTES + 1000))
-CHUNKS = list(seal_chunks(KEY, BEFORE, [PAYLOAD]))
+CHUNKS = list(encrypt_chunks(KEY, BEFORE, [PAYLOAD]))
 SEALED = b"".join(CHUNKS)
 STEP = CHUNK_BYTES + TAG_BYTES
 
 
 def opened(sealed: bytes, before: bytes = BEFORE, key: bytes = KEY, step: int = 10_000) -> bytes:
-    opener = ChunkOpener(key, before)
+    opener = ChunkDecryptor(key, before)
     pieces = [opener.feed(sealed[i : i + step]) for i in range(0, len(sealed), step)]
     return b"".join([*pieces, opener.finish()])
 
@@ -35,7 +35,7 @@ def opened(sealed: bytes, before: bytes = BEFORE, key: bytes = KEY, step: int = 
 @given(st.integers(1, 3 * CHUNK_BYTES), st.integers(0, 2 * CHUNK_BYTES + 5))
 def test_a_backup_can_be_read_in_pieces_of_any_size(step: int, size: int) -> None:
     payload = PAYLOAD[:size]
-    assert opened(b"".join(seal_chunks(KEY, BEFORE, [payload[:7], payload[7:]])), step=step) == payload
+    assert opened(b"".join(encrypt_chunks(KEY, BEFORE, [payload[:7], payload[7:]])), step=step) == payload
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_a_backup_can_be_read_in_pieces_of_any_size(step: int, size: int) -> Non
         ("reordered", CHUNKS[1] + CHUNKS[0] + CHUNKS[2]),
         ("first chunk left out", CHUNKS[1] + CHUNKS[2]),
         ("one bit", SEALED[:STEP] + bytes([SEALED[STEP] ^ 1]) + SEALED[STEP + 1 :]),
-        ("joined from two", CHUNKS[0] + b"".join(list(seal_chunks(bytes(32), BEFORE, [PAYLOAD]))[1:])),
+        ("joined from two", CHUNKS[0] + b"".join(list(encrypt_chunks(bytes(32), BEFORE, [PAYLOAD]))[1:])),
     ],
 )
 def test_a_damaged_file_is_rejected(damage: str, sealed: bytes) -> None:

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from qkms.crypto.hybrid_encryption import OVERHEAD, open_sealed_to, seal_to
+from qkms.crypto.hybrid_encryption import OVERHEAD, decrypt_with, encrypt_to
 from qkms.crypto.recovery import (
     SHARED_BYTES,
     RecoveryKey,
@@ -31,10 +31,10 @@ TEXTS = [share_text(share) for share in SHARES]
 
 @pytest.mark.parametrize("chosen", [(0, 1, 2), (4, 2, 0), (0, 1, 2, 3, 4), (1, 1, 3, 4)])
 def test_enough_shares_reconstruct_the_recovery_key(chosen: tuple[int, ...]) -> None:
-    sealed = seal_to(KEY.private.public, b"root", ("purpose", 1))
+    sealed = encrypt_to(KEY.private.public, b"root", ("purpose", 1))
     key = join_shares([read_share(TEXTS[i]) for i in chosen])
     assert (key.set_id, key.threshold) == (KEY.set_id, 3)
-    assert open_sealed_to(key.private, sealed, ("purpose", 1)) == b"root"
+    assert decrypt_with(key.private, sealed, ("purpose", 1)) == b"root"
     assert len(sealed) == OVERHEAD + 4
 
 
@@ -82,13 +82,13 @@ def test_too_few_mixed_and_forged_shares_get_distinct_errors() -> None:
 
 def test_another_set_opens_nothing() -> None:
     key, _ = made()
-    sealed = seal_to(KEY.private.public, b"root", ("a",))
+    sealed = encrypt_to(KEY.private.public, b"root", ("a",))
     for private, purpose in ((key.private, ("a",)), (KEY.private, ("b",))):
         with pytest.raises(SealedRejected):
-            open_sealed_to(private, sealed, purpose)
+            decrypt_with(private, sealed, purpose)
     for damaged in (b"", sealed[:-1], sealed[:-1] + bytes([sealed[-1] ^ 1]), bytes(len(sealed))):
         with pytest.raises(SealedRejected):
-            open_sealed_to(KEY.private, damaged, ("a",))
+            decrypt_with(KEY.private, damaged, ("a",))
 
 
 def test_shares_print_as_redacted() -> None:

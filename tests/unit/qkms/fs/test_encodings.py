@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from qkms.fs.text import decode, plain
+from qkms.fs.text import decode, to_utf8
 from qkms.pki import authority
 from qkms.pki.development import DevelopmentPki, Identity, Material
 from qkms_client import Profile, load_profile
 from qkms_client.errors import ProfileInvalid
 from qkms_client.transport.credentials import Credentials
-from qkms_node.pki.tls_files import TlsFilesInvalid, read, shake_hands
+from qkms_node.pki.tls_files import TlsFilesInvalid, check_handshake, read
 
 TEXT = 'name = "Zürich"\n'
 
@@ -25,7 +25,7 @@ def files(tmp_path: Path) -> Material:
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 def test_text_is_the_same_in_every_encoding(encoding):
-    assert plain(TEXT.encode(encoding)).decode() == decode(TEXT.encode(encoding)) == TEXT
+    assert to_utf8(TEXT.encode(encoding)).decode() == decode(TEXT.encode(encoding)) == TEXT
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -101,5 +101,5 @@ def test_pem_works_however_it_was_saved(files, tmp_path, monkeypatch, save, memf
     files.ca.write_bytes(save(other.certificate_path.read_text()) + files.ca.read_bytes())
     assert len(x509.load_pem_x509_certificates(read(files).ca)) == 2
     theirs = other.issue(Identity("node", "node-2"))
-    shake_hands(files.ca, theirs.certificate, theirs.private_key)
-    shake_hands(files.ca, files.certificate, files.private_key)
+    check_handshake(files.ca, theirs.certificate, theirs.private_key)
+    check_handshake(files.ca, files.certificate, files.private_key)

@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from qkms.fs.atomic import replace_durably
-from qkms.fs.permissions import keep_owner
-from qkms.fs.secret_files import exposure
+from qkms.fs.permissions import describe_exposure, keep_owner
 
 
 @pytest.mark.parametrize(
@@ -33,7 +32,7 @@ def test_only_the_owner_and_readers_of_roots_files_have_access(
     seen = os.stat_result((path.stat().st_mode, 0, 0, 1, 0 if owner == "root" else 1000, 0, 0, 0, 0, 0))
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     monkeypatch.setattr(Path, "stat", lambda _: seen)
-    assert (exposure(path) == "") is safe
+    assert (describe_exposure(path) == "") is safe
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")

@@ -16,7 +16,7 @@ from tests.unit.qkms_client.conftest import write_profile
 
 from local_node import ALICE, LocalNode, eventually, local_node
 from qkms.pki.development import DevelopmentPki, Identity
-from qkms.tls.pair_files import ASIDE
+from qkms.tls.pair_files import TEMPORARY_SUFFIX
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_client import AsyncClient, Client, Profile
 from qkms_client import errors as e
@@ -26,7 +26,6 @@ from qkms_client.transport.status import CertificateExpired
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import CaSection, Rule
-from qkms_node.pki.ca import encrypt_key
 
 BOB = Identity("service", "bob")
 RULES = (
@@ -40,7 +39,7 @@ async def node(tmp_path: Path) -> AsyncIterator[LocalNode]:
     authority = DevelopmentPki(tmp_path / "pki")
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"pass")
-    encrypt_key(authority.key_path, tmp_path / "ca.key", b"pass")
+    authority.authority.save_key(tmp_path / "ca.key", b"pass")
     ca = CaSection(key_file=tmp_path / "ca.key", passphrase_file=tmp_path / "pass")
     async with local_node(tmp_path, RULES, ca=ca) as running:
         yield running
@@ -105,7 +104,9 @@ async def test_a_client_completes_a_renewal_that_a_crash_interrupted(node: Local
     """The crash came after the new key was installed, and before its certificate."""
     profile, other = node.profile(), node.profile(BOB)
     profile.private_key.write_bytes(other.private_key.read_bytes())
-    profile.certificate.with_name(profile.certificate.name + ASIDE).write_bytes(other.certificate.read_bytes())
+    profile.certificate.with_name(profile.certificate.name + TEMPORARY_SUFFIX).write_bytes(
+        other.certificate.read_bytes()
+    )
     async with AsyncClient(profile) as client:
         await client.status()
     assert profile.certificate.read_bytes() == other.certificate.read_bytes()

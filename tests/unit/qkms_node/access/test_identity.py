@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from local_node import local_node
-from qkms.pki.leaf import sign_leaf
+from qkms.pki.leaf import build_name
 from qkms.v1 import cluster_pb2
 from qkms.v1.cluster_pb2_grpc import ClusterServiceStub
 from qkms_node.access.identity import principal
@@ -66,7 +66,9 @@ async def test_a_common_name_or_a_host_name_cannot_claim_a_principal_at_a_node(t
     async with local_node(tmp_path) as node:
         ca, key, now = node.authority, ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
         claims = [x509.DNSName(ADMIN)]
-        leaf = sign_leaf(ca._certificate, ca._key, key.public_key(), ADMIN, claims, now, now + timedelta(hours=1))
+        leaf = ca.authority.sign_for_period(
+            key.public_key(), build_name(ADMIN), claims, now, now + timedelta(hours=1)
+        )
         pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         shown = grpc.ssl_channel_credentials(
             ca.certificate_path.read_bytes(), pem, leaf.public_bytes(Encoding.PEM)

@@ -29,10 +29,9 @@ from qkms_node.config.node import load
 from qkms_node.config.qkd import RootSection
 from qkms_node.config.sections import AuditSection, CaSection, EnrolSection
 from qkms_node.frontends.grpc.server import ENROL_CONNECTIONS
-from qkms_node.pki.ca import encrypt_key
 from qkms_node.pki.csr import hosts_of, make_csr
 from qkms_node.setup import join as joining
-from qkms_node.setup.join import Place, join, review_config
+from qkms_node.setup.join import JoinOptions, join, review_config
 from qkms_node.setup.join_input import JoinFailed, parse_token
 
 
@@ -64,7 +63,9 @@ class Cluster:
 
     async def join(self, fingerprint: str, token: str, **options: str) -> Path:
         """Does the same as `qkms-node join`; in a thread, because the node runs on this event loop."""
-        return await asyncio.to_thread(join, token, self.enrol, fingerprint, Place(self.folder / "new", **options))
+        return await asyncio.to_thread(
+            join, token, self.enrol, fingerprint, JoinOptions(self.folder / "new", **options)
+        )
 
 
 @pytest.fixture(autouse=True)
@@ -80,7 +81,7 @@ async def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterat
     authority = DevelopmentPki(tmp_path / "pki")
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"pass")
-    encrypt_key(authority.key_path, tmp_path / "ca.key", b"pass")
+    authority.authority.save_key(tmp_path / "ca.key", b"pass")
     listen = f"127.0.0.1:{free_ports(1)[0]}"
     sections = {
         "ca": CaSection(key_file=tmp_path / "ca.key", passphrase_file=tmp_path / "pass"),
@@ -226,7 +227,7 @@ async def test_only_the_same_machine_can_repeat_a_lost_enrolment(
     def lost(*arguments: object) -> Path:
         raise JoinFailed("the machine went down before it had the answer")
 
-    monkeypatch.setattr(joining, "_settle", lost)
+    monkeypatch.setattr(joining, "_install", lost)
     with pytest.raises(JoinFailed, match="went down"):
         await cluster.join(cluster.fingerprint, invitation.token)
     monkeypatch.undo()
@@ -298,6 +299,6 @@ async def test_join_can_be_repeated_with_a_forgotten_kme(cluster: Cluster) -> No
 async def test_join_warns_of_options_without_effect(cluster: Cluster) -> None:
     for url in ("https://127.0.0.4:1", "https://127.0.0.4:2"):
         path = await cluster.join(cluster.fingerprint, (await cluster.invite("node-4")).token, kme_url=url)
-    option, policy = review_config(path, Place(path.parent, rpc_listen="127.0.0.4:9201", kme_url=url))
+    option, policy = review_config(path, JoinOptions(path.parent, rpc_listen="127.0.0.4:9201", kme_url=url))
     assert option.startswith(f"--kme-url {url} was not applied")
     assert "pqc_only ignores the KME" in policy

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from qkms.fs.lock import held_folder
+from qkms.fs.lock import locked_folder
 from qkms_dev.cluster.ports import free_ports
 from qkms_node.cli.check import errors, warnings
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config, load
-from qkms_node.setup.bootstrap import Founder, Plan, found
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 
 @pytest.fixture
@@ -19,8 +19,8 @@ def home(tmp_path: Path) -> Path:
     """The folder of a new node on this machine."""
     # Between the ports of other tests and those of outgoing connections: the ports above it must be free too.
     [port] = free_ports(1, range(32_000, 32_600))
-    nodes = [Founder.parse(f"node-1=127.0.0.1:{port}"), Founder.parse("node-2=10.0.0.2")]
-    found(tmp_path / "new", Plan("example", nodes, "example"))
+    nodes = [InitialNode.parse(f"node-1=127.0.0.1:{port}"), InitialNode.parse("node-2=10.0.0.2")]
+    bootstrap_cluster(tmp_path / "new", ClusterSpec("example", nodes, "example"))
     return tmp_path / "new" / "node-1"
 
 
@@ -44,7 +44,9 @@ def of_another_node(home: Path) -> None:
 
 
 def with_another_ca(home: Path) -> None:
-    found(home.parent / "other", Plan("example", [Founder("node-1", "127.0.0.1")], "example"))
+    bootstrap_cluster(
+        home.parent / "other", ClusterSpec("example", [InitialNode("node-1", "127.0.0.1")], "example")
+    )
     (home / "ca.pem").write_bytes((home.parent / "other" / "node-1" / "ca.pem").read_bytes())
 
 
@@ -74,7 +76,7 @@ def test_what_may_be_intended_is_a_warning(home: Path) -> None:
     host, _, port = config.rpc.listen.rpartition(":")
     with socket.create_server((host, int(port))):
         assert [w.partition(":")[0] for w in warnings(config)] == ["rpc.listen"]
-        with held_folder(config.node.data_dir):
+        with locked_folder(config.node.data_dir):
             assert list(warnings(config)) == [], "the node itself is running"
     config = changed(home, f'rpc_address = "{config.me.rpc_address}"', 'rpc_address = "kms.example.org:9201"')
     assert ["does not name kms.example.org" in w for w in warnings(config)] == [True]

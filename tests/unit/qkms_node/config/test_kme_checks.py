@@ -6,7 +6,7 @@ from qkms_dev.cluster.config import overlay_file
 from qkms_node.cli import check
 from qkms_node.config.kme_checks import find_kme_warnings
 from qkms_node.config.node import load
-from qkms_node.setup.bootstrap import Founder, Plan, found
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 KME = {"kme_id": "kme-1", "kme_url": "https://127.0.0.1:9301"}
 SPACED = KME | {"kme_id": "kme of node-1"}
@@ -29,7 +29,7 @@ SPACED = KME | {"kme_id": "kme of node-1"}
     ],
 )
 def test_findings_name_their_field(policy, qkd, errors, warnings, tmp_path):
-    found(tmp_path / "new", Plan("example", [Founder("node-1", "127.0.0.1")], "example"))
+    bootstrap_cluster(tmp_path / "new", ClusterSpec("example", [InitialNode("node-1", "127.0.0.1")], "example"))
     path = tmp_path / "new" / "node-1" / "node.toml"
     overlay_file(path, {"node": {"root": {"policy": policy}, "qkd": qkd}}, "node")
     config = load(path)

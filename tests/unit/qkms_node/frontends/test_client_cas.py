@@ -17,10 +17,9 @@ from qkms.pki.development import Identity
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.access.policy import Call
-from qkms_node.config.integrations import IntegrationsSection, XksSection
 from qkms_node.config.qkd import NorthboundSection
 from qkms_node.config.sections import MetricsSection, Rule
-from qkms_node.config.tls import ListenerSection
+from qkms_node.config.tls import IntegrationsSection, ListenerSection, XksSection
 from qkms_node.frontends.kmip.names import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
 from signed_by_aws import ask

@@ -105,7 +105,7 @@ def encryption_key(case):
 def open_data(case: Case) -> bytes:
     ciphertext = hexed(case["ciphertext"])
     assert ciphertext_version(ciphertext) == case["version"]
-    return Cipher(encryption_key(case)).open(ciphertext, hexed(case["aad"]))
+    return Cipher(encryption_key(case)).decrypt(ciphertext, hexed(case["aad"]))
 
 
 def data_holds(case: Case) -> None:
@@ -116,7 +116,7 @@ def data_holds(case: Case) -> None:
     lengths = [data.derived_key(*key_inputs(case), length).hex() for length in (16, 33, 1024)]
     assert lengths == case["derived_keys"]
     plaintext, aad = hexed(case["plaintext"]), hexed(case["aad"])
-    assert Cipher(key).seal(case["version"], plaintext, aad, hexed(case["r"])).hex() == case["ciphertext"]
+    assert Cipher(key).encrypt(case["version"], plaintext, aad, hexed(case["r"])).hex() == case["ciphertext"]
     assert open_data(case) == plaintext
 
 

@@ -61,8 +61,8 @@ class Kind:
 
 KINDS = {
     "data": Kind(
-        Cipher(KEY).seal(3, b"plain", b"aad", b"r" * 24),
-        lambda data: Cipher(KEY).open(data, b"aad"),
+        Cipher(KEY).encrypt(3, b"plain", b"aad", b"r" * 24),
+        lambda data: Cipher(KEY).decrypt(data, b"aad"),
         CiphertextRejected,
         CiphertextMalformed,
         8,
@@ -120,12 +120,12 @@ def test_random_bytes_are_rejected_cleanly(data: bytes) -> None:
 )
 def test_data_round_trip(context: dict[str, str], plaintext: bytes, aad: bytes, version: int, r: bytes) -> None:
     key = encryption_key(MATERIAL, "AES_256_GCM", "orders", version, context)
-    sealed = Cipher(key).seal(version, plaintext, aad, r)
+    sealed = Cipher(key).encrypt(version, plaintext, aad, r)
     assert len(sealed) == len(plaintext) + OVERHEAD == len(plaintext) + 77
     assert ciphertext_version(sealed) == version
     turned = dict(reversed(context.items()))
     again = encryption_key(MATERIAL, "AES_256_GCM", "orders", version, turned)
-    assert Cipher(again).open(sealed, aad) == plaintext
+    assert Cipher(again).decrypt(sealed, aad) == plaintext
 
 
 @given(contexts, contexts)
@@ -155,7 +155,7 @@ def test_derived_keys_have_16_to_1024_bytes(length: int) -> None:
 
 
 def test_sealing_twice_gives_unrelated_ciphertexts() -> None:
-    one, other = (Cipher(KEY).seal(3, b"plain", b"", r * 24) for r in (b"1", b"2"))
+    one, other = (Cipher(KEY).encrypt(3, b"plain", b"", r * 24) for r in (b"1", b"2"))
     assert one[29:61] != other[29:61]
     assert one[61:] != other[61:]
 
@@ -163,19 +163,19 @@ def test_sealing_twice_gives_unrelated_ciphertexts() -> None:
 @pytest.mark.parametrize("other", [b"", b"aa", b"aad ", b"aae"])
 def test_other_aad_is_rejected(other: bytes) -> None:
     with pytest.raises(CiphertextRejected):
-        Cipher(KEY).open(KINDS["data"].sealed, other)
+        Cipher(KEY).decrypt(KINDS["data"].sealed, other)
 
 
 @pytest.mark.parametrize("size", [0, 23, 25])
 def test_r_of_another_length_is_refused(size: int) -> None:
     with pytest.raises(InvalidInput, match=str(size)):
-        Cipher(KEY).seal(3, b"", b"", bytes(size))
+        Cipher(KEY).encrypt(3, b"", b"", bytes(size))
 
 
 @pytest.mark.parametrize("version", [-1, 0, 2**32])
 def test_version_numbers_out_of_range_are_refused(version: int) -> None:
     with pytest.raises(InvalidInput, match="version"):
-        Cipher(KEY).seal(version, b"", b"", bytes(24))
+        Cipher(KEY).encrypt(version, b"", b"", bytes(24))
 
 
 def test_oversized_context_is_refused() -> None:

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from qkms.pki.authority import Authority
 from qkms.pki.development import DevelopmentPki
-from qkms.pki.leaf import named
+from qkms.pki.leaf import build_name
 from qkms_node.pki.ca import sign_node
 from qkms_node.pki.csr import CsrRefused, check_csr, hosts_of, make_csr
 
@@ -22,7 +22,7 @@ LIFETIME = timedelta(days=90)
 def request(
     *names: x509.GeneralName, common: str = "node-4", key: ec.EllipticCurvePrivateKey | None = None
 ) -> bytes:
-    builder = x509.CertificateSigningRequestBuilder().subject_name(named(common))
+    builder = x509.CertificateSigningRequestBuilder().subject_name(build_name(common))
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
     signed = builder.sign(key or ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())

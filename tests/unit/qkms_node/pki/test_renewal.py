@@ -73,10 +73,10 @@ def test_a_crash_during_a_replacement_leaves_a_matching_pair(
             pass
         else:
             assert crash_before == 4
-    tls_files.settle(paths)
+    tls_files.recover_replacement(paths)
     found = tls_files.read(paths)
     assert found.certificate == (old.certificate if crash_before < 3 else other.certificate.read_bytes())
-    assert not [p for p in paths.certificate.parent.iterdir() if p.name.endswith(pair_files.ASIDE)]
+    assert not [p for p in paths.certificate.parent.iterdir() if p.name.endswith(pair_files.TEMPORARY_SUFFIX)]
     assert paths.private_key.stat().st_mode & 0o777 == 0o600
 
 
@@ -118,7 +118,9 @@ def test_a_certificate_that_peers_would_refuse_is_not_installed(authority: Devel
     with pytest.raises(tls_files.TlsFilesInvalid, match="other nodes would refuse the new certificate"):
         tls_files.replace_pair(paths, foreign.certificate.read_bytes(), foreign.private_key.read_bytes())
     assert tls_files.read(paths) == before
-    assert [path.name for path in paths.certificate.parent.iterdir() if path.name.endswith(pair_files.ASIDE)] == []
+    assert [
+        path.name for path in paths.certificate.parent.iterdir() if path.name.endswith(pair_files.TEMPORARY_SUFFIX)
+    ] == []
 
 
 class Clock:

@@ -12,9 +12,9 @@ from qkms_client.profile import load_profile
 from qkms_node.assembly.wiring import link_source
 from qkms_node.cli.main import main as qkms_node
 from qkms_node.config.node import load
-from qkms_node.setup.bootstrap import Founder, FoundingFailed, Plan, found
+from qkms_node.setup.bootstrap import BootstrapFailed, ClusterSpec, InitialNode, bootstrap_cluster
 
-THREE = [Founder(f"node-{n}", f"10.0.0.{n}") for n in (1, 2, 3)]
+THREE = [InitialNode(f"node-{n}", f"10.0.0.{n}") for n in (1, 2, 3)]
 
 
 def init(*options):
@@ -32,7 +32,7 @@ def init(*options):
     ],
 )
 def test_a_node_is_named_by_id_and_address(text: str, address: str, listen: str) -> None:
-    node = Founder.parse(text)
+    node = InitialNode.parse(text)
     assert (node.address(), node.listen()) == (address, listen)
 
 
@@ -40,24 +40,28 @@ def test_a_node_is_named_by_id_and_address(text: str, address: str, listen: str)
     "text", ["", "node-1", "=10.0.0.1", "Node=10.0.0.1", "a=", "a=b c", "a=10.0.0.1:0", "a=h:x"]
 )
 def test_an_invalid_node_is_refused(text: str) -> None:
-    with pytest.raises(FoundingFailed, match="--node"):
-        Founder.parse(text)
+    with pytest.raises(BootstrapFailed, match="--node"):
+        InitialNode.parse(text)
 
 
 def test_clusters_with_duplicates_or_missing_kmes_are_refused() -> None:
-    for nodes in ([], [THREE[0]] * 2, [THREE[0], Founder("other", "10.0.0.1")]):
-        with pytest.raises(FoundingFailed, match="--node"):
-            Plan("example", nodes, "example")
-    with pytest.raises(FoundingFailed, match="node-2, node-3"):
-        Plan("example", THREE, "example", {"node-1": "https://10.0.0.1:9301"})
+    for nodes in ([], [THREE[0]] * 2, [THREE[0], InitialNode("other", "10.0.0.1")]):
+        with pytest.raises(BootstrapFailed, match="--node"):
+            ClusterSpec("example", nodes, "example")
+    with pytest.raises(BootstrapFailed, match="node-2, node-3"):
+        ClusterSpec("example", THREE, "example", {"node-1": "https://10.0.0.1:9301"})
 
 
 @pytest.mark.parametrize("port", [9102, 9103, 9104, 9201])
 def test_nodes_on_one_host_need_ports_of_their_own(port: int) -> None:
-    first = Founder("node-1", "127.0.0.1")
-    with pytest.raises(FoundingFailed, match="node-1 and node-2 would both use"):
-        Plan("example", [first, Founder("node-2", "127.0.0.1", port)], "example")
-    Plan("example", [first, *(Founder(f"node-{n}", "127.0.0.1", 9091 + 10 * n) for n in range(2, 10))], "example")
+    first = InitialNode("node-1", "127.0.0.1")
+    with pytest.raises(BootstrapFailed, match="node-1 and node-2 would both use"):
+        ClusterSpec("example", [first, InitialNode("node-2", "127.0.0.1", port)], "example")
+    ClusterSpec(
+        "example",
+        [first, *(InitialNode(f"node-{n}", "127.0.0.1", 9091 + 10 * n) for n in range(2, 10))],
+        "example",
+    )
 
 
 def test_the_next_steps_are_commands_for_any_address_and_folder(tmp_path: Path) -> None:
@@ -70,7 +74,7 @@ def test_the_next_steps_are_commands_for_any_address_and_folder(tmp_path: Path) 
 
 def test_each_folder_holds_a_valid_configuration(tmp_path: Path) -> None:
     kmes = {node.id: f"https://{node.host}:9301" for node in THREE}
-    found(tmp_path / "new", Plan("example", THREE, "example", kmes))
+    bootstrap_cluster(tmp_path / "new", ClusterSpec("example", THREE, "example", kmes))
     configurations = [load(tmp_path / "new" / node.id / "node.toml") for node in THREE]
     assert [config.ca is not None for config in configurations] == [True, True, False]
     assert {config.root.policy for config in configurations} == {"require_qkd"}
@@ -78,12 +82,12 @@ def test_each_folder_holds_a_valid_configuration(tmp_path: Path) -> None:
     profile = load_profile(tmp_path / "new" / "operator" / "profile.toml")
     assert profile.endpoints["node-2"] == "10.0.0.2:9201"
     assert (profile.principal(),) == tuple(configurations[0].access.admin)
-    with pytest.raises(FoundingFailed, match="exists"):
-        found(tmp_path / "new", Plan("example", THREE, "example"))
+    with pytest.raises(BootstrapFailed, match="exists"):
+        bootstrap_cluster(tmp_path / "new", ClusterSpec("example", THREE, "example"))
 
 
 def test_a_company_ca_gets_requests_with_every_name(tmp_path: Path) -> None:
-    found(tmp_path / "new", Plan("example", THREE[:1], "example"), company_ca=True)
+    bootstrap_cluster(tmp_path / "new", ClusterSpec("example", THREE[:1], "example"), company_ca=True)
     assert not (tmp_path / "new" / "ca").exists()
     request = x509.load_pem_x509_csr((tmp_path / "new" / "node-1" / "node.csr").read_bytes())
     names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -95,8 +99,8 @@ def test_nothing_stays_after_a_failure(tmp_path: Path, monkeypatch: pytest.Monke
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr("qkms_node.setup.bootstrap.load", full)
-    with pytest.raises(FoundingFailed, match="No space"):
-        found(tmp_path / "new", Plan("example", THREE, "example"))
+    with pytest.raises(BootstrapFailed, match="No space"):
+        bootstrap_cluster(tmp_path / "new", ClusterSpec("example", THREE, "example"))
     assert list(tmp_path.iterdir()) == []
 
 

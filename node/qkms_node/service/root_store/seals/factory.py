@@ -10,8 +10,8 @@ from qkms.fs.passphrases import (
     MAX_SEAL_INPUT_BYTES,
     list_unseal_attempts,
 )
+from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
-from qkms.fs.secret_files import exposure
 from qkms_node.config.sections import SealSection
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.passphrase import PassphraseSeal
@@ -83,7 +83,9 @@ class SealFactory:
         try:
             from qkms_node.service.root_store.seals.hsm import TokenSeal
         except ImportError as error:
-            raise SealError("[seal] mode pkcs11 needs the extra: pip install 'qkms[pkcs11]'") from error
+            raise SealError(
+                "[seal] mode pkcs11 needs an extra: in the checkout, run pip install '.[pkcs11]'"
+            ) from error
         section = self._section
         assert section.module is not None
         return TokenSeal(
@@ -118,7 +120,7 @@ class SealFactory:
 
 def _from_file(path: Path) -> bytes:
     try:
-        exposed = exposure(path)
+        exposed = describe_exposure(path)
         secret = path.read_bytes()
     except OSError as error:
         raise SealError(

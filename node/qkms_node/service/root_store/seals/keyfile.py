@@ -4,7 +4,7 @@ import secrets
 from pathlib import Path
 
 from qkms.fs.atomic import replace_durably
-from qkms.fs.secret_files import exposure
+from qkms.fs.permissions import describe_exposure
 from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
@@ -45,7 +45,7 @@ def _read_or_create(path: Path) -> bytes:
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         replace_durably(path, secrets.token_bytes(KEY_BYTES))
-    if exposed := exposure(path):
+    if exposed := describe_exposure(path):
         raise SealError(f"{path}: {exposed}")
     key = path.read_bytes()
     if len(key) != KEY_BYTES:

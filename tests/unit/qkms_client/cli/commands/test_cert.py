@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
-from qkms_node.setup.bootstrap import Founder, Plan, found
+from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 Run = Callable[..., None]
 
@@ -18,7 +18,9 @@ Run = Callable[..., None]
 def qkms(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     """Runs `qkms cert ...` beside the folder `example` of a new cluster."""
     monkeypatch.chdir(tmp_path)
-    found(Path("example"), Plan("example", [Founder("kms1.example.org", "kms1.example.org")], "example"))
+    bootstrap_cluster(
+        Path("example"), ClusterSpec("example", [InitialNode("kms1.example.org", "kms1.example.org")], "example")
+    )
 
     def run(*arguments: str) -> None:
         environment = {"QKMS_PROFILE": "example/operator/profile.toml"}

@@ -8,11 +8,10 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from qkms.tls.pair_files import shake_hands
+from qkms.tls.pair_files import check_handshake
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
-from qkms_node.__main__ import parser
-from qkms_node.cli.init import init
+from qkms_node.cli.main import main as qkms_node
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="needs the openssl command")
 
@@ -22,7 +21,7 @@ P256 = "ec -pkeyopt ec_paramgen_curve:P-256"
 @pytest.fixture(autouse=True)
 def cluster(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    init(parser().parse_args(["init", "--cluster=example", "--node=node-1=127.0.0.1"]))
+    assert CliRunner().invoke(qkms_node, ["init", "--cluster=example", "--node=node-1=127.0.0.1"]).exit_code == 0
     monkeypatch.setenv("QKMS_PROFILE", "example/operator/profile.toml")
 
 
@@ -49,7 +48,7 @@ def test_certificate_fits_the_key_of_the_request_and_can_be_renewed(options):
     Path("box.key").rename("box/box.key")
     assert load_profile(Path("box/profile.toml")).principal() == "spiffe://example/service/box"
     assert CliRunner().invoke(main, ["cert", "renew", "box/box.pem", "--ca", "example/ca"]).exit_code == 0
-    shake_hands(Path("box/ca.pem"), Path("box/box.pem"), Path("box/box.key"))
+    check_handshake(Path("box/ca.pem"), Path("box/box.pem"), Path("box/box.key"))
 
 
 def test_names_and_extensions_of_the_request_are_reported_and_not_granted():

@@ -20,7 +20,7 @@ from eventually import eventually
 from local_node import LocalNode, local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls import Session
-from qkms.tls.adapter import shake_hands_over
+from qkms.tls.adapter import handshake_over
 from qkms.v1 import audit_pb2, audit_pb2_grpc
 from qkms_chaos.workload.encryptors import Answer, Encryptor
 from qkms_dev.cluster.ports import free_ports
@@ -243,7 +243,7 @@ def certificate_at(served: ListenerProtocol) -> bytes:
     host, port = served.url.removeprefix("https://").split(":")
     session = Session(client_context(served.a.files).get_context(), host)
     with socket.create_connection((host, int(port))) as plain:
-        shake_hands_over(plain, session)
+        handshake_over(plain, session)
     return session.peer.certificates[0]
 
 

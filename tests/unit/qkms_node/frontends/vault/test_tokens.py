@@ -16,9 +16,8 @@ from qkms_client import AsyncClient, AuditChain, errors
 from qkms_client import Rule as PolicyRule
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
-from qkms_node.config.integrations import IntegrationsSection
 from qkms_node.config.sections import LimitsSection, Rule
-from qkms_node.config.tls import ListenerSection
+from qkms_node.config.tls import IntegrationsSection, ListenerSection
 from qkms_node.ledger.access import tokens as token_rules
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.service.access.tokens import Tokens

@@ -8,8 +8,8 @@ import tomli_w
 
 from local_node import ALICE, create_key, local_node
 from qkms_dev.cluster.ports import free_ports
-from qkms_node.config.integrations import IntegrationsSection, XksSection
 from qkms_node.config.sections import Rule
+from qkms_node.config.tls import IntegrationsSection, XksSection
 from qkms_node.frontends.xks.credentials import Credential
 from signed_by_aws import CALLER, ask
 

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
 from ledger_world import request
-from qkms.crypto.hybrid_encryption import open_sealed_to, seal_to
+from qkms.crypto.hybrid_encryption import decrypt_with, encrypt_to
 from qkms.crypto.kem import HybridPrivateKey
-from qkms.crypto.recovery import handover, sealed_root
+from qkms.crypto.recovery import handover, root_purpose
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.secret import VersionSecret
@@ -206,12 +206,12 @@ async def test_mode_peers_needs_recovery_after_all_nodes_were_down(tmp_path: Pat
     assert [site.roots.open_epochs() for site in cluster.sites.values()] == [[], [], []]
     assert cluster.active == 2, "there is no new epoch without the previous root"
 
-    root = open_sealed_to(private, cluster.root(2).recovery_sealed, sealed_root("test", "00" * 8, 2))
+    root = decrypt_with(private, cluster.root(2).recovery_sealed, root_purpose("test", "00" * 8, 2))
     site = cluster.sites["node-3"]
     handed = {
-        2: seal_to(site.roots.envelope_key.public, root, handover("test", "00" * 8, 2, "node-3")),
+        2: encrypt_to(site.roots.envelope_key.public, root, handover("test", "00" * 8, 2, "node-3")),
     }
-    wrong = seal_to(site.roots.envelope_key.public, bytes(32), handover("test", "00" * 8, 2, "node-3"))
+    wrong = encrypt_to(site.roots.envelope_key.public, bytes(32), handover("test", "00" * 8, 2, "node-3"))
     with pytest.raises(QkmsError, match="no root was imported"):
         await site.recovery.recover("operator", "00" * 8, {2: wrong})
     assert site.roots.open_epochs() == []

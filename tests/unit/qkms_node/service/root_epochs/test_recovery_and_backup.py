@@ -233,7 +233,7 @@ async def test_parts_of_a_restore_may_be_repeated_but_not_left_out(
     source: tuple[LocalNode, AsyncClient], tmp_path: Path
 ) -> None:
     from qkms.crypto.backup import handover
-    from qkms.crypto.hybrid_encryption import seal_to
+    from qkms.crypto.hybrid_encryption import encrypt_to
     from qkms.crypto.kem import HybridPublicKey
 
     _, kms = source
@@ -245,7 +245,7 @@ async def test_parts_of_a_restore_may_be_repeated_but_not_left_out(
         known = await stub.GetRecovery(pb.GetRecoveryRequest())
         restore_id = str(uuid.uuid4())
         node_key = HybridPublicKey(known.node_key.mlkem, known.node_key.x25519)
-        file_key = seal_to(node_key, opened.file_key, handover("test", "node-1", restore_id))
+        file_key = encrypt_to(node_key, opened.file_key, handover("test", "node-1", restore_id))
         cuts = [0, len(opened.before) + 100, len(opened.before) + 300, len(file)]
         parts = [
             pb.RestoreBackupRequest(
