@@ -14,7 +14,7 @@ from scripts.reference.source import describe_attribute
 
 from qkms_client import Profile
 from qkms_node.config.node import Config
-from qkms_qkd.kme.settings import Settings
+from qkms_qkd.kme.config.settings import Settings
 
 INTRODUCTION = """\
 Nodes, clients and the simulated KME each read one TOML file. An unknown field is an error. A name that ends in

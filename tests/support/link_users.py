@@ -26,7 +26,7 @@ def open_beside(world: World, node: str, peer: str) -> Link:
     source = LinkSource(
         protocol="etsi014",
         kme_id=kme.kme_id,
-        place=kme.kme_url,
+        location=kme.kme_url,
         tls=TlsFiles(config.tls.ca, config.tls.certificate, config.tls.private_key),
         timeout_s=60.0,
         kme_identity=f"spiffe://{config.tls.trust_domain}/kme/{kme.kme_id}",

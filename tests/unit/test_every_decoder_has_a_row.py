@@ -73,10 +73,10 @@ ELSEWHERE = {
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.roots.restore"},
     "between a node and its own worker processes": {"qkms_node.service.work.messages"},
     "this KME's own database": {
-        *("qkms_qkd.kme.fault_switches", "qkms_qkd.kme.link_store", "qkms_qkd.kme.network.shares"),
+        *("qkms_qkd.kme.delivery.faulty_supply", "qkms_qkd.kme.store.link_store", "qkms_qkd.kme.network.shares"),
     },
     "keys of equal length, XORed as numbers": {"qkms_qkd.kme.network.pads"},
-    "this KME's own certificate, which TLS checks next": {"qkms_qkd.kme.trust_domain"},
+    "this KME's own certificate, which TLS checks next": {"qkms_qkd.kme.config.resolution"},
     "HTTP/2 frames: test_http2": {"qkms_node.frontends.http2.connection", "qkms_node.frontends.http2.frames"},
     "requests over HTTP/2: test_crypto_listener": {"qkms_node.frontends.messages"},
     "HTTP/1.1 requests: test_http_server": {"qkms_node.frontends.http"},

@@ -18,7 +18,7 @@ from qkms_node.service.qkd.prefetch_key import FOLDER as PREFETCH_FOLDER
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.http.tls import TlsFiles
 from qkms_qkd.links.factory import LinkOpener, LinkSource, Prefetching
-from qkms_qkd.prefetch.link import Marks
+from qkms_qkd.prefetch.link import Watermarks
 from qkms_qkd.prefetch.store import PrefetchStore
 
 BOOTSTRAP_DELAY_S = 2 * Timing.reconnect_max_s
@@ -94,7 +94,7 @@ def link_source(own: TlsSection, qkd: QkdSection, kme: KmeSection) -> LinkSource
     return LinkSource(
         protocol=kme.protocol,
         kme_id=kme.kme_id,
-        place=kme.kme_url or str(kme.folder),
+        location=kme.kme_url or str(kme.folder),
         tls=TlsFiles(kme.ca or own.ca, kme.certificate or own.certificate, kme.private_key or own.private_key),
         timeout_s=qkd.timeout_ms / 1000,
         kme_identity=kme.kme_identity or by_default,
@@ -110,7 +110,7 @@ def _prefetching(config: Config, qkd: QkdSection) -> Prefetching | None:
     section = qkd.prefetch
     if section is None:
         return None
-    marks = Marks(section.low, section.high, section.max_age_ms / 1000, qkd.min_store, KEY_BITS)
+    marks = Watermarks(section.low, section.high, section.max_age_ms / 1000, qkd.min_store, KEY_BITS)
     return Prefetching(PrefetchStore(config.node.data_dir / PREFETCH_FOLDER), marks)
 
 

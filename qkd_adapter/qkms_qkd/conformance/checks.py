@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from qkms_qkd.conformance.runner import DeviationError, RecommendationError
-from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.responses import HttpResponse
 from qkms_qkd.unreadable import UNREADABLE
 
 
@@ -17,7 +17,7 @@ def expect(holds: bool, otherwise: str) -> None:
         raise DeviationError(otherwise)
 
 
-def status(response: HttpAnswer, *allowed: int) -> None:
+def status(response: HttpResponse, *allowed: int) -> None:
     """Checks that the status is one of these."""
     expect(
         response.status in allowed,
@@ -25,7 +25,7 @@ def status(response: HttpAnswer, *allowed: int) -> None:
     )
 
 
-def expect_error(response: HttpAnswer, *recommended: int) -> None:
+def expect_error(response: HttpResponse, *recommended: int) -> None:
     """Checks that the response is an error. Raises RecommendationError if its status is not one of these."""
     codes = " or ".join(str(code) for code in recommended)
     expect(response.status >= 400, f"returned HTTP {response.status} instead of {codes}")
@@ -33,7 +33,7 @@ def expect_error(response: HttpAnswer, *recommended: int) -> None:
         raise RecommendationError(f"returned HTTP {response.status} where {codes} is recommended")
 
 
-def json_object(response: HttpAnswer, code: int = 200) -> dict[str, Any]:
+def json_object(response: HttpResponse, code: int = 200) -> dict[str, Any]:
     """The JSON object in a response with this status and type application/json."""
     status(response, code)
     kind = response.content_type.partition(";")[0].strip().lower()

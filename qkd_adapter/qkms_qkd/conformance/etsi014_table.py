@@ -14,7 +14,7 @@ from uuid import uuid4
 from qkms_qkd.conformance.checks import expect, from_base64, json_object, member, status
 from qkms_qkd.conformance.runner import Case, Harness, NotRunError
 from qkms_qkd.etsi014.messages import EXTENSION_NOT_SUPPORTED, KEYS_NOT_FOUND, SIZE_NOT_MULTIPLE_OF_8
-from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.responses import HttpResponse
 
 _TEXTS = ("source_KME_ID", "target_KME_ID", "master_SAE_ID", "slave_SAE_ID")
 _NUMBERS = (
@@ -42,7 +42,7 @@ async def _status(harness: Harness) -> None:
     expect(body["master_SAE_ID"] == harness.local.id, "master_SAE_ID is not the caller's SAE")
 
 
-def _keys(response: HttpAnswer) -> list[tuple[str, bytes]]:
+def _keys(response: HttpResponse) -> list[tuple[str, bytes]]:
     found: list[tuple[str, bytes]] = []
     for key in member(json_object(response), "keys", list):
         expect(isinstance(key, dict), "an entry of keys is not an object")
@@ -83,7 +83,7 @@ async def _fresh(harness: Harness) -> None:
     expect(not hmac.compare_digest(first, second), "two requests got the same key under different ids")
 
 
-def _refusal(response: HttpAnswer, message: str = "") -> None:
+def _refusal(response: HttpResponse, message: str = "") -> None:
     body = json_object(response, 400)
     reported = member(body, "message", str)
     expect(not message or reported == message, f"the message is not {message!r}")
@@ -108,7 +108,7 @@ async def _malformed_id(harness: Harness) -> None:
     _refusal(await _collect(harness.as_local, harness.peer_id, "not a UUID"))
 
 
-async def _collect(ask: Callable[..., Awaitable[HttpAnswer]], master: str, key_id: str) -> HttpAnswer:
+async def _collect(ask: Callable[..., Awaitable[HttpResponse]], master: str, key_id: str) -> HttpResponse:
     return await ask("POST", _path(master, "dec_keys"), body={"key_IDs": [{"key_ID": key_id}]})
 
 

@@ -14,7 +14,7 @@ import msgspec
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.client import KmeHttpClient
-from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.responses import HttpResponse
 from qkms_qkd.http.tls import TlsFiles
 
 Outcome = Literal["conforms", "deviates", "unknown", "not run", "differs"]
@@ -81,13 +81,13 @@ class Harness:
 
     async def as_local(
         self, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """The response to a request of `local`; a body is sent as JSON."""
         return await self._request(self.local, method, path, query, body)
 
     async def as_peer(
         self, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """The response to a request of `peer`. Raises NotRunError without its certificate."""
         return await self._request(
             _require(self.peer, "--peer-url and the peer's certificate"), method, path, query, body
@@ -95,7 +95,7 @@ class Harness:
 
     async def as_bystander(
         self, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """The response to a request of `bystander`. Raises NotRunError without its certificate."""
         return await self._request(
             _require(self.bystander, "a bystander's certificate"), method, path, query, body
@@ -108,7 +108,7 @@ class Harness:
 
     async def _request(
         self, party: Party, method: str, path: str, query: Mapping[str, str] | None = None, body: object = None
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         client = self._clients.get(party.id)
         if client is None:
             client = KmeHttpClient(

@@ -12,7 +12,7 @@ from uuid import uuid4
 
 from qkms_qkd.conformance.checks import expect, expect_error, from_hex, json_object, member
 from qkms_qkd.conformance.runner import Case, Harness, NotRunError
-from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.responses import HttpResponse
 
 _MIN_KEY_ID_BITS = 128
 _LARGE_BITS = 10**8
@@ -51,7 +51,7 @@ async def _draw(harness: Harness, **query: str) -> tuple[str, bytes]:
     return _key(await harness.as_local("GET", "key", query={"remoteSystemID": harness.peer_id, **query}))
 
 
-def _key(response: HttpAnswer) -> tuple[str, bytes]:
+def _key(response: HttpResponse) -> tuple[str, bytes]:
     body = json_object(response)
     key_id = member(body, "keyId", str)
     expect(bool(from_hex(key_id, "keyId")), "keyId is empty")
@@ -93,7 +93,7 @@ def _refused(path: str, **query: str) -> Callable[[Harness], Awaitable[None]]:
     return check
 
 
-async def _collect(harness: Harness, key_id: str) -> HttpAnswer:
+async def _collect(harness: Harness, key_id: str) -> HttpResponse:
     return await harness.as_peer("GET", f"key/{key_id}", query={"remoteSystemID": harness.local.id})
 
 

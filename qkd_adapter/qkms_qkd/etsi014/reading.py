@@ -16,7 +16,7 @@ import msgspec
 
 from qkms.printable import is_printable
 from qkms_qkd.errors import LinkError
-from qkms_qkd.http.responses import HttpAnswer, check_key_id, decode_response
+from qkms_qkd.http.responses import HttpResponse, check_key_id, decode_response
 from qkms_qkd.link import LinkStatus, QkdKey
 
 _STANDARD = "ETSI GS QKD 014"
@@ -52,7 +52,7 @@ class _Status(msgspec.Struct, frozen=True):
     status_extension: Any = None
 
 
-def read_keys(kme: str, response: HttpAnswer, size_bits: int) -> list[QkdKey]:
+def read_keys(kme: str, response: HttpResponse, size_bits: int) -> list[QkdKey]:
     """The keys of an enc_keys or dec_keys response, each of exactly `size_bits`. Raises LinkError."""
     container = decode_response(kme, response, _Container, _STANDARD)
     keys: list[QkdKey] = []
@@ -77,7 +77,7 @@ def read_keys(kme: str, response: HttpAnswer, size_bits: int) -> list[QkdKey]:
     return keys
 
 
-def read_drawn(kme: str, response: HttpAnswer, number: int, size_bits: int) -> list[QkdKey]:
+def read_drawn(kme: str, response: HttpResponse, number: int, size_bits: int) -> list[QkdKey]:
     """The keys of an enc_keys response, exactly as many as requested. Raises LinkError."""
     try:
         keys = read_keys(kme, response, size_bits)
@@ -106,7 +106,7 @@ def order_collected(kme: str, keys: list[QkdKey], key_ids: Sequence[str]) -> lis
     return [QkdKey(key_id, key.key, key.age_s, key.relays) for key_id, key in in_order]
 
 
-def read_status(kme: str, peer_sae: str, response: HttpAnswer) -> LinkStatus:
+def read_status(kme: str, peer_sae: str, response: HttpResponse) -> LinkStatus:
     """The link of a status response. Raises LinkError."""
     status = decode_response(kme, response, _Status, _STANDARD)
     extension = _extension(status.status_extension)

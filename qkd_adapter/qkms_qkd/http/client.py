@@ -13,7 +13,7 @@ import httpx
 from qkms.fs.redaction import redact
 from qkms_qkd.errors import LinkError, NoResponseError
 from qkms_qkd.http.connection_faults import diagnose
-from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.responses import HttpResponse
 from qkms_qkd.http.tls import TlsFiles, client_context
 
 MAX_RESPONSE_BYTES = 1 << 20
@@ -60,7 +60,7 @@ class KmeHttpClient:
         path: str = "",
         query: Mapping[str, str] | None = None,
         body: bytes | None = None,
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """Sends one request and returns the response, whatever its status. `operation` names the request in errors
         and is the path unless `path` is given. `path` is percent-encoded already, `query` is not. Raises
         LinkError.
@@ -103,7 +103,7 @@ class KmeHttpClient:
         if self._http.is_closed:
             raise LinkError(self.kme_id, "KME_UNREACHABLE", f"{operation} was cancelled: the link is closed")
 
-    async def _read_bounded(self, response: httpx.Response) -> HttpAnswer:
+    async def _read_bounded(self, response: httpx.Response) -> HttpResponse:
         encoding = response.headers.get("Content-Encoding", "identity")
         if encoding != "identity":
             raise LinkError(
@@ -116,4 +116,4 @@ class KmeHttpClient:
                 raise LinkError(
                     self.kme_id, "KME_BAD_ANSWER", f"sent a response of over {MAX_RESPONSE_BYTES} bytes"
                 )
-        return HttpAnswer(response.status_code, response.headers.get("Content-Type", ""), bytes(body))
+        return HttpResponse(response.status_code, response.headers.get("Content-Type", ""), bytes(body))

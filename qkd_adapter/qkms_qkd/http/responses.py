@@ -29,7 +29,7 @@ _NONE: Mapping[int, LinkErrorCode] = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True)
-class HttpAnswer:
+class HttpResponse:
     """Status code, Content-Type and body of a response. The body may hold keys, so repr leaves it out."""
 
     status: int
@@ -37,14 +37,18 @@ class HttpAnswer:
     body: bytes
 
     def __repr__(self) -> str:
-        return f"HttpAnswer(status={self.status}, body=<{len(self.body)} bytes redacted>)"
+        return f"HttpResponse(status={self.status}, body=<{len(self.body)} bytes redacted>)"
 
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
 
 def decode_response(
-    kme: str, response: HttpAnswer, struct: type[_Struct], standard: str, bare: Mapping[int, LinkErrorCode] = _NONE
+    kme: str,
+    response: HttpResponse,
+    struct: type[_Struct],
+    standard: str,
+    bare: Mapping[int, LinkErrorCode] = _NONE,
 ) -> _Struct:
     """Decodes a 200 response; `standard` names its format in errors. `bare`: see `refusal`. Raises LinkError."""
     if response.status != 200:
@@ -59,7 +63,7 @@ def decode_response(
         ) from None
 
 
-def refusal(kme: str, response: HttpAnswer, bare: Mapping[int, LinkErrorCode] = _NONE) -> LinkError:
+def refusal(kme: str, response: HttpResponse, bare: Mapping[int, LinkErrorCode] = _NONE) -> LinkError:
     """The LinkError for a response other than 200. `bare` maps a status without a reason to its error code."""
     body = _refusal_fields(response)
     if response.status in (401, 403) and (body is None or not _EXHAUSTED.search(_normalize(body[0]))):
@@ -99,7 +103,7 @@ def refusal(kme: str, response: HttpAnswer, bare: Mapping[int, LinkErrorCode] = 
     return LinkError(kme, "KME_BAD_ANSWER", f"returned HTTP {response.status}: {message}")
 
 
-def _refusal_fields(response: HttpAnswer) -> tuple[str, LinkErrorCode | None] | None:
+def _refusal_fields(response: HttpResponse) -> tuple[str, LinkErrorCode | None] | None:
     """The message and our own stable code of a refusal; None when the body has no message."""
     try:
         body: Any = msgspec.json.decode(response.body)
@@ -127,7 +131,7 @@ def _normalize(message: str) -> str:
     return message.lower().replace("_", " ")
 
 
-def _describe_body(response: HttpAnswer) -> str:
+def _describe_body(response: HttpResponse) -> str:
     if not response.body:
         return "an empty body"
     kind = response.content_type.partition(";")[0].strip()[:40]

@@ -17,11 +17,10 @@ from qkms.fs.atomic import stamp
 from qkms.fs.lock import locked_folder
 from qkms_qkd.cli import KmeCommand, fail, verbatim
 from qkms_qkd.kme.config.network_loader import read_network
-from qkms_qkd.kme.config.resolution import resolve_settings
+from qkms_qkd.kme.config.resolution import resolve_settings, resolve_trust_domain
+from qkms_qkd.kme.config.settings import DATABASE_NAME, Settings, read_settings
 from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.kme.process import serve
-from qkms_qkd.kme.settings import DATABASE_NAME, Settings, read_settings
-from qkms_qkd.kme.trust_domain import resolve_trust_domain
 
 log = structlog.get_logger(__name__)
 

@@ -21,19 +21,18 @@ from qkms.tls.reload import Reloader
 from qkms_qkd.http.tls import build_client_context, require_identity
 from qkms_qkd.kme.api.admin import AdminApi
 from qkms_qkd.kme.api.peer import LinkApi
+from qkms_qkd.kme.config.settings import Settings
 from qkms_qkd.kme.delivery.direct_keys import DirectKeys
-from qkms_qkd.kme.delivery.faulty_supply import FaultySupply, delay_responses
+from qkms_qkd.kme.delivery.faulty_supply import FaultSwitches, FaultySupply, delay_responses
 from qkms_qkd.kme.delivery.supply import Delivery
 from qkms_qkd.kme.delivery.uncollected_keys import UncollectedKeys
-from qkms_qkd.kme.fault_switches import FaultSwitches
 from qkms_qkd.kme.link.channel import MAX_MESSAGE_BYTES, Channel
 from qkms_qkd.kme.link.quantum_link import QuantumLink
-from qkms_qkd.kme.link_store import LinkStore
 from qkms_qkd.kme.network.forwarder import Forwarder
 from qkms_qkd.kme.network.pads import PadStore
 from qkms_qkd.kme.network.shares import ShareStore
-from qkms_qkd.kme.settings import Settings
 from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.link_store import LinkStore
 from qkms_qkd.kme.store.pool import Pool
 from qkms_qkd.kme.store.sharing import Sharing
 from qkms_qkd.kme.store.worker import Worker

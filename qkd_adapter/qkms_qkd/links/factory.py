@@ -10,12 +10,12 @@ from qkms_qkd.etsi014.client import Etsi014Link
 from qkms_qkd.http.tls import TlsFiles, TlsFilesError
 from qkms_qkd.keyfiles.client import KeyFileLink
 from qkms_qkd.link import Link, LinkStatus, QkdKey
-from qkms_qkd.links.draw_policy import Oversight
+from qkms_qkd.links.draw_policy import DrawPolicy
 from qkms_qkd.links.failover import FailoverLink, KmeLink
 from qkms_qkd.links.turn_taking import TurnTakingLink
 from qkms_qkd.links.zero_count import ZeroCountLink
-from qkms_qkd.prefetch.link import Marks, PrefetchLink
-from qkms_qkd.prefetch.rows import Place
+from qkms_qkd.prefetch.link import PrefetchLink, Watermarks
+from qkms_qkd.prefetch.rows import LinkId
 from qkms_qkd.prefetch.store import PrefetchStore
 from qkms_qkd.skip.client import SkipLink
 
@@ -24,7 +24,7 @@ LinkProtocol = Literal["etsi014", "skip", "files"]
 
 @dataclass(frozen=True, slots=True)
 class LinkSource:
-    """A source of keys; `place` is the KME's URL (etsi014, skip) or the folder of key files (files).
+    """A source of keys; `location` is the KME's URL (etsi014, skip) or the folder of key files (files).
 
     `kme_identity`, `old_ciphers`, `require_hybrid`: see `http.client.KmeHttpClient`. `take_turns`: see
     `turn_taking`. The source with the lowest `priority` is preferred. `peer_ids`: SAE ids of peers that have
@@ -33,7 +33,7 @@ class LinkSource:
 
     protocol: LinkProtocol
     kme_id: str
-    place: str
+    location: str
     tls: TlsFiles
     timeout_s: float
     kme_identity: str | None
@@ -49,7 +49,7 @@ class Prefetching:
     """Settings for prefetching: where the keys are stored, and how many."""
 
     store: PrefetchStore
-    marks: Marks
+    marks: Watermarks
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class LinkOpener:
     retry_s: float
     prefetching: Prefetching | None = None
 
-    def open(self, local_sae: str, peer_sae: str, policy: Oversight) -> Link:
+    def open(self, local_sae: str, peer_sae: str, policy: DrawPolicy) -> Link:
         """Opens the link from `local_sae` to `peer_sae`. Raises TlsFilesError if no KME has usable TLS files."""
         parts: list[KmeLink] = []
         problems: list[TlsFilesError] = []
@@ -76,12 +76,12 @@ class LinkOpener:
             raise problems[0]
         return parts[0].link if len(parts) == 1 else FailoverLink(parts, policy, self.retry_s)
 
-    def _open_source(self, source: LinkSource, local_sae: str, peer_sae: str, policy: Oversight) -> Link:
+    def _open_source(self, source: LinkSource, local_sae: str, peer_sae: str, policy: DrawPolicy) -> Link:
         link = open_link(source, local_sae, peer_sae)
         # Key files are local already.
         if self.prefetching is None or source.protocol == "files":
             return link
-        link_id = Place(source.kme_id, local_sae, peer_sae)
+        link_id = LinkId(source.kme_id, local_sae, peer_sae)
         return PrefetchLink(link, link_id, self.prefetching.store, self.prefetching.marks, policy)
 
 
@@ -115,11 +115,13 @@ class UnopenedLink:
 def open_link(source: LinkSource, local_sae: str, peer_sae: str) -> Link:
     """Opens the link from `local_sae` to `peer_sae` through one KME. Raises TlsFilesError."""
     if source.protocol == "files":
-        return KeyFileLink(source=source.kme_id, folder=Path(source.place), local_sae=local_sae, peer_sae=peer_sae)
+        return KeyFileLink(
+            source=source.kme_id, folder=Path(source.location), local_sae=local_sae, peer_sae=peer_sae
+        )
     link_class = SkipLink if source.protocol == "skip" else Etsi014Link
     link = link_class(
         kme_id=source.kme_id,
-        url=source.place,
+        url=source.location,
         local_sae=local_sae,
         peer_sae=peer_sae,
         ca=source.tls.ca,

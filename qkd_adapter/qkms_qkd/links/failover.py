@@ -25,7 +25,7 @@ import structlog
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import KmeCondition, Link, LinkStatus, QkdKey
-from qkms_qkd.links.draw_policy import Oversight
+from qkms_qkd.links.draw_policy import DrawPolicy
 
 log = structlog.get_logger(__name__)
 
@@ -63,7 +63,7 @@ class FailoverLink:
     def __init__(
         self,
         parts: Sequence[KmeLink],
-        policy: Oversight,
+        policy: DrawPolicy,
         retry_s: float,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -90,7 +90,7 @@ class FailoverLink:
             self._set_serving(serving)
         shown = serving or next((route for route in self._routes if route.failure is None), None)
         if shown is None or shown.last_status is None:
-            raise self._combine_errors("answers", [reason for reason in problems if reason is not None])
+            raise self._combine_errors("responds", [reason for reason in problems if reason is not None])
         conditions = [
             KmeCondition(
                 r.kme_id, r.priority, r.last_status, str(reason) if reason is not None else "", r is serving
@@ -157,7 +157,7 @@ class FailoverLink:
         except LinkError as error:
             self._fail(route, error)
             route.last_status = None
-            self._policy.look(route.kme_id, error)
+            self._policy.record_status(route.kme_id, error)
             return
         route.last_status = status
         if status.failure is not None:
@@ -165,7 +165,7 @@ class FailoverLink:
         elif route.failure is not None:
             log.info("kme.answers_again", kme=route.kme_id, peer=self.peer_sae)
             route.failure = None
-        self._policy.look(route.kme_id, status)
+        self._policy.record_status(route.kme_id, status)
 
     def _fail(self, route: _Kme, error: LinkError) -> None:
         if route.failure is None or route.failure.code != error.code:
@@ -177,7 +177,7 @@ class FailoverLink:
         """The reason not to draw from this KME now, or None."""
         if route.failure is not None or route.last_status is None:
             return route.failure
-        return self._policy.refusal(route.kme_id, route.last_status)
+        return self._policy.check_draw(route.kme_id, route.last_status)
 
     def _reserves(self) -> list[_Kme]:
         """KMEs that do not respond but have prefetched keys here, used when no other KME can serve."""
@@ -187,7 +187,7 @@ class FailoverLink:
             if route.failure is not None
             and route.last_status is not None
             and route.last_status.prefetched
-            and self._policy.refusal(route.kme_id, route.last_status) is None
+            and self._policy.check_draw(route.kme_id, route.last_status) is None
         ]
 
     def _set_serving(self, route: _Kme) -> None:

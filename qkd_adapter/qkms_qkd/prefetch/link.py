@@ -20,8 +20,8 @@ import structlog
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import Link, LinkStatus, QkdKey
-from qkms_qkd.links.draw_policy import Oversight
-from qkms_qkd.prefetch.rows import Place
+from qkms_qkd.links.draw_policy import DrawPolicy
+from qkms_qkd.prefetch.rows import LinkId
 from qkms_qkd.prefetch.store import PrefetchError, PrefetchStore
 
 log = structlog.get_logger(__name__)
@@ -32,7 +32,7 @@ PAUSE_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class Marks:
+class Watermarks:
     """Below `low` keys the stock is filled up to `high`. Keys held for over `max_age_s` seconds are not used."""
 
     low: int
@@ -48,10 +48,10 @@ class PrefetchLink:
     def __init__(
         self,
         link: Link,
-        link_id: Place,
+        link_id: LinkId,
         store: PrefetchStore,
-        marks: Marks,
-        policy: Oversight,
+        marks: Watermarks,
+        policy: DrawPolicy,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self.peer_sae = link.peer_sae
@@ -101,7 +101,7 @@ class PrefetchLink:
         return await self._link.draw(number, size_bits)
 
     def _check(self, status: LinkStatus) -> LinkStatus:
-        reason = self._policy.refusal(self._link_id.kme, status)
+        reason = self._policy.check_draw(self._link_id.kme, status)
         if reason is not None:
             raise reason
         return status
@@ -147,7 +147,7 @@ class PrefetchLink:
                 number = self._batch_size(self._check(await self._link.status()), held)
                 requested_s = self._store.clock_s()
                 keys = await self._link.draw(number, self._marks.size_bits)
-                self._policy.drew(self._link_id.kme, number, self._marks.size_bits)
+                self._policy.record_prefetch(self._link_id.kme, number, self._marks.size_bits)
                 await self._store.put(self._link_id, keys, requested_s)
                 held += number
             self._last_error_code = ""

@@ -44,7 +44,7 @@ _COUNT = "SELECT COUNT(*) AS held FROM keys WHERE kme=? AND local_sae=? AND peer
 _EXPIRED = "SELECT rowid FROM keys WHERE kme=? AND local_sae=? AND peer_sae=? AND NOT drawn_s BETWEEN ? AND ?"
 
 
-class Place(NamedTuple):
+class LinkId(NamedTuple):
     """The KME at which keys were drawn, the SAE that drew them, and the peer SAE."""
 
     kme: str
@@ -88,13 +88,13 @@ class KeyRows:
             log.warning("prefetch.unreadable", count=len(lost), file=str(self._path))
             self._delete(lost)
 
-    def count(self, link_id: Place, bits: int, max_age_s: float) -> int:
+    def count(self, link_id: LinkId, bits: int, max_age_s: float) -> int:
         """The number of keys of this size that are not too old."""
         self._expire(link_id, max_age_s)
         [row] = self._execute(_COUNT, (*link_id, bits))
         return int(row["held"])
 
-    def put(self, link_id: Place, keys: Sequence[QkdKey], requested_s: float, wrapping_key: WrappingKey) -> None:
+    def put(self, link_id: LinkId, keys: Sequence[QkdKey], requested_s: float, wrapping_key: WrappingKey) -> None:
         """Stores keys, requested at `requested_s`, durably. Of two keys with the same id the first one stays."""
         now_s = self._clock_s()
         slack_s = max(0.0, now_s - requested_s)
@@ -110,7 +110,7 @@ class KeyRows:
             log.warning("prefetch.key_came_twice", kme=link_id.kme, peer=link_id.peer_sae, count=len(rows) - kept)
 
     def take(
-        self, link_id: Place, number: int, bits: int, max_age_s: float, wrapping_key: WrappingKey
+        self, link_id: LinkId, number: int, bits: int, max_age_s: float, wrapping_key: WrappingKey
     ) -> list[QkdKey]:
         """Durably deletes the `number` oldest keys and returns them; none if there are fewer."""
         self._expire(link_id, max_age_s)
@@ -136,7 +136,7 @@ class KeyRows:
 
     def _key(self, row: sqlite3.Row, wrapping_key: WrappingKey) -> QkdKey | None:
         """The key of a row; None if it cannot be unwrapped."""
-        link_id = Place(row["kme"], row["local_sae"], row["peer_sae"])
+        link_id = LinkId(row["kme"], row["local_sae"], row["peer_sae"])
         try:
             plaintext = wrapping_key.unwrap(
                 row["sealed"], _context(link_id, row["key_id"], row["bits"], row["drawn_s"])
@@ -149,7 +149,7 @@ class KeyRows:
             row["key_id"], content.key, age_s, content.relays, prefetched=True, age_slack_s=content.slack_s
         )
 
-    def _expire(self, link_id: Place, max_age_s: float) -> None:
+    def _expire(self, link_id: LinkId, max_age_s: float) -> None:
         now_s = self._clock_s()
         old = self._execute(_EXPIRED, (*link_id, now_s - max_age_s, now_s))
         if old:
@@ -175,5 +175,5 @@ def _open_table(path: Path) -> sqlite3.Connection:
     return connection
 
 
-def _context(link_id: Place, key_id: str, bits: int, drawn_s: float) -> bytes:
+def _context(link_id: LinkId, key_id: str, bits: int, drawn_s: float) -> bytes:
     return msgspec.msgpack.encode((*link_id, key_id, bits, drawn_s))

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import ParamSpec, TypeVar
 
 from qkms_qkd.link import QkdKey
-from qkms_qkd.prefetch.rows import KeyRows, Place
+from qkms_qkd.prefetch.rows import KeyRows, LinkId
 from qkms_qkd.storage import WrappingKey
 
 DATABASE_NAME = "prefetch.sqlite"
@@ -54,15 +54,15 @@ class PrefetchStore:
         """Forgets the key at once."""
         self._wrapping_key = None
 
-    async def count(self, link_id: Place, bits: int, max_age_s: float) -> int:
+    async def count(self, link_id: LinkId, bits: int, max_age_s: float) -> int:
         """The number of keys of `bits` that can be taken. Deletes those that are too old."""
         return await self._run(self._count, link_id, bits, max_age_s)
 
-    async def put(self, link_id: Place, keys: Sequence[QkdKey], requested_s: float) -> None:
+    async def put(self, link_id: LinkId, keys: Sequence[QkdKey], requested_s: float) -> None:
         """Stores keys that were requested at `requested_s` (Unix seconds). On return they survive a crash."""
         await self._run(self._put, link_id, keys, requested_s)
 
-    async def take(self, link_id: Place, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
+    async def take(self, link_id: LinkId, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
         """Deletes the `number` oldest keys that are not too old and returns them; none if there are fewer.
 
         Their `age_s` continues from the age that the KME reported, or from the draw if it reported none.
@@ -100,17 +100,17 @@ class PrefetchStore:
         self._rows.discard_unreadable(wrapping_key)
         self._wrapping_key = wrapping_key
 
-    def _count(self, link_id: Place, bits: int, max_age_s: float) -> int:
+    def _count(self, link_id: LinkId, bits: int, max_age_s: float) -> int:
         if self._rows is None or self._wrapping_key is None:
             return 0
         return self._rows.count(link_id, bits, max_age_s)
 
-    def _put(self, link_id: Place, keys: Sequence[QkdKey], requested_s: float) -> None:
+    def _put(self, link_id: LinkId, keys: Sequence[QkdKey], requested_s: float) -> None:
         wrapping_key = self._wrapping_key
         if self._rows is not None and wrapping_key is not None:
             self._rows.put(link_id, keys, requested_s, wrapping_key)
 
-    def _take(self, link_id: Place, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
+    def _take(self, link_id: LinkId, number: int, bits: int, max_age_s: float) -> list[QkdKey]:
         wrapping_key = self._wrapping_key
         if self._rows is None or wrapping_key is None:
             return []

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from qkms_qkd.serving.supply import Caller, RefusedError, StrangerError, Supply, UnavailableError
+from qkms_qkd.serving.supply import Caller, RefusedError, Supply, UnauthorizedError, UnavailableError
 
 log = structlog.get_logger(__name__)
 
@@ -72,19 +72,19 @@ class Api:
     not_named: Response
     unavailable: int
 
-    def refuse_stranger(self, principal: str | None, path: str) -> Response:
+    def refuse_unknown_sae(self, principal: str | None, path: str) -> Response:
         """The response to a caller that is no SAE of the supply."""
         log.warning(f"{self.name}.stranger", caller=principal, path=path)
-        return Response(401, code=StrangerError.code)
+        return Response(401, code=UnauthorizedError.code)
 
-    async def answer(self, route: Route, supply: Supply, caller: Caller, request: Request) -> Response:
+    async def handle(self, route: Route, supply: Supply, caller: Caller, request: Request) -> Response:
         """The response to an SAE, with its code for each error."""
         try:
             return await route.handler(supply, caller, request)
         except RefusedError as error:
             log.info(f"{self.name}.refused", caller=caller.sae, path=request.path, reason=str(error))
             return refusal(400, str(error), error.code)
-        except StrangerError:
+        except UnauthorizedError:
             log.warning(f"{self.name}.not_named", caller=caller.sae, path=request.path)
             return self.not_named
         except UnavailableError as error:

@@ -23,7 +23,16 @@ from qkms_qkd.etsi014.messages import (
 )
 from qkms_qkd.serving.messages import Api, Request, Response, Route, encode_response
 from qkms_qkd.serving.parsing import MalformedBody, decode_body, read_integer, read_query
-from qkms_qkd.serving.supply import Caller, Delivered, Demand, RefusedError, StrangerError, Supplied, Supply, Terms
+from qkms_qkd.serving.supply import (
+    Caller,
+    DeliveredKeys,
+    Demand,
+    RefusedError,
+    SuppliedKey,
+    Supply,
+    SupplyLimits,
+    UnauthorizedError,
+)
 
 log = structlog.get_logger(__name__)
 
@@ -33,7 +42,7 @@ _USE_POST = "; use POST"
 
 async def _status(supply: Supply, caller: Caller, request: Request) -> Response:
     read_query(request, hint=_USE_POST)
-    status, terms = await supply.standing(caller, request.name), supply.terms
+    status, terms = await supply.status(caller, request.name), supply.terms
     return encode_response(
         Status(
             source_KME_ID=status.source_kme,
@@ -58,7 +67,7 @@ async def _enc_keys(supply: Supply, caller: Caller, request: Request) -> Respons
     return _container("keys.drawn", delivered, caller.sae, request.name)
 
 
-def _demand(terms: Terms, requested: KeyRequest, slave: str) -> Demand:
+def _demand(terms: SupplyLimits, requested: KeyRequest, slave: str) -> Demand:
     mandatory = [parameter for part in requested.extension_mandatory or () for parameter in part.items()]
     if {name for name, _ in mandatory} - terms.extensions:
         raise RefusedError(EXTENSION_NOT_SUPPORTED)
@@ -88,18 +97,18 @@ ETSI014 = Api(
         Route("draw", ("GET", "POST"), "/api/v1/keys/{name}/enc_keys", _enc_keys),
         Route("collect", ("GET", "POST"), "/api/v1/keys/{name}/dec_keys", _dec_keys),
     ),
-    not_named=Response(401, code=StrangerError.code),
+    not_named=Response(401, code=UnauthorizedError.code),
     unavailable=503,
 )
 """The three methods of clause 5."""
 
 
-def _container(event: str, delivered: Delivered, master: str, slave: str) -> Response:
+def _container(event: str, delivered: DeliveredKeys, master: str, slave: str) -> Response:
     log.info(event, master=master, slave=slave, key_ids=[supplied.key.key_id for supplied in delivered.keys])
     return encode_response(KeyContainer([_key(supplied) for supplied in delivered.keys], delivered.extension))
 
 
-def _key(supplied: Supplied) -> Key:
+def _key(supplied: SuppliedKey) -> Key:
     return Key(supplied.key.key_id, base64.b64encode(supplied.key.key).decode(), key_extension=supplied.extension)
 
 

@@ -25,7 +25,7 @@ from qkms_qkd.etsi014.messages import KEYS_NOT_FOUND
 from qkms_qkd.link import QkdKey
 from qkms_qkd.serving.messages import Api, Request, Response, Route, encode_response, refusal
 from qkms_qkd.serving.parsing import read_integer, read_query
-from qkms_qkd.serving.supply import Caller, Demand, RefusedError, StrangerError, Supply
+from qkms_qkd.serving.supply import Caller, Demand, RefusedError, Supply, UnauthorizedError
 from qkms_qkd.skip.messages import DEFAULT_BITS, Capabilities, Entropy, Key
 
 log = structlog.get_logger(__name__)
@@ -75,7 +75,7 @@ SKIP = Api(
         Route("collect", ("GET",), "/key/{name}", _key),
         Route("entropy", ("GET",), "/entropy", _entropy),
     ),
-    not_named=refusal(400, KEYS_NOT_FOUND, StrangerError.code),
+    not_named=refusal(400, KEYS_NOT_FOUND, UnauthorizedError.code),
     unavailable=500,
 )
 """The four paths of the draft."""

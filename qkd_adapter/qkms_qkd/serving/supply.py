@@ -1,7 +1,7 @@
 """Interface between the SAE APIs and their source of keys, and the errors that the APIs turn into responses.
 
 A KME and a node of the cluster each have their own `Supply`. The APIs handle HTTP and the two protocols; a supply
-handles neither. Every method may raise RefusedError, StrangerError and UnavailableError, and nothing else.
+handles neither. Every method may raise RefusedError, UnauthorizedError and UnavailableError, and nothing else.
 """
 
 from collections.abc import Mapping, Sequence
@@ -36,7 +36,7 @@ class ExtensionNotMetError(RefusedError):
         super().__init__(EXTENSION_NOT_MET)
 
 
-class StrangerError(Exception):
+class UnauthorizedError(Exception):
     """The caller is not a party to the request: status 401 without a body."""
 
     code = "PERMISSION_DENIED"
@@ -60,7 +60,7 @@ class Caller:
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class SupplyLimits:
     """Limits of a supply; sizes in bits.
 
     `additional`: slave SAEs besides the one in the path. `extensions`: names of the supported mandatory
@@ -94,7 +94,7 @@ class Terms:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class PairStatus:
     """State of a pair of SAEs. `stored`: the number of keys of the default size that can be drawn."""
 
     source_kme: str
@@ -118,7 +118,7 @@ class Demand:
 
 
 @dataclass(frozen=True, slots=True)
-class Supplied:
+class SuppliedKey:
     """One key and its `key_extension`."""
 
     key: QkdKey
@@ -126,10 +126,10 @@ class Supplied:
 
 
 @dataclass(frozen=True, slots=True)
-class Delivered:
+class DeliveredKeys:
     """Keys for one party, and their `key_container_extension`."""
 
-    keys: list[Supplied]
+    keys: list[SuppliedKey]
     extension: dict[str, Any] | None = None
 
 
@@ -137,7 +137,7 @@ class Supply(Protocol):
     """Keys for pairs of SAEs, each delivered once to each party."""
 
     @property
-    def terms(self) -> Terms:
+    def terms(self) -> SupplyLimits:
         """The limits, which are the same for every pair."""
         ...
 
@@ -145,15 +145,15 @@ class Supply(Protocol):
         """The SAEs that may share keys with the caller."""
         ...
 
-    async def standing(self, caller: Caller, slave: str) -> Standing:
+    async def status(self, caller: Caller, slave: str) -> PairStatus:
         """The state of the pair of the caller, as master, and this slave."""
         ...
 
-    async def draw(self, caller: Caller, demand: Demand) -> Delivered:
+    async def draw(self, caller: Caller, demand: Demand) -> DeliveredKeys:
         """Draws fresh keys for the caller as master, held for every slave."""
         ...
 
-    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> Delivered:
+    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> DeliveredKeys:
         """Collects the keys of these ids (UUIDs, lower case) that `master` drew for the caller; all or none."""
         ...
 

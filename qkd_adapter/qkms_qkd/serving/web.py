@@ -54,10 +54,10 @@ def add_routes(
         certificate = peer_certificate(request)
         caller = identify(certificate)
         if caller is None:
-            return _as_aiohttp(api.refuse_stranger(principal(certificate), request.path))
+            return _as_aiohttp(api.refuse_unknown_sae(principal(certificate), request.path))
         name, query = request.match_info.get("name", ""), list(request.query.items())
         parsed = Request(request.method, request.path, name, query, await read_body(request))
-        return _as_aiohttp(await api.answer(route, supply, caller, parsed))
+        return _as_aiohttp(await api.handle(route, supply, caller, parsed))
 
     for route in api.routes:
         for method in route.methods:

@@ -10,7 +10,7 @@ from fnmatch import fnmatchcase
 import msgspec
 
 from qkms_qkd.errors import LinkError, LinkErrorCode
-from qkms_qkd.http.responses import HttpAnswer, check_key_id, decode_response
+from qkms_qkd.http.responses import HttpResponse, check_key_id, decode_response
 from qkms_qkd.link import LinkStatus, QkdKey
 
 _STANDARD = "SKIP (draft-cisco-skip-02)"
@@ -33,7 +33,7 @@ class _Key(msgspec.Struct, frozen=True):
         return f"_Key(keyId={self.keyId!r}, key=<redacted>)"
 
 
-def read_status(kme: str, peer: str, size_bits: int, response: HttpAnswer) -> LinkStatus:
+def read_status(kme: str, peer: str, size_bits: int, response: HttpResponse) -> LinkStatus:
     """The link to system `peer`, from a /capabilities response. SKIP reports neither stock nor QBER.
 
     Raises LinkError, also when the KME delivers no keys or does not name this remote system.
@@ -64,12 +64,12 @@ def _format_systems(systems: list[str] | None) -> str:
     return ", ".join(system[:_QUOTED_CHARACTERS] for system in (systems or ())[:_QUOTED_SYSTEMS]) or "none"
 
 
-def read_new_key(kme: str, response: HttpAnswer, size_bits: int) -> QkdKey:
+def read_new_key(kme: str, response: HttpResponse, size_bits: int) -> QkdKey:
     """The key of a /key response, of exactly `size_bits`. Raises LinkError."""
     return _key(kme, decode_response(kme, response, _Key, _STANDARD, _NEW), size_bits)
 
 
-def read_key(kme: str, response: HttpAnswer, key_id: str, size_bits: int) -> QkdKey:
+def read_key(kme: str, response: HttpResponse, key_id: str, size_bits: int) -> QkdKey:
     """The key of a /key/{keyId} response, which must be that key and have exactly `size_bits`. Raises
     LinkError."""
     key = _key(kme, decode_response(kme, response, _Key, _STANDARD, _BY_ID), size_bits)

@@ -21,14 +21,14 @@ from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014 import reading
 from qkms_qkd.etsi014.messages import KeyIds, KeyRequest
 from qkms_qkd.http import identity
-from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.responses import HttpResponse
 from qkms_qkd.keyfiles import reading as key_files
+from qkms_qkd.kme.config.network_file import parse_network
+from qkms_qkd.kme.config.settings import parse_settings
 from qkms_qkd.kme.config.toml_files import SettingsError
 from qkms_qkd.kme.faults import Faults, KmeFaults
 from qkms_qkd.kme.messages.link import Assign, AssignResponse, Discard, Hello, HelloResponse, LinkReport, Offer
 from qkms_qkd.kme.messages.relay import Claim, Probe, RouteState, Transfer, TransferResponse
-from qkms_qkd.kme.network.file import parse_network
-from qkms_qkd.kme.settings import parse_settings
 from qkms_qkd.plan.file import parse_plan
 from qkms_qkd.plan.report import evaluate_plan
 from qkms_qkd.serving.parsing import MalformedBody, decode_body
@@ -95,8 +95,8 @@ BODIES: dict[type[msgspec.Struct], dict[str, object]] = {
 DEEP = b'{"a":' * 100_000
 
 
-def _answer(raw: bytes) -> HttpAnswer:
-    return HttpAnswer(200, "application/json", raw)
+def _answer(raw: bytes) -> HttpResponse:
+    return HttpResponse(200, "application/json", raw)
 
 
 def _body(form: type[msgspec.Struct], sample: dict[str, object]) -> Decoder:
@@ -153,7 +153,7 @@ DECODERS = (
     Decoder(
         "014 refusal",
         ("qkms_qkd.etsi014.reading",),
-        lambda raw: reading.read_keys("kme", HttpAnswer(400, "application/json", raw), 256),
+        lambda raw: reading.read_keys("kme", HttpResponse(400, "application/json", raw), 256),
         b'{"message": "size shall be a multiple of 8", "details": [{}]}',
         (LinkError,),
         refused=True,
@@ -207,7 +207,7 @@ DECODERS = (
     ),
     Decoder(
         "KME configuration",
-        ("qkms_qkd.kme.settings", "qkms_qkd.kme.config.toml_files"),
+        ("qkms_qkd.kme.config.settings", "qkms_qkd.kme.config.toml_files"),
         parse_settings,
         KME_TOML.encode(),
         (SettingsError,),
@@ -215,7 +215,7 @@ DECODERS = (
     ),
     Decoder(
         "network of KMEs",
-        ("qkms_qkd.kme.network.file", "qkms_qkd.kme.config.toml_files"),
+        ("qkms_qkd.kme.config.network_file", "qkms_qkd.kme.config.toml_files"),
         parse_network,
         NETWORK_TOML.encode(),
         (SettingsError,),

@@ -5,14 +5,14 @@ from qkms_qkd.link import LinkStatus
 
 
 class AllowAll:
-    """Allows drawing from every KME and records nothing; satisfies Oversight."""
+    """Allows drawing from every KME and records nothing; satisfies DrawPolicy."""
 
-    def look(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
+    def record_status(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
         """Does nothing."""
 
-    def refusal(self, kme_id: str, status: LinkStatus) -> LinkError | None:
+    def check_draw(self, kme_id: str, status: LinkStatus) -> LinkError | None:
         """Always None."""
         return None
 
-    def drew(self, kme_id: str, number: int, size_bits: int) -> None:
+    def record_prefetch(self, kme_id: str, number: int, size_bits: int) -> None:
         """Does nothing."""

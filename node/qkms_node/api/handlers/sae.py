@@ -23,14 +23,14 @@ from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.service.sae_keys import COLLECT, DRAW, ENTROPY, SaeKey, SaeKeys, pair_name
 from qkms_qkd.link import QkdKey
 from qkms_qkd.serving.supply import (
-    Delivered,
+    DeliveredKeys,
     Demand,
     ExtensionNotMetError,
+    PairStatus,
     RefusedError,
-    Standing,
-    StrangerError,
-    Supplied,
-    Terms,
+    SuppliedKey,
+    SupplyLimits,
+    UnauthorizedError,
 )
 
 GRADE = "qkms_grade"
@@ -78,7 +78,7 @@ class SaeHandlers(Handlers):
         self._node_names = node_names
         self.identity = section.sae_identity
         """The field of a certificate that holds the SAE id."""
-        self.terms = Terms(
+        self.terms = SupplyLimits(
             section.size_bits,
             section.min_size_bits,
             section.max_size_bits,
@@ -101,21 +101,21 @@ class SaeHandlers(Handlers):
         return bool(caller.principal) and self._serves(sae)
 
     @read(DRAW, name="northbound/etsi014.status")
-    def etsi014_status(self, caller: Caller, request: Pair) -> Standing:
+    def etsi014_status(self, caller: Caller, request: Pair) -> PairStatus:
         """Returns as `stored` how many keys the pair may still draw: keys are created when they are drawn."""
         self._require_others(request.master, request.slave)
         _note_pair(request.master, request.slave)
         room, grade = self._keys.room(caller.principal, request.master, request.slave)
         extension = {"grade": GRADE_NAMES.get(grade) if grade else None}
-        return Standing(self._config.node.id, self._config.cluster.id, room, extension)
+        return PairStatus(self._config.node.id, self._config.cluster.id, room, extension)
 
     @write(DRAW, name="northbound/etsi014.draw")
-    async def etsi014_draw(self, caller: Caller, request: Draw) -> Delivered:
+    async def etsi014_draw(self, caller: Caller, request: Draw) -> DeliveredKeys:
         """Draws keys, which are held for every slave."""
         return await self._draw(caller, request)
 
     @write(COLLECT, name="northbound/etsi014.collect")
-    async def etsi014_collect(self, caller: Caller, request: Collect) -> Delivered:
+    async def etsi014_collect(self, caller: Caller, request: Collect) -> DeliveredKeys:
         """Collects keys, all or none."""
         return await self._collect(caller, request)
 
@@ -129,12 +129,12 @@ class SaeHandlers(Handlers):
         ]
 
     @write(DRAW, name="northbound/skip.draw")
-    async def skip_draw(self, caller: Caller, request: Draw) -> Delivered:
+    async def skip_draw(self, caller: Caller, request: Draw) -> DeliveredKeys:
         """Draws a key."""
         return await self._draw(caller, request)
 
     @write(COLLECT, name="northbound/skip.collect")
-    async def skip_collect(self, caller: Caller, request: Collect) -> Delivered:
+    async def skip_collect(self, caller: Caller, request: Collect) -> DeliveredKeys:
         """Collects a key."""
         return await self._collect(caller, request)
 
@@ -143,7 +143,7 @@ class SaeHandlers(Handlers):
         """Returns random bytes."""
         return self._keys.entropy(caller.principal, size_bytes)
 
-    async def _draw(self, caller: Caller, request: Draw) -> Delivered:
+    async def _draw(self, caller: Caller, request: Draw) -> DeliveredKeys:
         master, demand = request.master, request.demand
         self._require_others(master, *demand.slaves)
         if len(set(demand.slaves)) != len(demand.slaves):
@@ -156,10 +156,10 @@ class SaeHandlers(Handlers):
             )
         return _build_delivery(keys)
 
-    async def _collect(self, caller: Caller, request: Collect) -> Delivered:
+    async def _collect(self, caller: Caller, request: Collect) -> DeliveredKeys:
         self._require_others(request.slave, request.master)
         _note_pair(request.master, request.slave)
-        with _translate_code("SAE_KEY_NOT_NAMED", StrangerError.code):
+        with _translate_code("SAE_KEY_NOT_NAMED", UnauthorizedError.code):
             keys = await self._keys.collect(caller.principal, request.master, request.slave, request.key_ids)
         return _build_delivery(keys)
 
@@ -203,10 +203,10 @@ def _required(demand: Demand) -> Grade | None:
     return _GRADES[name]
 
 
-def _build_delivery(keys: list[SaeKey]) -> Delivered:
+def _build_delivery(keys: list[SaeKey]) -> DeliveredKeys:
     about = [{"grade": GRADE_NAMES[key.grade], "root_epoch": key.epoch} for key in keys]
     agree = all(each == about[0] for each in about)
-    return Delivered(
-        [Supplied(QkdKey(key.key_id, key.key), each) for key, each in zip(keys, about, strict=True)],
+    return DeliveredKeys(
+        [SuppliedKey(QkdKey(key.key_id, key.key), each) for key, each in zip(keys, about, strict=True)],
         dict(about[0]) if agree else None,
     )

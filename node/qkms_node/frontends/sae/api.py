@@ -54,11 +54,11 @@ class SaeFrontend:
                 )
                 route = None
             elif (sae := self._identify(caller, request)) is None:
-                answer = self._api.refuse_stranger(caller.principal, request.path[:200])
+                answer = self._api.refuse_unknown_sae(caller.principal, request.path[:200])
             else:
                 query = parse_qsl(urlsplit(request.target).query, keep_blank_values=True)
                 asked = messages.Request(request.method, request.path[:200], name, query, request.body)
-                answer = await self._api.answer(route, supply, sae, asked)
+                answer = await self._api.handle(route, supply, sae, asked)
             if not supply.called:
                 await self._pipeline.refuse(caller, self._name(route), QkmsError(answer.code, "refused"))
             return self._finish(caller, route, answer, begun)

@@ -13,13 +13,13 @@ from qkms_node.api.pipeline import Pipeline
 from qkms_node.errors import QkmsError
 from qkms_qkd.serving.supply import Caller as Sae
 from qkms_qkd.serving.supply import (
-    Delivered,
+    DeliveredKeys,
     Demand,
     ExtensionNotMetError,
     KeysNotFoundError,
+    PairStatus,
     RefusedError,
-    Standing,
-    StrangerError,
+    UnauthorizedError,
     UnavailableError,
 )
 
@@ -42,16 +42,16 @@ class PipelineSupply:
         """See Supply.remotes."""
         return await self._call(self._handlers.skip_capabilities, caller.sae)
 
-    async def standing(self, caller: Sae, slave: str) -> Standing:
+    async def status(self, caller: Sae, slave: str) -> PairStatus:
         """See Supply.standing."""
         return await self._call(self._handlers.etsi014_status, Pair(caller.sae, slave))
 
-    async def draw(self, caller: Sae, demand: Demand) -> Delivered:
+    async def draw(self, caller: Sae, demand: Demand) -> DeliveredKeys:
         """See Supply.draw."""
         operation = self._handlers.skip_draw if self._is_skip else self._handlers.etsi014_draw
         return await self._call(operation, Draw(caller.sae, demand))
 
-    async def collect(self, caller: Sae, master: str, key_ids: Sequence[str]) -> Delivered:
+    async def collect(self, caller: Sae, master: str, key_ids: Sequence[str]) -> DeliveredKeys:
         """See Supply.collect."""
         operation = self._handlers.skip_collect if self._is_skip else self._handlers.etsi014_collect
         return await self._call(operation, Collect(master, caller.sae, key_ids))
@@ -81,8 +81,8 @@ def as_unavailable(error: QkmsError) -> UnavailableError:
 def _translate(error: QkmsError) -> Exception:
     """The error that the standards define for one of the pipeline."""
     match error.code:
-        case StrangerError.code:
-            return StrangerError()
+        case UnauthorizedError.code:
+            return UnauthorizedError()
         case KeysNotFoundError.code:
             return KeysNotFoundError()
         case ExtensionNotMetError.code:

@@ -1,6 +1,6 @@
 """Applies admission rules and alarms to one QKD link, its KMEs and its keys.
 
-Satisfies `qkms_qkd.links.draw_policy.Oversight`, for links that choose the KME or the time of a draw themselves.
+Satisfies `qkms_qkd.links.draw_policy.DrawPolicy`, for links that choose the KME or the time of a draw themselves.
 `links` draws and collects the keys.
 """
 
@@ -41,7 +41,7 @@ class LinkPolicy:
         self._monitor = monitor
         self._retired = False
 
-    def look(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
+    def record_status(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
         """Records one status sample of a KME."""
         now_s = time.time()
         sample = LinkSample(now_s, problem=seen.code) if isinstance(seen, LinkError) else make_sample(seen, now_s)
@@ -49,12 +49,12 @@ class LinkPolicy:
         if not self._retired:
             self._monitor.record(self._peer, sample, kme_id)
 
-    def refusal(self, kme_id: str, status: LinkStatus) -> LinkError | None:
+    def check_draw(self, kme_id: str, status: LinkStatus) -> LinkError | None:
         """Returns why no key may be drawn from a KME with this status; None: it may."""
         alarm = self._monitor.view(self._peer, kme_id).refusal
         return refusal(self._rules, alarm, self._monitor.min_store, self._peer, status)
 
-    def drew(self, kme_id: str, number: int, size_bits: int) -> None:
+    def record_prefetch(self, kme_id: str, number: int, size_bits: int) -> None:
         """Records prefetched keys."""
         view = self._monitor.view(self._peer, kme_id)
         for _ in range(number):

@@ -22,7 +22,7 @@ from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.http.tls import TlsFilesError
 from qkms_qkd.link import Link, LinkStatus
-from qkms_qkd.links.draw_policy import Oversight
+from qkms_qkd.links.draw_policy import DrawPolicy
 from qkms_qkd.links.factory import UnopenedLink
 from qkms_qkd.links.failover import FailoverLink
 from qkms_qkd.prefetch.store import PrefetchError, PrefetchStore
@@ -70,7 +70,7 @@ class Links:
         links: Mapping[str, Link],
         rules: AdmissionRules,
         poll_s: float,
-        make: Callable[[str, str, Oversight], Link] | None = None,
+        make: Callable[[str, str, DrawPolicy], Link] | None = None,
         stamp: Callable[[], object] = lambda: None,
         monitor: LinkMonitor | None = None,
         prefetched: PrefetchStore | None = None,
@@ -192,7 +192,7 @@ class Links:
         policy = self._policies.get(peer)
         if policy is None:
             return LinkError("-", "LINK_DOWN", f"this node has no QKD link to {peer}")
-        why = policy.refusal(status.kme, status)
+        why = policy.check_draw(status.kme, status)
         others = [kme.problem for kme in status.kmes if kme.kme_id != status.kme]
         return why and LinkError(why.kme, why.code, "; and ".join((why.message, *filter(None, others))))
 
@@ -315,7 +315,7 @@ class Links:
         if self._links.get(peer) is not link:
             return
         if not isinstance(link, FailoverLink):
-            self._policies[peer].look("", seen)
+            self._policies[peer].record_status("", seen)
             return
         kmes = () if isinstance(seen, LinkError) else seen.kmes
         self.monitor.serve(peer, next((kme.kme_id for kme in kmes if kme.serves), ""))

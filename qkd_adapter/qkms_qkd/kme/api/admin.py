@@ -15,12 +15,12 @@ from aiohttp import web
 from msgspec.structs import asdict
 
 from qkms_qkd.http.identity import principal
+from qkms_qkd.kme.config.settings import Settings
 from qkms_qkd.kme.delivery.direct_keys import DirectKeys
-from qkms_qkd.kme.fault_switches import FaultSwitches
+from qkms_qkd.kme.delivery.faulty_supply import FaultSwitches
 from qkms_qkd.kme.faults import Faults, KmeFaults
 from qkms_qkd.kme.link.channel import ChannelError, HelloRequiredError
 from qkms_qkd.kme.link.quantum_link import QuantumLink
-from qkms_qkd.kme.settings import Settings
 from qkms_qkd.serving.parsing import MalformedBody, decode_body
 from qkms_qkd.serving.web import Handler, json_response, peer_certificate, read_body, refusal
 

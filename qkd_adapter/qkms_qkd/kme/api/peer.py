@@ -12,6 +12,7 @@ import structlog
 from aiohttp import web
 
 from qkms_qkd.http.identity import alternative_name
+from qkms_qkd.kme.config.settings import Settings
 from qkms_qkd.kme.delivery.direct_keys import DirectKeys
 from qkms_qkd.kme.delivery.supply import Delivery
 from qkms_qkd.kme.faults import Faults
@@ -20,9 +21,8 @@ from qkms_qkd.kme.link.quantum_link import QuantumLink
 from qkms_qkd.kme.messages.link import Assign, Discard, Hello, Offer
 from qkms_qkd.kme.messages.relay import Claim, Probe, Transfer
 from qkms_qkd.kme.network.forwarder import Forwarder
-from qkms_qkd.kme.settings import Settings
 from qkms_qkd.serving.parsing import MalformedBody, decode_body
-from qkms_qkd.serving.supply import RefusedError, StrangerError
+from qkms_qkd.serving.supply import RefusedError, UnauthorizedError
 from qkms_qkd.serving.web import json_response, no_body, peer_certificate, read_body, refusal
 
 log = structlog.get_logger(__name__)
@@ -79,7 +79,7 @@ class LinkApi:
                 return refusal(HELLO_REQUIRED, "send hello first")
             except RefusedError as error:
                 return refusal(400, str(error))
-            except StrangerError:
+            except UnauthorizedError:
                 return no_body(403)
 
         return for_peer

@@ -5,9 +5,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from qkms_qkd.kme.config.network_file import NetworkFile, SiteLinkSection, check_network, parse_network
 from qkms_qkd.kme.config.resolution import Warn, choose_base, resolve_path
 from qkms_qkd.kme.config.toml_files import read_bytes
-from qkms_qkd.kme.network.file import NetworkFile, SiteLinkSection, check_network, parse_network
 
 
 def read_network(path: str | Path, warn: Warn) -> NetworkFile:

@@ -1,17 +1,22 @@
-"""Resolves the paths in a KME's file or a network file, which are relative to that file.
+"""Resolves the settings that depend on files: paths, and the trust domain of peer KMEs.
 
-Release 0.1.0 resolved them against the working directory. A file that works that way keeps its meaning, with a
-warning, so that no KME changes its certificate or abandons its key store.
+Paths are relative to the file that names them. Release 0.1.0 resolved them against the working directory. A file
+that works that way keeps its meaning, with a warning, so that no KME changes its certificate or abandons its key
+store.
 """
 
+import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from cryptography import x509
 from msgspec.structs import asdict, replace
 
+from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.paths import configured_path
+from qkms.fs.pem import read_pem
+from qkms_qkd.kme.config.settings import DATABASE_NAME, DEFAULT_TRUST_DOMAIN, Settings, TlsSection
 from qkms_qkd.kme.config.toml_files import SettingsError
-from qkms_qkd.kme.settings import DATABASE_NAME, Settings, TlsSection
 
 Warn = Callable[[str], object]
 
@@ -47,3 +52,27 @@ def resolve_path(field: str, text: str, base: Path) -> Path:
         return configured_path(base, text)
     except ValueError as error:
         raise SettingsError(field, str(error)) from None
+
+
+def resolve_trust_domain(settings: Settings, warn: Warn) -> Settings:
+    """Fills an empty `trust_domain` from the KME's own certificate, and warns if the two differ."""
+    own = _read_trust_domain(settings.tls.files().certificate)
+    domain = settings.kme.trust_domain or own or DEFAULT_TRUST_DOMAIN
+    if own not in (None, domain) and not all(link.peer_identity for link in settings.links):
+        warn(
+            f"trust_domain: {settings.kme.id} accepts only peers of {domain}, but its own certificate belongs to "
+            f'{own}; if theirs do too, set trust_domain = "{own}"'
+        )
+    return replace(settings, kme=replace(settings.kme, trust_domain=domain))
+
+
+def _read_trust_domain(path: Path) -> str | None:
+    """Returns None without a SPIFFE id, and for an unreadable file, which TLS reports when the KME starts."""
+    try:
+        extensions = x509.load_pem_x509_certificate(read_pem(path)).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (OSError, *UNREADABLE):
+        return None
+    uri = next(iter(names.get_values_for_type(x509.UniformResourceIdentifier)), "")
+    found = re.match("spiffe://([^/]+)/", uri)
+    return found[1] if found else None

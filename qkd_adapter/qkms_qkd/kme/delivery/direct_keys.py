@@ -17,7 +17,7 @@ from qkms_qkd.kme.messages.link import Assign, AssignResponse, Parts
 from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool, TooFewKeysError, describe_key, stored_keys
 from qkms_qkd.kme.store.sharing import OverShareError, Sharing
 from qkms_qkd.kme.store.worker import Worker
-from qkms_qkd.serving.supply import Delivered, UnavailableError
+from qkms_qkd.serving.supply import DeliveredKeys, UnavailableError
 
 log = structlog.get_logger(__name__)
 
@@ -37,7 +37,7 @@ class DirectKeys:
         """The number of keys of the default size that can be drawn from this link."""
         return await self._worker.run(self._pool.free, link.peer)
 
-    async def draw(self, link: QuantumLink, master: str, slave: str, number: int, size_bits: int) -> Delivered:
+    async def draw(self, link: QuantumLink, master: str, slave: str, number: int, size_bits: int) -> DeliveredKeys:
         """Draws fresh keys for the master, held for the slave at the peer. Raises UnavailableError."""
         collided: set[str] = set()
         pair = frozenset((master, slave))
@@ -102,7 +102,7 @@ class DirectKeys:
         await self._worker.run(self._pool.release, demand.deliveries, response.unknown)
         return False
 
-    async def _deliver(self, deliveries: list[Parts]) -> Delivered:
+    async def _deliver(self, deliveries: list[Parts]) -> DeliveredKeys:
         try:
             keys = await self._worker.run(self._pool.deliver, deliveries, self._worker.now_s())
         except KeyNotFoundError:
@@ -110,7 +110,7 @@ class DirectKeys:
             raise UnavailableError(
                 "STORE_EXHAUSTED", "the keys were discarded while being drawn; try again"
             ) from None
-        return Delivered([describe_key(key) for key in keys])
+        return DeliveredKeys([describe_key(key) for key in keys])
 
 
 def _pair(demand: Assign) -> Pair:

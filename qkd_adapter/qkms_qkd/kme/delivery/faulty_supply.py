@@ -3,22 +3,59 @@
 Faulty responses look like correct ones. A wrong key has the right length and key_ID, an empty store gives the
 response of a store that was drawn empty, and a redelivered key looks new. Keys for redelivery stay in memory until
 the first call after that fault ends. The wrong clock is not here, because the KME itself uses it (see
-`fault_switches`).
+`FaultSwitches`).
+
+Faults are written to the database before they take effect, so they survive a restart. The faults of links belong
+to `quantum_link`.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
+import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
-from qkms_qkd.kme.fault_switches import FaultSwitches
 from qkms_qkd.kme.faults import KmeFaults
+from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.link import QkdKey
-from qkms_qkd.serving.supply import Caller, Delivered, Demand, Standing, Supply, Terms, UnavailableError
+from qkms_qkd.serving.supply import (
+    Caller,
+    DeliveredKeys,
+    Demand,
+    PairStatus,
+    Supply,
+    SupplyLimits,
+    UnavailableError,
+)
 
 _Respond = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+
+class FaultSwitches:
+    """Reads the database, so create it before the worker's first call. Sets the worker's clock error."""
+
+    def __init__(self, database: Database, worker: Worker) -> None:
+        self._database = database
+        self._worker = worker
+        rows = database.execute("SELECT faults FROM kme_faults")
+        self._apply(msgspec.json.decode(rows[0]["faults"], type=KmeFaults) if rows else KmeFaults())
+
+    async def set(self, faults: KmeFaults) -> None:
+        """Activates exactly these faults."""
+        await self._worker.run(self._save, faults)
+        self._apply(faults)
+
+    def _apply(self, faults: KmeFaults) -> None:
+        self.faults = faults
+        self._worker.clock_off_s = faults.clock_s
+
+    def _save(self, faults: KmeFaults) -> None:
+        with self._database.transaction():
+            self._database.execute("DELETE FROM kme_faults")
+            self._database.execute("INSERT INTO kme_faults VALUES (?)", (msgspec.json.encode(faults).decode(),))
 
 
 class FaultySupply:
@@ -27,11 +64,11 @@ class FaultySupply:
     def __init__(self, supply: Supply, switches: FaultSwitches) -> None:
         self._supply = supply
         self._switches = switches
-        self._drawn: dict[tuple[str, tuple[str, ...], int, int], Delivered] = {}
-        self._collected: dict[tuple[str, str, tuple[str, ...]], Delivered] = {}
+        self._drawn: dict[tuple[str, tuple[str, ...], int, int], DeliveredKeys] = {}
+        self._collected: dict[tuple[str, str, tuple[str, ...]], DeliveredKeys] = {}
 
     @property
-    def terms(self) -> Terms:
+    def terms(self) -> SupplyLimits:
         """The same for every pair."""
         return self._supply.terms
 
@@ -43,17 +80,17 @@ class FaultySupply:
         """This many random bytes; no fault changes them."""
         return await self._supply.entropy(caller, size_bytes)
 
-    async def standing(self, caller: Caller, slave: str) -> Standing:
+    async def status(self, caller: Caller, slave: str) -> PairStatus:
         """The state of the pair, with an empty store if exhausted."""
-        status = await self._supply.standing(caller, slave)
+        status = await self._supply.status(caller, slave)
         return replace(status, stored=0) if self._switches.faults.exhausted else status
 
-    async def draw(self, caller: Caller, demand: Demand) -> Delivered:
+    async def draw(self, caller: Caller, demand: Demand) -> DeliveredKeys:
         """Draws keys. Fails without touching stored keys if exhausted; returns earlier keys if redelivering."""
         faults = self._faults()
         if faults.exhausted:
             # Requests that are invalid for other reasons get the same refusal here.
-            statuses = [await self._supply.standing(caller, slave) for slave in demand.slaves]
+            statuses = [await self._supply.status(caller, slave) for slave in demand.slaves]
             raise UnavailableError(
                 "STORE_EXHAUSTED",
                 f"the store for KME {statuses[0].target_kme} is exhausted: no stored key is free; try again later",
@@ -66,7 +103,7 @@ class FaultySupply:
             self._drawn[request_key] = delivered
         return delivered
 
-    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> Delivered:
+    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> DeliveredKeys:
         """Collects keys: altered ones if they are to be wrong, the same ones again if redelivering."""
         faults = self._faults()
         request_key = caller.sae, master, tuple(key_ids)

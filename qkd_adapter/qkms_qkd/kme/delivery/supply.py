@@ -17,23 +17,23 @@ from typing import TYPE_CHECKING
 import structlog
 
 from qkms_qkd.http.identity import PeerCertificate, principal, sae_id
+from qkms_qkd.kme.config.settings import Settings
 from qkms_qkd.kme.delivery.direct_keys import DirectKeys
 from qkms_qkd.kme.delivery.uncollected_keys import UncollectedKeys, WrongPartyError
 from qkms_qkd.kme.link.quantum_link import QuantumLink
 from qkms_qkd.kme.messages.link import Assign
-from qkms_qkd.kme.settings import Settings
 from qkms_qkd.kme.store.pool import KeyNotFoundError
 from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.supply import (
     Caller,
-    Delivered,
+    DeliveredKeys,
     Demand,
     ExtensionNotMetError,
     KeysNotFoundError,
+    PairStatus,
     RefusedError,
-    Standing,
-    StrangerError,
-    Terms,
+    SupplyLimits,
+    UnauthorizedError,
     UnavailableError,
 )
 
@@ -65,7 +65,7 @@ class Delivery:
         self._relaying = relaying
         self._uncollected = uncollected
         keys, network = settings.keys, settings.network
-        self.terms = Terms(
+        self.terms = SupplyLimits(
             keys.size_bits,
             keys.min_size_bits,
             keys.max_size_bits,
@@ -90,28 +90,28 @@ class Delivery:
         """Random bytes from the operating system."""
         return os.urandom(size_bytes)
 
-    async def standing(self, caller: Caller, slave: str) -> Standing:
+    async def status(self, caller: Caller, slave: str) -> PairStatus:
         """The state of the route that a key for this slave would take now. Raises RefusedError."""
         kme = self._kme_of(caller.sae, slave)
         if kme == self._settings.kme.id:
-            return Standing(kme, kme, self.terms.max_stored)
+            return PairStatus(kme, kme, self.terms.max_stored)
         link = self._links.get(kme)
         stored = await self._direct.stored(link) if link else 0
         if self._relaying is None or (link and (stored or link.state().up)):
-            return Standing(self._settings.kme.id, kme, stored, _extension(link))
+            return PairStatus(self._settings.kme.id, kme, stored, _extension(link))
         try:
             relays, route_state = await self._relaying.route_status(kme)
         except UnavailableError:
-            return Standing(self._settings.kme.id, kme, stored, _extension(link))
+            return PairStatus(self._settings.kme.id, kme, stored, _extension(link))
         extension = {
             "qber": route_state.qber,
             "skr_bps": route_state.skr_bps,
             "link_state": "up" if route_state.up else "down",
             "relays": relays,
         }
-        return Standing(self._settings.kme.id, kme, route_state.stored, extension)
+        return PairStatus(self._settings.kme.id, kme, route_state.stored, extension)
 
-    async def draw(self, caller: Caller, demand: Demand) -> Delivered:
+    async def draw(self, caller: Caller, demand: Demand) -> DeliveredKeys:
         """Draws fresh keys for the caller, held for every slave. Raises RefusedError, UnavailableError."""
         kmes = [self._kme_of(caller.sae, slave) for slave in demand.slaves]
         if len(set(demand.slaves)) < len(kmes):
@@ -129,11 +129,11 @@ class Delivery:
             raise ExtensionNotMetError if demand.mandatory else _no_link(self._settings.kme.id, kmes[0])
         return await relaying.draw(caller.sae, demand, disjoint_routes)
 
-    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> Delivered:
-        """Collects these keys, which `master` drew for the caller. Raises RefusedError, StrangerError."""
+    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> DeliveredKeys:
+        """Collects these keys, which `master` drew for the caller. Raises RefusedError, UnauthorizedError."""
         self._kme_of(caller.sae, master)
         try:
-            return Delivered(
+            return DeliveredKeys(
                 await self._worker.run(
                     self._uncollected.collect, master, caller.sae, key_ids, self._worker.now_s()
                 )
@@ -141,13 +141,13 @@ class Delivery:
         except KeyNotFoundError:
             raise KeysNotFoundError from None
         except WrongPartyError:
-            raise StrangerError from None
+            raise UnauthorizedError from None
 
     def check_parties(self, link: QuantumLink, demand: Assign) -> None:
-        """Raises StrangerError unless the master is an SAE of the peer and the slave one of this KME."""
+        """Raises UnauthorizedError unless the master is an SAE of the peer and the slave one of this KME."""
         kme_of = self._settings.kme_of
         if kme_of(demand.master) != link.peer or kme_of(demand.slave) != self._settings.kme.id:
-            raise StrangerError
+            raise UnauthorizedError
 
     async def expire(self) -> None:
         """Deletes keys that nobody collected in time."""

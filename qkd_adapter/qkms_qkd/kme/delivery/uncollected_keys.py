@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.store.database import Database
 from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool
-from qkms_qkd.serving.supply import Supplied
+from qkms_qkd.serving.supply import SuppliedKey
 
 
 class WrongPartyError(Exception):
@@ -23,7 +23,7 @@ class UncollectedKeys:
         self._pool = pool
         self._shares = shares
 
-    def collect(self, master: str, slave: str, delivery_ids: Sequence[str], now_s: float) -> list[Supplied]:
+    def collect(self, master: str, slave: str, delivery_ids: Sequence[str], now_s: float) -> list[SuppliedKey]:
         """Deletes the keys that `master` drew for `slave` here and returns them; all or none.
 
         Raises KeyNotFoundError, WrongPartyError.

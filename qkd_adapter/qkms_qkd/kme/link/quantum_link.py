@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 
 import structlog
 
+from qkms_qkd.kme.config.settings import KeysSection, LinkSection
 from qkms_qkd.kme.faults import Faults
 from qkms_qkd.kme.link.channel import Channel, ChannelError, HelloRequiredError
 from qkms_qkd.kme.link.production import GivenProduction, Production
-from qkms_qkd.kme.link_store import LinkStore
 from qkms_qkd.kme.messages.link import Hello, HelloResponse, LinkReport, Offer
-from qkms_qkd.kme.settings import KeysSection, LinkSection
+from qkms_qkd.kme.store.link_store import LinkStore
 from qkms_qkd.kme.store.worker import Worker
 
 if TYPE_CHECKING:

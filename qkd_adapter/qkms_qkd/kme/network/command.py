@@ -8,9 +8,9 @@ import msgspec
 from qkms.cli.parameters import describe_input
 from qkms_qkd.bb84.decoy import GYS, figures
 from qkms_qkd.cli import KmeCommand, fail, report, verbatim
+from qkms_qkd.kme.config.network_file import NetworkFile, SiteLinkSection
 from qkms_qkd.kme.config.network_loader import read_network
 from qkms_qkd.kme.config.toml_files import SettingsError
-from qkms_qkd.kme.network.file import NetworkFile, SiteLinkSection
 from qkms_qkd.kme.network.route import Route, relays
 
 _DESCRIPTION = """\

@@ -14,6 +14,7 @@ import structlog
 from msgspec.structs import replace
 
 from qkms_qkd.kme.config.network_sections import Pair
+from qkms_qkd.kme.config.settings import Settings
 from qkms_qkd.kme.link.channel import ChannelError, UnsupportedError
 from qkms_qkd.kme.link.quantum_link import QuantumLink
 from qkms_qkd.kme.messages.link import AssignResponse, Parts
@@ -29,11 +30,10 @@ from qkms_qkd.kme.messages.relay import (
 )
 from qkms_qkd.kme.network.pads import PadStore, xor
 from qkms_qkd.kme.network.shares import ShareStore
-from qkms_qkd.kme.settings import Settings
 from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool, TooFewKeysError, stored_keys
 from qkms_qkd.kme.store.sharing import Sharing
 from qkms_qkd.kme.store.worker import Worker
-from qkms_qkd.serving.supply import RefusedError, StrangerError
+from qkms_qkd.serving.supply import RefusedError, UnauthorizedError
 
 log = structlog.get_logger(__name__)
 
@@ -80,7 +80,7 @@ class Forwarder:
         )
 
     async def handle_transfer(self, link: QuantumLink, transfer: Transfer) -> TransferResponse:
-        """Receives shares from the previous site of the route. Raises RefusedError, StrangerError."""
+        """Receives shares from the previous site of the route. Raises RefusedError, UnauthorizedError."""
         onward = self._next_link(link, transfer.route)
         self._check(transfer)
         if onward is None:
@@ -165,7 +165,7 @@ class Forwarder:
     async def _deliver(self, link: QuantumLink, transfer: Transfer) -> TransferResponse:
         kme_of = self._settings.kme_of
         if kme_of(transfer.slave) != self._own or kme_of(transfer.master) != transfer.route[0]:
-            raise StrangerError
+            raise UnauthorizedError
         age_s = await self._worker.run(
             self._shares.arrive, link.peer, transfer, not link.runs_model, self._worker.now_s()
         )

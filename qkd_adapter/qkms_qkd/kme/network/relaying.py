@@ -17,16 +17,16 @@ from functools import reduce
 import structlog
 
 from qkms_qkd.kme.config.network_sections import NetworkSection
+from qkms_qkd.kme.config.settings import Settings
 from qkms_qkd.kme.messages.relay import EncryptedShare, Failure, RouteState, Transfer
 from qkms_qkd.kme.network.forwarder import HOP_S, Forwarder
 from qkms_qkd.kme.network.pads import xor
 from qkms_qkd.kme.network.route import Edge, Route, relays
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.network.topology import Topology
-from qkms_qkd.kme.settings import Settings
 from qkms_qkd.kme.store.pool import describe_relayed_key, stored_keys
 from qkms_qkd.kme.store.worker import Worker
-from qkms_qkd.serving.supply import Delivered, Demand, UnavailableError
+from qkms_qkd.serving.supply import DeliveredKeys, Demand, UnavailableError
 
 log = structlog.get_logger(__name__)
 
@@ -81,7 +81,7 @@ class Relaying:
         routes, route_states = await self._find_routes(kme, self._network.disjoint_routes, 1, set())
         return [relay for route in routes for relay in relays(route)], reduce(RouteState.combine, route_states)
 
-    async def draw(self, master: str, demand: Demand, disjoint_routes: int) -> Delivered:
+    async def draw(self, master: str, demand: Demand, disjoint_routes: int) -> DeliveredKeys:
         """Draws fresh keys, held for every slave at its KME. Raises UnavailableError."""
         short: set[Edge] = set()
         for _ in range(_ATTEMPTS):
@@ -94,7 +94,7 @@ class Relaying:
             "LINK_DOWN", f"relaying failed {_ATTEMPTS} times over different links; try again later"
         )
 
-    async def _attempt(self, master: str, demand: Demand, disjoint_routes: int, short: set[Edge]) -> Delivered:
+    async def _attempt(self, master: str, demand: Demand, disjoint_routes: int, short: set[Edge]) -> DeliveredKeys:
         keys = [secrets.token_bytes(demand.size_bits // 8) for _ in range(demand.number)]
         parts = [EncryptedShare(str(uuid.uuid4()), [], b"") for _ in keys]
         passed: set[str] = set()
@@ -116,7 +116,7 @@ class Relaying:
             relaying = {relay for route in routes for relay in relays(route)}
             passed |= relaying
             fewest = min(fewest, len(routes)) if relaying else fewest
-        return Delivered(
+        return DeliveredKeys(
             [
                 describe_relayed_key(part.delivery_id, key, max(ages), passed, fewest)
                 for part, key in zip(parts, keys, strict=True)

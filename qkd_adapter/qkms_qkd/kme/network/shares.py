@@ -15,7 +15,7 @@ from qkms_qkd.kme.network.pads import PadStore, xor
 from qkms_qkd.kme.network.route import relays
 from qkms_qkd.kme.store.database import Database
 from qkms_qkd.kme.store.pool import describe_relayed_key
-from qkms_qkd.serving.supply import Supplied
+from qkms_qkd.serving.supply import SuppliedKey
 
 _TABLE = """
 CREATE TABLE IF NOT EXISTS shares (
@@ -70,7 +70,7 @@ class ShareStore:
         )
         return [(row["master"], row["slave"]) for row in rows]
 
-    def take(self, delivery_id: str, slave: str, now_s: float) -> Supplied:
+    def take(self, delivery_id: str, slave: str, now_s: float) -> SuppliedKey:
         """Deletes a whole key here and returns it. Runs in the caller's transaction."""
         rows = self._database.execute(
             "SELECT rowid, * FROM shares WHERE delivery_id=? AND slave=? ORDER BY share", (delivery_id, slave)

@@ -23,7 +23,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from qkms_qkd import storage
-from qkms_qkd.kme.settings import DATABASE_NAME
+from qkms_qkd.kme.config.settings import DATABASE_NAME
 from qkms_qkd.storage import WrappingKey
 
 _TABLES = """

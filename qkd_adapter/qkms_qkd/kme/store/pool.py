@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 from qkms_qkd.kme.messages.link import Assign, AssignResponse, Parts
 from qkms_qkd.kme.store.database import Database
 from qkms_qkd.link import QkdKey
-from qkms_qkd.serving.supply import Supplied
+from qkms_qkd.serving.supply import SuppliedKey
 
 NO_MASTER = ""
 """Master and slave of keys reserved as pads. No SAE gets such a key, because it may have encrypted something."""
@@ -121,7 +121,7 @@ class Pool:
         )
         return [(row["master"], row["slave"]) for row in rows]
 
-    def take(self, delivery_id: str, now_s: float) -> Supplied:
+    def take(self, delivery_id: str, now_s: float) -> SuppliedKey:
         """Deletes an assigned delivery here and returns it."""
         return describe_key(self._take(delivery_id, "assigned", now_s))
 
@@ -172,7 +172,7 @@ def _assignable(row: sqlite3.Row, demand: Assign, delivery: Parts, yields: bool)
     )
 
 
-def describe_key(key: QkdKey, disjoint_routes: int = 1) -> Supplied:
+def describe_key(key: QkdKey, disjoint_routes: int = 1) -> SuppliedKey:
     """The key with its `key_extension`: `age_s`, and the relays of a relayed key.
 
     `relays` are all sites that handled the key or a share of it. As many of them as `disjoint_routes` must
@@ -181,11 +181,11 @@ def describe_key(key: QkdKey, disjoint_routes: int = 1) -> Supplied:
     extension: dict[str, object] = {"age_s": round(key.age_s or 0.0, 3)}
     if key.relays:
         extension |= {"relays": list(key.relays), "disjoint_routes": disjoint_routes}
-    return Supplied(key, extension)
+    return SuppliedKey(key, extension)
 
 
 def describe_relayed_key(
     key_id: str, key: bytes, age_s: float, relays: Iterable[str], disjoint_routes: int
-) -> Supplied:
+) -> SuppliedKey:
     """A key that passed these relays."""
     return describe_key(QkdKey(key_id, key, max(0.0, age_s), tuple(sorted(set(relays)))), disjoint_routes)

@@ -21,7 +21,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_qkd.conformance.checks import expect_error
 from qkms_qkd.conformance.command import TABLES
 from qkms_qkd.conformance.runner import DeviationError, Harness, Party, RecommendationError, Verdict, run
-from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.responses import HttpResponse
 from qkms_qkd.http.tls import TlsFiles
 
 pytestmark = pytest.mark.cluster
@@ -174,7 +174,7 @@ async def test_the_proxy_itself_causes_no_deviation(network: KmeNetwork, protoco
 class Impolite(Harness):
     """A KME that uses another status for errors."""
 
-    async def _request(self, *arguments: Any, **named: Any) -> HttpAnswer:
+    async def _request(self, *arguments: Any, **named: Any) -> HttpResponse:
         answer = await super()._request(*arguments, **named)
         return replace(answer, status=422) if 400 <= answer.status < 500 else answer
 
@@ -194,7 +194,7 @@ async def test_statuses_that_skip_does_not_recommend_are_not_deviations(network:
 
 def test_success_in_place_of_an_error_is_a_deviation() -> None:
     with pytest.raises(DeviationError) as raised:
-        expect_error(HttpAnswer(200, "application/json", b"{}"), 400)
+        expect_error(HttpResponse(200, "application/json", b"{}"), 400)
     assert not isinstance(raised.value, RecommendationError)
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.reading import MAX_COUNT, read_drawn, read_keys, read_status
-from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.responses import HttpResponse
 from qkms_qkd.link import LinkStatus
 from qkms_qkd.skip.reading import read_new_key
 from qkms_qkd.skip.reading import read_status as read_capabilities
@@ -17,9 +17,9 @@ from qkms_qkd.skip.reading import read_status as read_capabilities
 ENDLESS = 10**400
 
 
-def answer(body: object, status: int = 200, kind: str = "application/json") -> HttpAnswer:
+def answer(body: object, status: int = 200, kind: str = "application/json") -> HttpResponse:
     raw = body.encode() if isinstance(body, str) else json.dumps(body).encode()
-    return HttpAnswer(status, kind, raw)
+    return HttpResponse(status, kind, raw)
 
 
 def status(**told: object) -> LinkStatus:

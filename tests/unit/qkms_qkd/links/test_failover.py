@@ -31,10 +31,10 @@ class Rules(AllowAll):
         self.refused: set[str] = set()
         self.seen: list[tuple[str, str]] = []
 
-    def look(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
+    def record_status(self, kme_id: str, seen: LinkStatus | LinkError) -> None:
         self.seen.append((kme_id, seen.code if isinstance(seen, LinkError) else ""))
 
-    def refusal(self, kme_id: str, status: LinkStatus) -> LinkError | None:
+    def check_draw(self, kme_id: str, status: LinkStatus) -> LinkError | None:
         return LinkError(kme_id, "QBER_TOO_HIGH", "is not trusted") if kme_id in self.refused else None
 
 

@@ -4,11 +4,11 @@ import asyncio
 import sys
 from pathlib import Path
 
-from qkms_qkd.prefetch.rows import Place
+from qkms_qkd.prefetch.rows import LinkId
 from qkms_qkd.prefetch.store import PrefetchStore
 
 KEY = bytes(range(32))
-PLACE = Place("kme-1", "node-1", "node-2")
+PLACE = LinkId("kme-1", "node-1", "node-2")
 
 
 async def take_all(folder: Path) -> None:

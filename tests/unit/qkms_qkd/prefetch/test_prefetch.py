@@ -20,8 +20,8 @@ from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import LinkStatus, QkdKey
-from qkms_qkd.prefetch.link import PAUSE_S, Marks, PrefetchLink
-from qkms_qkd.prefetch.rows import Place
+from qkms_qkd.prefetch.link import PAUSE_S, PrefetchLink, Watermarks
+from qkms_qkd.prefetch.rows import LinkId
 from qkms_qkd.prefetch.store import DATABASE_NAME, PrefetchError, PrefetchStore
 
 from .prefetch_taker import KEY, PLACE
@@ -61,14 +61,14 @@ class Rules(AllowAll):
         self.drawn = 0
         self.refusals = 0
 
-    def refusal(self, kme_id: str, status: LinkStatus) -> LinkError | None:
+    def check_draw(self, kme_id: str, status: LinkStatus) -> LinkError | None:
         few = (status.stored_key_count or 0) <= self.reserve
         self.refusals += self.refusing or few
         if self.refusing:
             return LinkError(kme_id, "QBER_TOO_HIGH", "is not trusted")
         return LinkError(kme_id, "STORE_EXHAUSTED", "has a reserve only") if few else None
 
-    def drew(self, kme_id: str, number: int, size_bits: int) -> None:
+    def record_prefetch(self, kme_id: str, number: int, size_bits: int) -> None:
         self.drawn += number
 
 
@@ -84,7 +84,7 @@ async def opened(folder: Path, clock_s: Callable[[], float] = time.time) -> Asyn
 
 @asynccontextmanager
 async def ahead(
-    pair: KmeNetwork, folder: Path, marks: Marks, rules: Rules | None = None, *, pauses: bool = True
+    pair: KmeNetwork, folder: Path, marks: Watermarks, rules: Rules | None = None, *, pauses: bool = True
 ) -> AsyncIterator[PrefetchLink]:
     """The link from node-1 to node-2, with its keys prefetched in `folder`. A pause after a failure never
     ends."""
@@ -115,7 +115,7 @@ async def test_below_the_low_mark_the_stock_is_filled_to_the_high_mark(pair: Kme
     rules = Rules()
     async with (
         pair.both_ends(HERE, THERE) as (_, slave),
-        ahead(pair, tmp_path / "p", Marks(3, 6, HOUR_S), rules) as link,
+        ahead(pair, tmp_path / "p", Watermarks(3, 6, HOUR_S), rules) as link,
     ):
         await holds(link, 6)
         ids: set[str] = set()
@@ -135,7 +135,10 @@ async def test_below_the_low_mark_the_stock_is_filled_to_the_high_mark(pair: Kme
 
 @pytest.mark.cluster
 async def test_the_stock_serves_while_the_kme_is_down(pair: KmeNetwork, tmp_path: Path) -> None:
-    async with pair.both_ends(HERE, THERE) as (_, slave), ahead(pair, tmp_path / "p", Marks(1, 2, HOUR_S)) as link:
+    async with (
+        pair.both_ends(HERE, THERE) as (_, slave),
+        ahead(pair, tmp_path / "p", Watermarks(1, 2, HOUR_S)) as link,
+    ):
         await holds(link, 2)
         pair.stop(HERE, signal.SIGKILL)
         for left in (2, 1):
@@ -156,7 +159,7 @@ async def test_nothing_is_drawn_from_the_reserve_or_without_consent(pair: KmeNet
     stored = pair.stored(HERE, THERE)
     rules = Rules()
     rules.refusing = True
-    async with ahead(pair, tmp_path / "p", Marks(50, 100, HOUR_S), rules) as link:
+    async with ahead(pair, tmp_path / "p", Watermarks(50, 100, HOUR_S), rules) as link:
         await link.status()
         with pytest.raises(LinkError, match="QBER_TOO_HIGH"):
             await link.draw()
@@ -164,7 +167,7 @@ async def test_nothing_is_drawn_from_the_reserve_or_without_consent(pair: KmeNet
     rules.refusing = False
     rules.reserve = stored - 40
     async with ahead(
-        pair, tmp_path / "p", Marks(50, 100, HOUR_S, reserve=stored - 40), rules, pauses=False
+        pair, tmp_path / "p", Watermarks(50, 100, HOUR_S, reserve=stored - 40), rules, pauses=False
     ) as link:
         await holds(link, 40)
         await link.draw()
@@ -264,7 +267,7 @@ async def test_a_stored_key_ages_and_is_not_used_past_the_limit(tmp_path: Path) 
 async def test_keys_are_separate_by_link_and_size(tmp_path: Path) -> None:
     async with opened(tmp_path / "p") as store:
         await store.put(PLACE, [*some(2), QkdKey("short", bytes(16))], time.time())
-        for other in (Place("kme-9", *PLACE[1:]), PLACE._replace(local_sae="x"), PLACE._replace(peer_sae="x")):
+        for other in (LinkId("kme-9", *PLACE[1:]), PLACE._replace(local_sae="x"), PLACE._replace(peer_sae="x")):
             assert await store.take(other, 1, 256, HOUR_S) == []
         assert await store.take(PLACE, 3, 256, HOUR_S) == [], "all or none"
         assert len(await store.take(PLACE, 2, 256, HOUR_S)) == 2
@@ -313,7 +316,7 @@ async def test_a_locked_store_is_empty_and_another_key_starts_a_new_one(tmp_path
 
 @pytest.mark.cluster
 async def test_draws_go_to_the_kme_if_the_store_fails(pair: KmeNetwork, tmp_path: Path) -> None:
-    async with ahead(pair, tmp_path / "p", Marks(2, 4, HOUR_S)) as link:
+    async with ahead(pair, tmp_path / "p", Watermarks(2, 4, HOUR_S)) as link:
         await holds(link, 4)
         with sqlite3.connect(tmp_path / "p" / DATABASE_NAME) as database:
             database.execute("DROP TABLE keys")

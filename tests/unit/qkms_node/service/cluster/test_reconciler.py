@@ -23,7 +23,7 @@ from qkms_node.service.proposer import Proposer, make_request
 from qkms_node.service.qkd.links import Links
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.link import LinkStatus, QkdKey
-from qkms_qkd.links.draw_policy import Oversight
+from qkms_qkd.links.draw_policy import DrawPolicy
 
 IDS = [f"node-{n}" for n in range(1, 6)]
 ADDRESSES = {node: f"{node}:1" for node in IDS}
@@ -216,7 +216,7 @@ async def test_links_follow_members_and_the_certificate() -> None:
     made: list[Line] = []
     stamp = ["first"]
 
-    def make(local: str, peer: str, oversight: Oversight) -> Line:
+    def make(local: str, peer: str, oversight: DrawPolicy) -> Line:
         made.append(Line((local, peer)))
         return made[-1]
 

@@ -27,7 +27,7 @@ from qkms_node.telemetry.metrics import Metrics
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.reading import read_keys
-from qkms_qkd.http.responses import HttpAnswer
+from qkms_qkd.http.responses import HttpResponse
 from qkms_qkd.link import LinkStatus, QkdKey
 
 # Distillation time, an hour ago, from before the first sample.
@@ -183,9 +183,9 @@ async def test_both_ends_report_the_relays_of_a_key() -> None:
     ids=["no list", "numbers", "empty", "object", "count", "unprintable", "long", "many"],
 )
 def test_a_malformed_relay_list_counts_as_one_unnamed_relay(relays: str) -> None:
-    def answer(named: str) -> HttpAnswer:
+    def answer(named: str) -> HttpResponse:
         key = f'"key_ID":"k","key":"{"A" * 43}=","key_extension":{{"relays":{named}}}'
-        return HttpAnswer(200, "application/json", f'{{"keys":[{{{key}}}]}}'.encode())
+        return HttpResponse(200, "application/json", f'{{"keys":[{{{key}}}]}}'.encode())
 
     assert read_keys("kme-1", answer('["kme-7","kme-8"]'), 256)[0].relays == ("kme-7", "kme-8")
     assert read_keys("kme-1", answer(relays), 256)[0].relays == ("unnamed",)

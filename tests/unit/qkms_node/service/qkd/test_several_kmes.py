@@ -23,15 +23,15 @@ from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.errors import LinkError
 from qkms_qkd.link import Link, LinkStatus, QkdKey
-from qkms_qkd.links.draw_policy import Oversight
+from qkms_qkd.links.draw_policy import DrawPolicy
 from qkms_qkd.links.failover import FailoverLink, KmeLink
-from qkms_qkd.prefetch.link import Marks, PrefetchLink
-from qkms_qkd.prefetch.rows import Place
+from qkms_qkd.prefetch.link import PrefetchLink, Watermarks
+from qkms_qkd.prefetch.rows import LinkId
 from qkms_qkd.prefetch.store import PrefetchStore
 
 from .test_link_keys import OLD, Store
 
-PLACE = Place("a", "me", "peer")
+PLACE = LinkId("a", "me", "peer")
 
 
 class Kme(Store):
@@ -66,7 +66,7 @@ class Site:
         self.links = Links("a", {}, AdmissionRules(), 60, self._make, monitor=self.monitor)
         self.links.follow("me", {"node-2": "peer"})
 
-    def _make(self, local: str, peer: str, oversight: Oversight) -> Link:
+    def _make(self, local: str, peer: str, oversight: DrawPolicy) -> Link:
         parts = [KmeLink(name, i, kme) for i, (name, kme) in enumerate(self.kmes.items())]
         return FailoverLink(parts, oversight, 0.0)
 
@@ -140,7 +140,7 @@ async def test_when_no_kme_serves_each_reason_is_given_and_the_cluster_is_inform
     assert ("b", AlarmKind.QBER_HIGH, AlarmSeverity.CRITICAL) in site.reported()
     site.kmes["b"].away = True
     assert await site.poll() == ""
-    with pytest.raises(LinkError, match="none of them answers"):
+    with pytest.raises(LinkError, match="none of them responds"):
         await site.draw()
 
 
@@ -173,8 +173,8 @@ class PrefetchingNode:
         self.links = Links("a", {}, AdmissionRules(), 60, self._make, monitor=self.monitor, prefetched=self.store)
         self.links.follow("me", {"node-2": "peer"})
 
-    def _make(self, local: str, peer: str, oversight: Oversight) -> Link:
-        return PrefetchLink(self.kme, PLACE, self.store, Marks(2, 4, 3600), oversight)
+    def _make(self, local: str, peer: str, oversight: DrawPolicy) -> Link:
+        return PrefetchLink(self.kme, PLACE, self.store, Watermarks(2, 4, 3600), oversight)
 
     async def filled(self) -> None:
         """Polls until four keys are in stock."""

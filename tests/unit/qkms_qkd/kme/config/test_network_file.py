@@ -17,9 +17,9 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
 from qkms_qkd.etsi014.client import Etsi014Link
+from qkms_qkd.kme.config.network_file import parse_network
+from qkms_qkd.kme.config.settings import LinkSection
 from qkms_qkd.kme.config.toml_files import SettingsError
-from qkms_qkd.kme.network.file import parse_network
-from qkms_qkd.kme.settings import LinkSection
 from qkms_qkd.link import QkdKey
 from sample_files import NETWORK_TOML as GOOD
 

@@ -9,10 +9,9 @@ from msgspec.structs import replace
 from tests.unit.qkms_qkd.certificates import TestAuthority
 from tests.unit.qkms_qkd.kme_network import KmeNetwork, eventually
 
-from qkms_qkd.kme.config.resolution import resolve_settings
-from qkms_qkd.kme.network.file import parse_network
-from qkms_qkd.kme.settings import DATABASE_NAME, TlsSection
-from qkms_qkd.kme.trust_domain import resolve_trust_domain
+from qkms_qkd.kme.config.network_file import parse_network
+from qkms_qkd.kme.config.resolution import resolve_settings, resolve_trust_domain
+from qkms_qkd.kme.config.settings import DATABASE_NAME, TlsSection
 from sample_files import NETWORK_TOML
 
 SETTINGS = parse_network(NETWORK_TOML.encode()).settings("kme-1")

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from qkms.addresses import split_address
+from qkms_qkd.kme.config.settings import parse_settings, read_settings
 from qkms_qkd.kme.config.toml_files import SettingsError
-from qkms_qkd.kme.settings import parse_settings, read_settings
 from sample_files import KME_TOML as GOOD
 
 

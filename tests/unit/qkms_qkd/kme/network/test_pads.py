@@ -9,10 +9,10 @@ from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
 from qkms_dev.cluster.waits import patient
 from qkms_qkd.errors import LinkError
+from qkms_qkd.kme.config.settings import read_settings
 from qkms_qkd.kme.link import channel
 from qkms_qkd.kme.network import relaying
 from qkms_qkd.kme.process import serve
-from qkms_qkd.kme.settings import read_settings
 
 pytestmark = pytest.mark.cluster
 LINKS = [("kme-1", "kme-2"), ("kme-2", "kme-3")]

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from qkms_qkd.kme.delivery.uncollected_keys import UncollectedKeys, WrongPartyError
-from qkms_qkd.kme.link_store import LinkStore
 from qkms_qkd.kme.messages.link import Assign, OfferedKey
 from qkms_qkd.kme.messages.relay import EncryptedShare, Transfer
 from qkms_qkd.kme.network.pads import PadStore, xor
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.link_store import LinkStore
 from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool
 from qkms_qkd.storage import load_wrapping_key
 

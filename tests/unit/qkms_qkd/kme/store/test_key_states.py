@@ -8,11 +8,11 @@ import pytest
 
 from qkms_qkd.kme.delivery.uncollected_keys import UncollectedKeys, WrongPartyError
 from qkms_qkd.kme.faults import Faults
-from qkms_qkd.kme.link_store import LinkStore
 from qkms_qkd.kme.messages.link import Assign, OfferedKey, Parts
 from qkms_qkd.kme.network.pads import PadStore
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.link_store import LinkStore
 from qkms_qkd.kme.store.pool import KeyNotFoundError, Pool, TooFewKeysError
 from qkms_qkd.link import QkdKey
 from qkms_qkd.storage import KeyWrapError, load_wrapping_key

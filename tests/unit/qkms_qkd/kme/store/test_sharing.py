@@ -12,9 +12,9 @@ from tests.unit.qkms_qkd.kme_network import KmeNetwork
 from qkms_qkd.kme.config.network_sections import QuotaSection
 from qkms_qkd.kme.delivery.direct_keys import DirectKeys
 from qkms_qkd.kme.link.channel import ChannelError
-from qkms_qkd.kme.link_store import LinkStore
 from qkms_qkd.kme.messages.link import Assign, AssignResponse, OfferedKey
 from qkms_qkd.kme.store.database import Database
+from qkms_qkd.kme.store.link_store import LinkStore
 from qkms_qkd.kme.store.pool import Pool
 from qkms_qkd.kme.store.sharing import ACTIVE_S, WINDOW_S, OverShareError, Sharing
 from qkms_qkd.kme.store.worker import Worker

@@ -10,8 +10,7 @@ import msgspec
 
 from qkms_qkd.http.identity import SaeIdentity
 from qkms_qkd.kme.config.network_sections import NetworkSection, QuotaSection
-from qkms_qkd.kme.config.toml_files import SettingsError, decode_toml
-from qkms_qkd.kme.settings import (
+from qkms_qkd.kme.config.settings import (
     KeysSection,
     KmeSection,
     LinkModel,
@@ -22,6 +21,7 @@ from qkms_qkd.kme.settings import (
     TlsSection,
     check_settings,
 )
+from qkms_qkd.kme.config.toml_files import SettingsError, decode_toml
 
 
 class SiteSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
