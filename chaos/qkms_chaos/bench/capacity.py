@@ -27,7 +27,7 @@ from qkms_node.ledger.apply import apply
 from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.state import EVENT_HISTORY, State
 from qkms_node.ledger.store.queues import Queue
-from qkms_node.service.scratch_files import Scratch
+from qkms_node.service.ledger.scratch_files import Scratch
 
 BEGIN_MS = 1_700_000_000_000
 ROWS = 10

@@ -26,7 +26,7 @@ from qkms_node.consensus.engine import SyncObjReplica
 from qkms_node.consensus.model.replica import ConsensusError
 from qkms_node.consensus.raft.raft import Raft
 from qkms_node.ledger.commands import AnyCommand, encode_command
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 
 WITHIN_S = 10.0
 POLL_S = 0.005

@@ -67,7 +67,7 @@ BUGS = {
     ),
     "stale-past-its-bound": Planted(
         "a bounded read is answered regardless of the age of the state",
-        f"{NODE}/service/freshness.py",
+        f"{NODE}/service/ledger/freshness.py",
         "        return staleness is not None and staleness <= bound_s\n",
         "        return staleness is not None\n",
         "minority-reads",

@@ -7,7 +7,7 @@
         async def GetKey(self, caller: Caller, request: pb.GetKeyRequest) -> pb.GetKeyResponse: ...
 
 `handlers.GetKey` is then an Operation, which only the pipeline calls. A handler is a coroutine function, an
-asynchronous generator for a stream, or a plain function, which waits through `service.waiting`.
+asynchronous generator for a stream, or a plain function, which waits through `service.work.waiting`.
 """
 
 import inspect

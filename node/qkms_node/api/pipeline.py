@@ -28,8 +28,8 @@ from qkms_node.api.reporting import Reporter
 from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.trail import trail
 from qkms_node.errors import QkmsError, Unidentified, fault
-from qkms_node.service.refusals import RefusalCheck, is_revisable
-from qkms_node.service.waiting import MustWait
+from qkms_node.service.ledger.refusals import RefusalCheck, is_revisable
+from qkms_node.service.work.waiting import MustWait
 from qkms_node.telemetry.traces import NoSpans, Spans, read_trace_id
 
 log = structlog.get_logger(__name__)

@@ -18,7 +18,7 @@ import structlog
 
 from qkms_node.api.call import Call
 from qkms_node.api.operations import Audited
-from qkms_node.service.freshness import Level
+from qkms_node.service.ledger.freshness import Level
 from qkms_node.telemetry.metrics import Metrics
 from qkms_node.telemetry.traces import TRACE_ID_BYTES, read_trace_id
 

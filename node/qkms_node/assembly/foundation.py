@@ -17,17 +17,17 @@ from qkms_node.ledger.commands import AnyCommand
 from qkms_node.ledger.state import State
 from qkms_node.service.audit.anchoring import FOLDER as AUDIT_FOLDER
 from qkms_node.service.audit.reader import CALLS
-from qkms_node.service.capacity import Capacity
 from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.rejoining import Rejoining
 from qkms_node.service.cluster.versions import ClusterVersions
-from qkms_node.service.freshness import Freshness
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.capacity import Capacity
+from qkms_node.service.ledger.freshness import Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.refusals import RefusalCheck
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.monitor import collect_metrics
-from qkms_node.service.refusals import RefusalCheck
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.work.queue import WorkQueue

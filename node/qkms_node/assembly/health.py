@@ -6,7 +6,7 @@ from qkms_node.api.catalog import CLUSTER_SERVICES, KEY_SERVICES
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation
 from qkms_node.frontends.grpc.health import HealthService
-from qkms_node.telemetry.health_aspects import AUDIT, CERTIFICATE, CLOCK, DISK, READ, WRITE
+from qkms_node.telemetry.health import AUDIT, CERTIFICATE, CLOCK, DISK, READ, WRITE
 
 PERIOD_S = 0.5
 

@@ -25,7 +25,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
 from qkms_node.service.cluster.enrolment import Application
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 
 log = structlog.get_logger(__name__)
 

@@ -25,7 +25,7 @@ BOOTSTRAP_DELAY_S = 2 * Timing.reconnect_max_s
 """Each member of a running cluster dials a missing one twice in this time."""
 
 
-def replica_maker(config: Config, links: Links) -> Callable[[StateMachine], Replica]:
+def make_replica_factory(config: Config, links: Links) -> Callable[[StateMachine], Replica]:
     """Returns a function that creates this node's PySyncObj replica; call it on the node's event loop."""
     raft = config.raft
 

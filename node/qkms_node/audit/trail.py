@@ -38,7 +38,7 @@ class Trail:
     charged: tuple[Hashable, ...] = ()
     """The decisions that have been counted against a rate limit: a call that runs again pays once."""
     results: "dict[Hashable, Future[Any]] | None" = None
-    """What the call has waited for (`service.waiting`)."""
+    """What the call has waited for (`service.work.waiting`)."""
 
     def __init__(self) -> None:
         self.decisions: list[Noted] = []

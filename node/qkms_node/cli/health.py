@@ -16,7 +16,7 @@ from qkms.tls.node_identity import DIRECT
 from qkms_node.cli.options import NodeCommand, config_option, load_config
 from qkms_node.config.node import Config
 from qkms_node.pki import tls_files
-from qkms_node.telemetry.health_aspects import ASPECTS, LIVE
+from qkms_node.telemetry.health import ASPECTS, LIVE
 
 TIMEOUT_S = 5.0
 _LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - read from the configuration, not bound

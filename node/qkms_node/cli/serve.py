@@ -20,7 +20,7 @@ import structlog
 from qkms.cli.signals import notify
 from qkms.fs.lock import locked_folder
 from qkms_node.assembly.node import Node
-from qkms_node.assembly.wiring import make_links, replica_maker
+from qkms_node.assembly.wiring import make_links, make_replica_factory
 from qkms_node.cli import check
 from qkms_node.cli.options import NodeCommand, config_option, find_config, load_config
 from qkms_node.config.fields import ConfigError
@@ -57,7 +57,7 @@ def serve(config: Config, path: Path) -> None:
 async def _serve(config: Config, path: Path) -> None:
     recover_replacement(config.tls)
     links = make_links(config)
-    node = Node(config, replica_maker(config, links), links)
+    node = Node(config, make_replica_factory(config, links), links)
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):

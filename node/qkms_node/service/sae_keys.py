@@ -25,9 +25,9 @@ from qkms_node.ledger.commands import CollectSaeKeys, DrawSaeKeys, NewSaeKey
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.sessions.records import SaeKeyRecord
 from qkms_node.ledger.sessions.sae_keys import collectable, waiting_keys
-from qkms_node.service.freshness import LINEARIZABLE, Freshness
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, make_request
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer, make_request
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
 DRAW, COLLECT, ENTROPY = "northbound.draw", "northbound.collect", "northbound.entropy"

@@ -18,9 +18,9 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord, SessionRecord, SessionState
 from qkms_node.service.access.authorization import EXACT, admit, authorize_twice
-from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
 # States in which the participants may fetch their PSK.

@@ -33,7 +33,7 @@ GAUGES = {
     "max_keys": "Capacity of the store, in keys.",
     "expected_exhaustion_timestamp_seconds": "Unix time at which the store will be empty, if it is falling.",
     "overloaded": "1 while this node draws keys faster than the link generates them.",
-    "prefetched_keys": "Keys drawn ahead and not used yet.",
+    "prefetched_keys": "Prefetched keys that are not used yet.",
     "serves": "1 if keys are drawn from this KME, 0 if from another one of this site.",
 }
 

@@ -50,7 +50,7 @@ class CacheState(Collector):
         uses.add_metric(("hit",), seen.hits)
         uses.add_metric(("miss",), seen.misses)
         yield uses
-        yield gauge("qkms_version_cache_size", "Opened key versions in memory.", seen.size)
+        yield gauge("qkms_version_cache_size", "Unwrapped key versions in memory.", seen.size)
 
 
 @dataclass(frozen=True)
@@ -171,7 +171,7 @@ class NodeState(Collector):
         yield from _describe_root(root)
         yield gauge("qkms_sessions", "Sessions in the ledger.", sessions)
         yield gauge("qkms_sae_keys", "SAE keys held until every slave has collected them.", sae_keys)
-        yield gauge("qkms_requests_remembered", "Mutations whose outcome is remembered for repetitions.", requests)
+        yield gauge("qkms_requests_remembered", "Mutations whose outcome is remembered for retries.", requests)
         algorithms = GaugeMetricFamily("qkms_keys", "Keys by algorithm.", labels=("algorithm",))
         for algorithm, count in sorted(by_algorithm.items()):
             algorithms.add_metric((algorithm,), count)

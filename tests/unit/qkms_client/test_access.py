@@ -191,7 +191,7 @@ async def test_a_grant_delegates_only_permissions_of_its_grantor(
     assert (await report("decrypt", name, sealed)).plaintext == b"x"
     with pytest.raises(e.PermissionDenied):
         await report("encrypt", name, b"x")
-    with pytest.raises(e.PermissionDenied, match="cannot lend"):
+    with pytest.raises(e.PermissionDenied, match="cannot delegate"):
         await payments("create_grant", REPORT, actions=["keys.get"], keys=[name], ttl=timedelta(minutes=5))
     with pytest.raises(e.PermissionDenied):
         await report("create_grant", PAYMENTS, actions=["crypto.decrypt"], keys=[name], ttl=timedelta(minutes=5))

@@ -11,7 +11,7 @@ from google.protobuf.duration_pb2 import Duration
 from qkms.v1 import common_pb2
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
-from qkms_node.service.freshness import Consistency, Level
+from qkms_node.service.ledger.freshness import Consistency, Level
 
 _KEY_ID = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 _LABEL = r"[A-Za-z0-9_-]{1,63}"

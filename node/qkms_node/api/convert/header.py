@@ -7,9 +7,9 @@ from qkms.v1 import common_pb2
 from qkms_node.api.convert import fields
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.ledger.commands import Request
-from qkms_node.service.freshness import LINEARIZABLE, Consistency
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import make_request
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
+from qkms_node.service.ledger.proposer import make_request
+from qkms_node.service.ledger.store import LedgerStore
 
 
 class Headers:

@@ -13,7 +13,7 @@ from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.service.audit.anchoring import signed
 from qkms_node.service.audit.reader import CALLS, Fields, Filter, Record
 from qkms_node.service.audit.use_cases import Audit
-from qkms_node.service.freshness import LINEARIZABLE, STALE_OK
+from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK
 
 CHAINS = {pb.MUTATIONS: MUTATIONS, pb.CALLS: CALLS}
 NUMBERS = {name: number for number, name in CHAINS.items()}

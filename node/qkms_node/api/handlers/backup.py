@@ -15,8 +15,8 @@ from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import InvalidField
 from qkms_node.service.cluster.backup import MESSAGE_BYTES, Backup, BackupKey
 from qkms_node.service.cluster.restore import Restore
-from qkms_node.service.freshness import LINEARIZABLE
-from qkms_node.service.proposer import make_request
+from qkms_node.service.ledger.freshness import LINEARIZABLE
+from qkms_node.service.ledger.proposer import make_request
 
 
 class BackupHandlers(Handlers):

@@ -21,7 +21,7 @@ from qkms_node.api.operations import Handlers, Operation, read
 from qkms_node.api.pipeline import AnyCall, Pipeline
 from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.service.freshness import STALE_OK
+from qkms_node.service.ledger.freshness import STALE_OK
 
 MAX_STREAM_CALLS = 64
 """The maximum number of concurrent calls of one stream."""

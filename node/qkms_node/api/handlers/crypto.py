@@ -1,4 +1,4 @@
-"""The unary methods of CryptoService. They are synchronous, and wait through `service.waiting`."""
+"""The unary methods of CryptoService. They are synchronous, and wait through `service.work.waiting`."""
 
 from qkms.v1 import common_pb2, key_pb2
 from qkms.v1 import crypto_pb2 as pb
@@ -14,7 +14,7 @@ from qkms_node.service.crypto.kem import Encapsulation
 from qkms_node.service.crypto.leasing import Leasing, record_uses
 from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
-from qkms_node.service.freshness import STALE_OK, Consistency
+from qkms_node.service.ledger.freshness import STALE_OK, Consistency
 
 
 class CryptoHandlers(Handlers):

@@ -12,7 +12,7 @@ from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import QkmsError
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.cluster.enrolment import Application, Enrolment
-from qkms_node.service.freshness import STALE_OK
+from qkms_node.service.ledger.freshness import STALE_OK
 
 
 class EnrolHandlers(Handlers):

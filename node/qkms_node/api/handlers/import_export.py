@@ -6,9 +6,9 @@ from qkms_node.api.convert import fields, key_fields, messages
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.handlers.keys import convert_version
 from qkms_node.api.operations import Handlers, read, write
-from qkms_node.service.freshness import LINEARIZABLE
 from qkms_node.service.keys.import_export import ImportExport
 from qkms_node.service.keys.lifecycle import Keys
+from qkms_node.service.ledger.freshness import LINEARIZABLE
 
 
 class ImportExportHandlers(Handlers):

@@ -11,9 +11,9 @@ from qkms_node.api.operations import Handlers, read, write
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import Outcome
-from qkms_node.service.freshness import LINEARIZABLE
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.watch import Watch
+from qkms_node.service.ledger.freshness import LINEARIZABLE
 
 MAX_GRACE_MS = 120 * 24 * 3600 * 1000
 

@@ -5,7 +5,7 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, link_messages
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.operations import Handlers, read
-from qkms_node.service.freshness import STALE_OK
+from qkms_node.service.ledger.freshness import STALE_OK
 from qkms_node.service.qkd.status import LinkReporter
 
 

@@ -7,7 +7,7 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.ledger.commands import AddMember
 from qkms_node.service.cluster.roster import Roster
-from qkms_node.service.freshness import Consistency, Level
+from qkms_node.service.ledger.freshness import Consistency, Level
 
 DEFAULT_TOKEN_TTL_MS = 3_600_000
 MAX_TOKEN_TTL_MS = 7 * 24 * 3_600_000

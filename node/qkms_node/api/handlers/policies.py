@@ -11,7 +11,7 @@ from qkms_node.api.handlers.tokens import MAX_TTL_MS, MIN_TTL_MS
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.ledger import commands as c
 from qkms_node.service.access.policies import Access
-from qkms_node.service.freshness import LINEARIZABLE
+from qkms_node.service.ledger.freshness import LINEARIZABLE
 
 
 class PolicyHandlers(Handlers):

@@ -7,7 +7,7 @@ from qkms_node.api.convert.mapping import timestamp
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.commands import SetRecovery
-from qkms_node.service.freshness import STALE_OK
+from qkms_node.service.ledger.freshness import STALE_OK
 from qkms_node.service.root_epochs.node_seal import NodeSeal, SealView
 from qkms_node.service.root_epochs.recovery import Recovery
 from qkms_node.service.root_epochs.rotation import RootRotation

@@ -10,7 +10,7 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord
-from qkms_node.service.freshness import LINEARIZABLE
+from qkms_node.service.ledger.freshness import LINEARIZABLE
 from qkms_node.service.sessions import Sessions
 
 DEFAULT_TTL_MS = 3600 * 1000

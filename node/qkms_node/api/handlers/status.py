@@ -11,7 +11,7 @@ from qkms_node.api.operations import Audited, Handlers, read
 from qkms_node.config.node import Config
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.status import StatusReporter
-from qkms_node.service.freshness import STALE_OK
+from qkms_node.service.ledger.freshness import STALE_OK
 from qkms_node.service.root_epochs.node_seal import NodeSeal
 
 

@@ -11,7 +11,7 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.ledger import commands as c
 from qkms_node.service.access.tokens import Tokens, token_id
-from qkms_node.service.freshness import LINEARIZABLE
+from qkms_node.service.ledger.freshness import LINEARIZABLE
 
 MIN_TTL_MS = 1_000
 MAX_TTL_MS = 30 * 24 * 3600 * 1000

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
-from qkms_node.service.freshness import Consistency, Freshness, Level
+from qkms_node.service.ledger.freshness import Consistency, Freshness, Level
 
 EXACT = frozenset({Level.LINEARIZABLE, Level.AT_LEAST})
 

@@ -19,9 +19,9 @@ from qkms_node.ledger.access.rules import found
 from qkms_node.ledger.commands import AnyCommand, CreateGrant, Mutation, Outcome, RevokeGrant
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 
 T = TypeVar("T")
 
@@ -60,7 +60,7 @@ class Access:
                 if not self._guard.holds(grantor, action, key_id, command.context_keys):
                     raise QkmsError(
                         "PERMISSION_DENIED",
-                        f"{grantor} cannot lend {action} on keys/{key_id}: no rule allows it that action",
+                        f"{grantor} cannot delegate {action} on keys/{key_id}: no rule allows it that action",
                         principal=grantor,
                         action=action,
                     )

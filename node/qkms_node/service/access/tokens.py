@@ -25,9 +25,9 @@ from qkms_node.ledger.access.tokens import expiry_after, found
 from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, make_request, require_accepted
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
+from qkms_node.service.ledger.proposer import Proposer, make_request, require_accepted
+from qkms_node.service.ledger.store import LedgerStore
 
 ID_BYTES = 16
 PREFIX = "qkms."

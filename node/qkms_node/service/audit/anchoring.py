@@ -21,9 +21,9 @@ from qkms_node.ledger.access.records import AnchorRecord
 from qkms_node.ledger.commands import AnchorAudit, Outcome, RegisterAuditKey, Request
 from qkms_node.service.audit.audit_key import AuditKey, load_audit_key
 from qkms_node.service.audit.reader import CALLS
-from qkms_node.service.freshness import LINEARIZABLE, Freshness
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, make_request
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer, make_request
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.seal import SealError
 

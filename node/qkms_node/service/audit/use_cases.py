@@ -13,8 +13,8 @@ from qkms_node.service.access.authorization import admit
 from qkms_node.service.audit.anchoring import FOLDER, Anchorer, signed
 from qkms_node.service.audit.reader import CALLS, Filter, Page, Window, call_page, mutation_page
 from qkms_node.service.audit.verifier import Verdict, describe_read_error, verify_calls, verify_mutations
-from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.work.queue import WorkQueue
 
 

@@ -22,8 +22,8 @@ from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.store.snapshot import snapshot
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import LINEARIZABLE, Freshness
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
 log = structlog.get_logger(__name__)

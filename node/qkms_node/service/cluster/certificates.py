@@ -9,7 +9,7 @@ Renewal needs no quorum. The node does not renew its own certificates for KMEs; 
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import UTC, datetime, timedelta
 
 import structlog
@@ -17,12 +17,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from qkms.fs.pem import read_pem
-from qkms.pki.renewal import is_due, needs_new_ca
+from qkms.pki.renewal import is_due, is_expiring, needs_new_ca
 from qkms_node.config.node import Config
+from qkms_node.config.qkd import KmeSection
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
 from qkms_node.pki.csr import make_csr
-from qkms_node.service.cluster.certificate_expiry import KmeCertificates, describe_expiry
+from qkms_qkd.http.tls import TlsFiles
 
 log = structlog.get_logger(__name__)
 
@@ -114,3 +115,48 @@ class Certificates:
             self._stamp = seen
         except tls_files.TlsFilesInvalid as problem:
             self._failure = str(problem)
+
+
+def describe_expiry(whose: str, begin: datetime, end: datetime, now: datetime) -> str:
+    """Warns if at most a sixth of a certificate's lifetime is left; returns an empty string otherwise."""
+    left = end - now
+    if not is_expiring(begin, end, now):
+        return ""
+    state = "has expired" if left <= timedelta(0) else f"expires in {_format_duration(left)}"
+    return f"the certificate {whose} {state}, at {end:%Y-%m-%d %H:%M} UTC"
+
+
+class KmeCertificates:
+    """The certificates for KMEs that have one of their own."""
+
+    def __init__(self, kmes: Sequence[KmeSection]) -> None:
+        self._files = {
+            kme.kme_id: TlsFiles(kme.certificate, kme.certificate, kme.private_key)
+            for kme in kmes
+            if kme.certificate is not None and kme.private_key is not None
+        }
+        self._seen: dict[str, tuple[tls_files.Stamp, datetime, datetime]] = {}
+
+    def warnings(self, now: datetime) -> tuple[str, ...]:
+        """Warnings for those that expire soon. Unreadable files are reported by their links."""
+        found = []
+        for kme, files in self._files.items():
+            stamp = tls_files.stamp(files)
+            if kme not in self._seen or self._seen[kme][0] != stamp:
+                try:
+                    self._seen[kme] = stamp, *tls_files.validity(files)
+                except tls_files.TlsFilesInvalid:
+                    continue
+            if warning := describe_expiry(f"for KME {kme}", *self._seen[kme][1:], now):
+                found.append(f"{warning}; register a new one with the KME, then replace {files.certificate}")
+        return tuple(found)
+
+
+def _format_duration(left: timedelta) -> str:
+    if left >= timedelta(days=2):
+        return f"{left.days} days"
+    if left >= timedelta(hours=2):
+        return f"{left // timedelta(hours=1)} hours"
+    if left >= timedelta(minutes=2):
+        return f"{left // timedelta(minutes=1)} minutes"
+    return f"{max(1, left // timedelta(seconds=1))} s"

@@ -37,9 +37,9 @@ from qkms_node.ledger.members.records import MemberRecord
 from qkms_node.pki.ca import sign_node
 from qkms_node.pki.csr import check_csr, check_renewal, hosts_of, node_uri
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.freshness import LINEARIZABLE, Freshness
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 
 log = structlog.get_logger(__name__)
 

@@ -21,8 +21,8 @@ from qkms_node.ledger.commands import FoundMembers, SettleHandover
 from qkms_node.ledger.members.records import HandoverRecord, MemberRecord, MemberRole
 from qkms_node.ledger.members.rules import HANDOVER
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 
 log = structlog.get_logger(__name__)
 

@@ -7,8 +7,8 @@ import structlog
 from qkms_node.config.node import Config
 from qkms_node.service.cluster.member_file import member_file, save_members, select_unlisted
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.freshness import Freshness
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.freshness import Freshness
+from qkms_node.service.ledger.store import LedgerStore
 
 log = structlog.get_logger(__name__)
 

@@ -28,8 +28,8 @@ from qkms_node.ledger.roots.restore import gathered, require_empty
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import SnapshotRejected, split
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootId, RootStore
 from qkms_qkd.unreadable import UNREADABLE
 

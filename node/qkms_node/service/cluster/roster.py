@@ -23,9 +23,9 @@ from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.reconciler import Membership
-from qkms_node.service.freshness import Consistency, Freshness
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import RETRY_AFTER_S, Proposer
+from qkms_node.service.ledger.freshness import Consistency, Freshness
+from qkms_node.service.ledger.proposer import RETRY_AFTER_S, Proposer
+from qkms_node.service.ledger.store import LedgerStore
 
 
 @dataclass(frozen=True)

@@ -13,7 +13,7 @@ from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.service.cluster.certificates import Certificates
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
 

@@ -12,8 +12,8 @@ from qkms_node.ledger.commands import AnyCommand, RaiseVersion
 from qkms_node.ledger.members.cluster_version import FIRST_RECORDED, SUPPORTED, cluster_version, needed
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import RETRY_AFTER_S, Proposer
+from qkms_node.service.ledger.proposer import RETRY_AFTER_S, Proposer
+from qkms_node.service.ledger.store import LedgerStore
 
 log = structlog.get_logger(__name__)
 

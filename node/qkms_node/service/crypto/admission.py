@@ -1,6 +1,6 @@
 """Admits every use of a key: authorizes it, and ensures that the ledger is fresh enough.
 
-The use cases of this package are synchronous, and wait through `service.waiting`. A call that has waited runs
+The use cases of this package are synchronous, and wait through `service.work.waiting`. A call that has waited runs
 again, so the guard decides on the state that the call is answered from.
 """
 
@@ -13,10 +13,10 @@ from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.keys.scheme import Scheme
 from qkms_node.service.access.authorization import EXACT
-from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.versions import Selection, Usable, Versions
-from qkms_node.service.waiting import wait_for
+from qkms_node.service.ledger.freshness import Consistency
 from qkms_node.service.work.queue import WorkQueue
+from qkms_node.service.work.waiting import wait_for
 
 T = TypeVar("T")
 

@@ -18,8 +18,8 @@ from qkms_node.keys.errors import PlaintextTooLong
 from qkms_node.keys.scheme import Scheme, SealingScheme
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
-from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.versions import Usable
+from qkms_node.service.ledger.freshness import Consistency
 
 MAX_BYTES = 65_536
 DATA_KEY_BYTES = 32

@@ -15,9 +15,9 @@ from qkms_node.keys.importing import exported_material
 from qkms_node.keys.scheme import Scheme
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
-from qkms_node.service.freshness import LINEARIZABLE
 from qkms_node.service.keys.import_export import require_exportable
 from qkms_node.service.keys.versions import Usable
+from qkms_node.service.ledger.freshness import LINEARIZABLE
 
 NONCE_BYTES, TAG_BYTES = 12, 16
 

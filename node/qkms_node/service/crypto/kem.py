@@ -5,7 +5,7 @@ from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import KEMS
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
-from qkms_node.service.freshness import Consistency
+from qkms_node.service.ledger.freshness import Consistency
 
 
 class Encapsulation(KeyUseCases):

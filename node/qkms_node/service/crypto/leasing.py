@@ -17,8 +17,8 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.keys.transitions import ENCRYPTS
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import missing_pairs, require_context
-from qkms_node.service.freshness import Consistency, Level
 from qkms_node.service.keys.versions import Versions
+from qkms_node.service.ledger.freshness import Consistency, Level
 from qkms_node.service.work.queue import WorkQueue
 
 

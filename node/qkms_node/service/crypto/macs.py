@@ -14,8 +14,8 @@ from qkms_node.keys.scheme import MacScheme
 from qkms_node.ledger.keys.records import VersionRecord, VersionState
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
-from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.versions import Selection, Usable
+from qkms_node.service.ledger.freshness import Consistency
 
 HASHES = {
     "sha2-224": "sha224",

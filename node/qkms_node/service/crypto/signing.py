@@ -10,8 +10,8 @@ from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.scheme import Manner, SignatureScheme
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
-from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.versions import Usable
+from qkms_node.service.ledger.freshness import Consistency
 
 
 class Signing(KeyUseCases):

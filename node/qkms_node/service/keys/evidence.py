@@ -19,10 +19,10 @@ from qkms_node.ledger.members.cluster_version import cluster_version, needed
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.key_material import Materials
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.searching import Search
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.searching import Search
 
 log = structlog.get_logger(__name__)
 

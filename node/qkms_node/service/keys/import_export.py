@@ -22,11 +22,11 @@ from qkms_node.ledger.commands import ImportVersion, NewVersion, OpenImport, Out
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.service.access.authorization import EXACT, authorize_twice
-from qkms_node.service.freshness import Consistency
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.staging import voters
 from qkms_node.service.keys.versions import Versions
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.freshness import Consistency
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.work.queue import WorkQueue
 

@@ -14,10 +14,10 @@ from qkms_node.ledger.commands import AnyCommand, NewVersion, Outcome
 from qkms_node.ledger.keys.conditions import PROPOSAL_STALE
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.roots.records import RootRecord
-from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.keys.version_factory import VersionFactory
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, require_accepted
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer, require_accepted
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
 STALE_ATTEMPTS = 5

@@ -30,11 +30,11 @@ from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.roots.provenance import provenance_of
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import Consistency, Freshness
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.listing import KeyFilter, scan
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.freshness import Consistency, Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 
 # State changes of a version: command type by the action that authorises it.
 VERSION_CHANGES: dict[str, type[DisableVersion | EnableVersion | RestoreVersion]] = {

@@ -14,9 +14,9 @@ from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.kmip_labels import PREFIX, REPLACES, read_name, select_name
 from qkms_node.ledger.keys.records import VersionState
-from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.keys.listing import MAX_SCANNED, KeyFilter, scan
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.store import LedgerStore
 
 # States without a key to get. In PRE_ACTIVATION, a Register was broken off: its client has no identifier.
 _ENDED = frozenset({VersionState.DESTROYED, VersionState.DESTROY_SCHEDULED, VersionState.PRE_ACTIVATION})

@@ -21,9 +21,9 @@ from qkms_node.ledger.commands import Request, RotateKey
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.key_material import Materials
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, make_request
-from qkms_node.service.searching import Search
+from qkms_node.service.ledger.proposer import Proposer, make_request
+from qkms_node.service.ledger.searching import Search
+from qkms_node.service.ledger.store import LedgerStore
 
 log = structlog.get_logger(__name__)
 

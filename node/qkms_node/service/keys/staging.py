@@ -12,10 +12,10 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.keys.staging import quorum
 from qkms_node.ledger.state import State
-from qkms_node.service.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.keys.key_material import Materials
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 
 # How long to wait for the voters' evidence. It usually takes a tenth of a second.
 EVIDENCE_S = 3.0

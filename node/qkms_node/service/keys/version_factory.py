@@ -14,7 +14,7 @@ from qkms_node.keys.scheme import Scheme
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import VersionBinding, check_value, check_version, unwrap_version, wrap_version
 from qkms_node.ledger.commands import NewVersion
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.work.queue import LONG_MS, WorkQueue
 

@@ -21,8 +21,8 @@ from qkms_node.kmip_labels import require_active_object
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.keys.usage import Use, version_for
-from qkms_node.service.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness, Level, bounded
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness, Level, bounded
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.telemetry.state import CacheUse
 

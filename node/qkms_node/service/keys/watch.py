@@ -20,8 +20,8 @@ from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.records import EventRecord, EventType
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import LINEARIZABLE, STALE_OK, Freshness
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Freshness
+from qkms_node.service.ledger.store import LedgerStore
 
 BOOKMARK_S = 5.0
 MAX_BATCH = 500

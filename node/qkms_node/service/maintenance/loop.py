@@ -18,7 +18,7 @@ from qkms_node.consensus.model.replica import Replica, ReplicaStatus, Role
 from qkms_node.errors import QkmsError, fault
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStoreError
 
 log = structlog.get_logger(__name__)

@@ -11,9 +11,9 @@ from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.keys.evidence import Witness
 from qkms_node.service.keys.versions import Versions
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.maintenance.loop import PERIOD_S, Pass
-from qkms_node.service.proposer import Proposer
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
 from qkms_node.service.root_epochs.recovery import Recovery

@@ -10,8 +10,8 @@ from math import inf
 from typing import NamedTuple
 
 from qkms_node.keys.secret import QkdSecret
+from qkms_node.service.qkd.monitoring.link_view import refusal
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
-from qkms_node.service.qkd.monitoring.refusal import refusal
 from qkms_node.service.qkd.monitoring.sample import LinkSample, make_sample
 from qkms_qkd.admission import AdmissionRules, admit
 from qkms_qkd.errors import LinkError

@@ -3,7 +3,7 @@
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.links import LastStatus, Links
 from qkms_node.service.qkd.monitoring.alarms import Alarm
 from qkms_node.service.qkd.monitoring.link_view import LinkView

@@ -15,7 +15,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import ConsensusError, Replica, Role
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected, SecretNeeded

@@ -22,8 +22,8 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import Outcome, SealToRecovery, SetRecovery
 from qkms_node.ledger.roots.records import RecoveryRecord, RootRecord
 from qkms_node.ledger.roots.recovery import NEEDED
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_epochs.redistribution import Redistribution
 from qkms_node.service.root_store.roots import RootId, RootStore
 

@@ -28,8 +28,8 @@ from qkms_node.ledger.commands import ReplaceEnvelope
 from qkms_node.ledger.roots.provenance import Provenance, provenance_of_root, would_worsen
 from qkms_node.ledger.roots.records import QBER_UNTOLD, EnvelopeRecord, EpochState, NodeRecord, RootRecord
 from qkms_node.ledger.state import State
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.link_policy import AdmittedKey
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_store.roots import RootStore

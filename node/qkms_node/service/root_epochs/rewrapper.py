@@ -24,8 +24,8 @@ from qkms_node.ledger.roots.provenance import NO_DEMANDS, demands_of, names_dema
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.rewrap import movable
 from qkms_node.ledger.store.tables import Captured
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
 log = structlog.get_logger(__name__)

@@ -5,8 +5,8 @@ from qkms_node.config.qkd import RootSection
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import Outcome, Request, RequestRoot
 from qkms_node.ledger.state import State
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 
 # The leader usually answers within a tenth of a second. Well below the time a client allows for one attempt.
 DECISION_S = 1.5

@@ -13,8 +13,8 @@ from qkms_node.config.qkd import RootSection
 from qkms_node.ledger.commands import RefuseRoot
 from qkms_node.ledger.roots.records import NodeRecord
 from qkms_node.ledger.state import State
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.link_policy import AdmittedKey
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_epochs.redistribution import MAX_DOUBLINGS, Redistribution

@@ -28,8 +28,8 @@ from qkms_node.ledger.roots.records import NodeRecord, RootRecord
 from qkms_node.ledger.roots.rules import quorum
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_epochs.redistribution import Redistribution, has_valid_keys
 from qkms_node.service.root_epochs.seed_keys import SeedKeys, is_epoch_required

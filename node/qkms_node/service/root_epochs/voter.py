@@ -20,8 +20,8 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import ConfirmRoot, RegisterNode, RejectEnvelope
 from qkms_node.ledger.roots.records import EnvelopeRecord, EpochState, RootRecord
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.link_policy import AdmittedKey
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_store.roots import RootStore

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from qkms_node.ledger.store import queues
 from qkms_node.ledger.store.queues import Keep, Queue, in_memory
 from qkms_node.ledger.store.tables import Sum, encode, prefix_of
-from qkms_node.service.scratch_files import Scratch
+from qkms_node.service.ledger.scratch_files import Scratch
 
 ID = UUID("0af1c0de-0000-4000-8000-000000000000")
 # One has an encoding as long as that of a UUID, and one could be confused with the bytes of a UUID.
@@ -76,7 +76,7 @@ def test_only_the_oldest_item_can_be_removed() -> None:
 
 
 def test_files_are_deleted_with_their_last_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("qkms_node.service.scratch_files.FILE_BYTES", 200)
+    monkeypatch.setattr("qkms_node.service.ledger.scratch_files.FILE_BYTES", 200)
 
     def opened() -> int:
         open_files = (fd.readlink() for fd in Path("/proc/self/fd").iterdir() if fd.is_symlink())

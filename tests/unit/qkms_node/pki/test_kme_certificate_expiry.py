@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from qkms_node.config.qkd import KmeSection
-from qkms_node.service.cluster.certificate_expiry import KmeCertificates
+from qkms_node.service.cluster.certificates import KmeCertificates
 from vendor_pki import Pair, Vendor
 
 

@@ -20,9 +20,9 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.service import sae_keys
-from qkms_node.service.freshness import Freshness
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.freshness import Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys, pair_name

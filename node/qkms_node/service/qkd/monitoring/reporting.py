@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 from qkms_node.ledger.commands import ReportLinkAlarm
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.monitoring.monitor import LinkMonitor
 
 PAUSE_S = 5.0

@@ -10,7 +10,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.freshness import LINEARIZABLE, Consistency, Freshness, Level
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness, Level
 
 RULE = RuleRecord(("keys.get",))
 

@@ -18,8 +18,8 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.reconciler import Membership, list_changes, list_successors
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, make_request
+from qkms_node.service.ledger.proposer import Proposer, make_request
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.links import Links
 from qkms_qkd.admission import AdmissionRules
 from qkms_qkd.link import LinkStatus, QkdKey

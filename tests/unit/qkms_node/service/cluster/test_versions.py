@@ -16,8 +16,8 @@ from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.store.snapshot import SnapshotRejected, restore, snapshot
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.versions import ClusterVersions
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 
 FOUNDERS = tuple(
     MemberRecord(name, f"{name}:1", f"{name}:2", f"sae-{name}", MemberRole.VOTER)

@@ -16,16 +16,16 @@ from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.service.crypto.encryption import Encryption
-from qkms_node.service.freshness import Consistency, Freshness, Level
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.freshness import Consistency, Freshness, Level
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
-from qkms_node.service.waiting import MustWait
 from qkms_node.service.work.queue import WorkQueue
+from qkms_node.service.work.waiting import MustWait
 
 BOUND = Consistency(Level.BOUNDED, 0, 60_000)
 CHECK = commitment(RootSecret(bytes(32)), "test", 1)

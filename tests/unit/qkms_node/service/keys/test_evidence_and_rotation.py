@@ -19,13 +19,13 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.records import EventType
-from qkms_node.service.freshness import Freshness
 from qkms_node.service.keys.evidence import Witness
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import PERSISTENT_RETRY_MS, PRINCIPAL, RETRY_MS, Rotator
 from qkms_node.service.keys.version_factory import VersionFactory
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.freshness import Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.work.queue import WorkQueue

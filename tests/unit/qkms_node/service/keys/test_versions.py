@@ -22,14 +22,14 @@ from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret, VersionSecret
 from qkms_node.keys.version import CheckValueMismatch
 from qkms_node.ledger import commands as c
-from qkms_node.service.freshness import Freshness
 from qkms_node.service.keys import versions as module
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer, require_accepted
+from qkms_node.service.ledger.freshness import Freshness
+from qkms_node.service.ledger.proposer import Proposer, require_accepted
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 from qkms_node.service.root_store.seals.factory import SealFactory
 from qkms_node.service.work.queue import WorkQueue

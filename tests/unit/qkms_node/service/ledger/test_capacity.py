@@ -13,10 +13,10 @@ from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import RuleRecord
-from qkms_node.service import capacity
-from qkms_node.service.capacity import Capacity
-from qkms_node.service.ledger_store import HOUR_MS, LedgerStore, PrincipalUsage
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger import capacity
+from qkms_node.service.ledger.capacity import Capacity
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import HOUR_MS, LedgerStore, PrincipalUsage
 
 
 class World:

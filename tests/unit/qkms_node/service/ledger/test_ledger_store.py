@@ -12,7 +12,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.store.snapshot import digest, restore
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 
 SNAPSHOTS = 20
 COMMANDS_BETWEEN = 150

@@ -10,7 +10,7 @@ from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.consensus.model.replica import ReplicaStatus
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
 
 
 class Machine:

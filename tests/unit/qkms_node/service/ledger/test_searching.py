@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Iterable
 
 from qkms_node.ledger.state import State
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.searching import FREE_S, SHARE, SMALL, Search
+from qkms_node.service.ledger.searching import FREE_S, SHARE, SMALL, Search
+from qkms_node.service.ledger.store import LedgerStore
 
 
 async def test_a_large_table_is_searched_in_parts_and_then_left_alone() -> None:

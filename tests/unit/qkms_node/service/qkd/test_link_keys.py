@@ -15,8 +15,8 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, alarm_name
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.link_keys import LinkKeySource
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.qkd.monitoring.findings import Thresholds

@@ -20,7 +20,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.roots.records import EpochState
 from qkms_node.ledger.sessions.records import OfferRecord
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.root_epochs import rewrapper
 
 MATERIAL = bytes(range(32))

@@ -30,8 +30,8 @@ from qkms_node.ledger.commands import FoundMembers, RegisterNode, RemoveMember, 
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.service.cluster.members import Members
-from qkms_node.service.ledger_store import LedgerStore
-from qkms_node.service.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_epochs.node_seal import NodeSeal
 from qkms_node.service.root_epochs.recovery import Recovery

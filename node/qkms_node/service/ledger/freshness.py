@@ -10,7 +10,7 @@ from enum import IntEnum
 
 from qkms_node.consensus.model.replica import NoQuorum, Replica
 from qkms_node.errors import QkmsError
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 
 RETRY_AFTER_S = 0.2
 

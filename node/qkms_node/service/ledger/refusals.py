@@ -12,8 +12,8 @@ from typing import TypeVar
 from qkms.batchable import REFUSED_AT_REVISION
 from qkms_node.audit.trail import trail
 from qkms_node.errors import CommandRefused, InvalidField, QkmsError, Unidentified
-from qkms_node.service.freshness import RETRY_AFTER_S, Freshness
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.freshness import RETRY_AFTER_S, Freshness
+from qkms_node.service.ledger.store import LedgerStore
 
 # Refusals that a later revision can lift. Each is raised before the call has had any effect.
 _REVISABLE = frozenset(

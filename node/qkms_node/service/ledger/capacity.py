@@ -16,7 +16,7 @@ from qkms_node.kmip_labels import DEACTIVATED
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.state import State
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.telemetry.state import Use
 
 log = structlog.get_logger(__name__)

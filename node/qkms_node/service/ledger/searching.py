@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.tables import SHARDS, Table
-from qkms_node.service.ledger_store import LedgerStore
+from qkms_node.service.ledger.store import LedgerStore
 
 SMALL = 512
 """Tables up to this size are searched in one part."""

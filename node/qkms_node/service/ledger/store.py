@@ -22,7 +22,7 @@ from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.state import REQUEST_MEMORY_MS, Refusal, State
 from qkms_node.ledger.store.queues import Keep, Queue, in_memory
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
-from qkms_node.service.scratch_files import Scratch
+from qkms_node.service.ledger.scratch_files import Scratch
 
 HOUR_MS = 3_600_000
 
