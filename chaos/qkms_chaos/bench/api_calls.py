@@ -15,7 +15,7 @@ from qkms_chaos.bench.figures import Cost
 from qkms_chaos.bench.machine import cpu_s
 from qkms_client import AsyncClient, Grade, Profile, QkmsError, load_profile
 from qkms_client.batch import Item
-from qkms_client.flows.leasing import renew
+from qkms_client.flows.crypto import renew
 from qkms_client.lease_book import Lease
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout

@@ -12,7 +12,7 @@ from qkms_client import errors as e
 from qkms_client.aio.batch import AsyncBatchCalls
 from qkms_client.aio.crypto import AsyncCryptoCalls
 from qkms_client.batch import Item
-from qkms_client.flows import leasing as flows
+from qkms_client.flows import crypto as flows
 from qkms_client.lease_book import Context, Lease, LeaseBook, Uses, context_of
 from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.types import Encrypted, Grade, Key

@@ -12,7 +12,7 @@ from typing import Any, ParamSpec, TypeVar
 import grpc
 import grpc.aio
 
-from qkms_client.aio.carrier import StreamPool, StreamsUnsupported
+from qkms_client.aio.batching import StreamPool, StreamsUnsupported
 from qkms_client.errors import ClientClosed, DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.profile import Profile
 from qkms_client.transport.channel_options import options
@@ -45,7 +45,7 @@ class AsyncRunner(ClientState):
         """Channels belong to the event loop in which they were created."""
         self._loop = loop
         self._channels: dict[str, grpc.aio.Channel] = {}
-        self._carriers: dict[str, StreamPool] = {}
+        self._stream_pools: dict[str, StreamPool] = {}
         self._crypto: CryptoChannels[grpc.aio.Channel] = CryptoChannels(self.profile.endpoints)
         # Channels with a certificate that has since been renewed; kept until their calls have ended.
         self._retired: list[tuple[float, grpc.aio.Channel]] = []
@@ -65,7 +65,7 @@ class AsyncRunner(ClientState):
     async def close(self) -> None:
         """Ends all calls and watches and closes all connections."""
         self._closed = True
-        for pool in self._carriers.values():
+        for pool in self._stream_pools.values():
             pool.close()
         channels = [*self._channels.values(), *(channel for _, channel in self._retired)]
         channels += self._crypto.remove(self.profile.endpoints)
@@ -148,7 +148,7 @@ class AsyncRunner(ClientState):
         except NotSent as error:
             return Event(time.monotonic(), error=error)
         step = replace(step, timeout=step.timeout - (time.monotonic() - begun))
-        pool = self._carriers.setdefault(step.endpoint, StreamPool(self._streams))
+        pool = self._stream_pools.setdefault(step.endpoint, StreamPool(self._streams))
         streamed = pool.wants(step)
         with pool:
             if streamed:

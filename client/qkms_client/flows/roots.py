@@ -120,7 +120,7 @@ def _join_current_shares(known: pb.GetRecoveryResponse, texts: Sequence[str]) ->
     key = join_share_texts(texts)
     current = known.recovery.set_id or "none"
     if key.set_id != current:
-        raise RecoveryFailed(f"the shares are of set {key.set_id}, the cluster's present set is {current}")
+        raise RecoveryFailed(f"the shares are of set {key.set_id}, the cluster's current set is {current}")
     return key
 
 

@@ -11,7 +11,7 @@ from qkms.crypto import ciphertext as wire
 from qkms.v1.crypto_pb2 import LeaseKeyResponse
 from qkms_client import errors as e
 from qkms_client.batch import Item
-from qkms_client.flows import leasing as flows
+from qkms_client.flows import crypto as flows
 from qkms_client.lease_book import Context, Lease, LeaseBook, Uses, context_of
 from qkms_client.sync.batch import BatchCalls
 from qkms_client.sync.crypto import CryptoCalls

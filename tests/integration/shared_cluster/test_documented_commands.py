@@ -55,7 +55,7 @@ ONLY_PARSED = {
     "qkms console": "runs until Ctrl-C: test_console.py",
     "qkms dev": "runs until Ctrl-C",
     "qkms keys watch": "runs until Ctrl-C",
-    "qkms session": "waits for the other end: test_command_line.py",
+    "qkms session": "waits for the other end: cli/test_main.py",
     "qkms-agent": "changes an interface of the machine: test_agent_with_wireguard.py",
     "qkms-chaos": "runs its own clusters for minutes, or checks their results",
     "qkms-kme conformance": "needs a purchased KME: test_conformance.py",

@@ -51,7 +51,7 @@ async def call_and_kill(world: World, profile: Profile, key: str, leader: str) -
                 assert sealed.header is not None
                 answered.append(sealed.header.node_id)
                 if len(answered) == KILL_AFTER:
-                    assert client._carriers[leader]._streams, "calls must share streams"
+                    assert client._stream_pools[leader]._streams, "calls must share streams"
                     await asyncio.to_thread(world.cluster.nodes[leader].kill)
                     killed.set()
 

@@ -106,7 +106,7 @@ DECODERS = (
     *(
         Decoder(
             f"key file to import, {format}",
-            (f"qkms_client.{module}",),
+            (f"qkms_client.formats.{module}",),
             lambda raw, format=format: decode_material(raw, format, bytes),
             sample,
             (InvalidInput, PrivateKeyInvalid),

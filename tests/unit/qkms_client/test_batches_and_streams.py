@@ -13,7 +13,7 @@ from eventually import eventually
 from qkms.batchable import MAX_BATCH_CALLS
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import AsyncClient, at_least, batch, linearizable
-from qkms_client.aio import carrier
+from qkms_client.aio import batching
 from qkms_client.errors import (
     CiphertextRejected,
     ClientClosed,
@@ -30,7 +30,7 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
 RULES = (Rule(principals=("*",), actions=("*",)), Rule(("*/mallory",), ("crypto.*",), effect="deny"))
-STREAM_THRESHOLD = 10 * carrier.STREAM_THRESHOLD
+STREAM_THRESHOLD = 10 * batching.STREAM_THRESHOLD
 
 
 @pytest.fixture(scope="module")
@@ -144,12 +144,12 @@ async def test_many_concurrent_calls_share_a_stream_with_the_same_results(
 
 
 async def test_few_calls_use_no_stream(client: AsyncClient) -> None:
-    await asyncio.gather(*(client.random_bytes(4) for _ in range(carrier.STREAM_THRESHOLD)))
+    await asyncio.gather(*(client.random_bytes(4) for _ in range(batching.STREAM_THRESHOLD)))
     assert streams_of(client) == 0
 
 
 def streams_of(client: AsyncClient) -> int:
-    return sum(len(one._streams) for one in client._carriers.values())
+    return sum(len(one._streams) for one in client._stream_pools.values())
 
 
 async def streaming(client: AsyncClient) -> None:

@@ -8,7 +8,7 @@ from qkms.crypto.ciphertext import Cipher
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import crypto_pb2_grpc
 from qkms_client import Grade, lease_book
-from qkms_client.flows import leasing as flows
+from qkms_client.flows import crypto as flows
 from qkms_dev.cluster.waits import patient
 
 

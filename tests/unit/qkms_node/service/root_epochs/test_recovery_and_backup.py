@@ -103,7 +103,7 @@ async def test_replaced_shares_open_nothing(tmp_path: Path) -> None:
             await kms.init_recovery(3, 2)
         new = await kms.init_recovery(3, 2, replace=old.set_id)
         assert await recoverable(kms) == (1,)
-        with pytest.raises(e.RecoveryFailed, match=f"present set is {new.set_id}"):
+        with pytest.raises(e.RecoveryFailed, match=f"current set is {new.set_id}"):
             await kms.verify_recovery(old.texts)
         with pytest.raises(e.RecoveryFailed, match="different sets"):
             await kms.verify_recovery([old.texts[0], new.texts[1]])

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from tests.unit.qkms_client.cli.test_secrets import BINARY, TEXT_FILES, TYPED
 from tests.unit.qkms_client.conftest import write_profile
-from tests.unit.qkms_client.test_secret_input import BINARY, TEXT_FILES, TYPED
 
 import softhsm
 from local_node import local_node
