@@ -16,7 +16,7 @@ from rich.live import Live
 from qkms.cli.signals import set_on_signals
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
-from qkms_dev.cluster.frontends import write_faces
+from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.layout import open_layout, with_free_ports
 from qkms_dev.cluster.observe import Observer
 from qkms_dev.cluster.world import world_of
@@ -45,9 +45,9 @@ def _run(console: Console, folder: Path, nodes: int | None) -> None:
         try:
             console.print(f"{'Resuming' if resumed else 'Starting'} the cluster in {folder}", highlight=False)
             cluster.start(lambda what: console.print(f"{what} …", highlight=False))
-            say_how_to_reach(console, cluster)
+            print_access_commands(console, cluster)
             with world_of(cluster) as world:
-                endpoints_file = write_faces(layout, cluster.network, cluster.authority, world.operator)
+                endpoints_file = write_endpoints_file(layout, cluster.network, cluster.authority, world.operator)
                 if endpoints_file is not None:
                     console.print(
                         f"others:    {endpoints_file} for Vault, AWS, KMIP and encryptors\n", highlight=False
@@ -73,7 +73,7 @@ def _stop_requested() -> threading.Event:
     return asked
 
 
-def say_how_to_reach(console: Console, cluster: Cluster) -> None:
+def print_access_commands(console: Console, cluster: Cluster) -> None:
     """Prints one command for the operator, one for each service, and the location of the logs."""
     layout, qkms = cluster.layout, _beside_python("qkms")
     console.print(f"operator:  {qkms} --profile {layout.profile} status", highlight=False, soft_wrap=True)

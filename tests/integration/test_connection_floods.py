@@ -17,7 +17,7 @@ from pykmip import ProxyKmipClient, enums
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms_client import Client, load_profile
 from qkms_dev.cluster.driver import Cluster
-from qkms_dev.cluster.frontends import write_faces
+from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.layout import open_layout
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
@@ -33,7 +33,7 @@ class Target:
 
     def __init__(self, cluster, operator, ports):
         self.cluster, self.operator, self.ports = cluster, operator, ports
-        faces = write_faces(cluster.layout, cluster.network, cluster.authority, operator)
+        faces = write_endpoints_file(cluster.layout, cluster.network, cluster.authority, operator)
         self.faces = tomllib.loads(faces.read_text())
 
     def context(self, face=None):

@@ -135,7 +135,7 @@ def test_an_eavesdropper_on_a_tenth_of_the_pulses_is_detected_and_seeds_no_root(
         watch.open()
         admin = world.cluster.kme_admin
 
-        admin.eavesdrop(one, other, 0.1)
+        admin.set_faults(one, other, intercept_resend=0.1)
         for ends in ((leader, peer), (peer, leader)):
             link = wait_for("the alarm", lambda ends=ends: risen(world, *ends), WAITS_S)
             assert link.qber is not None

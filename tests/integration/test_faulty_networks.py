@@ -7,8 +7,8 @@ import pytest
 from tests.integration.conftest import MakeWorld
 
 from qkms_chaos.faults import namespaces
+from qkms_chaos.faults.backends import NETWORKS
 from qkms_chaos.faults.network import CLIENTS, FaultyNetwork, Unsupported, between
-from qkms_chaos.faults.opening import NETWORKS
 from qkms_client.errors import QkmsError
 from qkms_client.types import LinkState
 from qkms_dev.cluster.waits import NotYet, wait_for

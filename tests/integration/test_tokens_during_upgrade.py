@@ -13,7 +13,7 @@ import released
 from pykmip import KmipOperationFailure, ProxyKmipClient, enums
 from qkms_client import Client, VersionState, errors, load_profile
 from qkms_dev.cluster.driver import Cluster
-from qkms_dev.cluster.frontends import write_faces
+from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
@@ -43,7 +43,7 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
 
         observer.wait_root(1)
         wait_version(5)
-        path = write_faces(cluster.layout, cluster.network, cluster.authority, world.operator)
+        path = write_endpoints_file(cluster.layout, cluster.network, cluster.authority, world.operator)
         vault, kmip = (tomllib.loads(path.read_text())[name] for name in ("vault", "kmip"))
         new, _, old = vault["addresses"]
 

@@ -153,7 +153,7 @@ BUGS = {
         seconds=12.0,
     ),
     "unproven-link-key": Planted(
-        "two nodes seal their traffic under different QKD keys",
+        "two nodes encrypt their traffic under different QKD keys",
         f"{NODE}/consensus/net/link_keys.py",
         "compare_digest(self._proof(Drawn(offer.key_id, secret), peer, self._id, offer.nonce), offer.proof):",
         "len(offer.proof) == 32:",

@@ -13,8 +13,8 @@ from rich.console import Console
 from rich.table import Table
 
 from qkms.cli.parameters import DiskPath, Duration
+from qkms_chaos.faults.backends import NETWORKS
 from qkms_chaos.faults.network import Unsupported
-from qkms_chaos.faults.opening import NETWORKS
 from qkms_chaos.faults.schedule import Step, decode
 from qkms_chaos.scenarios import measured, network, processes, qkd
 from qkms_chaos.scenarios.cap import table

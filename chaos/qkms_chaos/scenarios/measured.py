@@ -10,8 +10,8 @@ from pathlib import Path
 
 from qkms_chaos.checking.history import Recorder
 from qkms_chaos.checking.invariants import CheckResult
+from qkms_chaos.faults.backends import NETWORKS
 from qkms_chaos.faults.nemesis import Nemesis
-from qkms_chaos.faults.opening import NETWORKS
 from qkms_chaos.scenarios.report import REPORT, replay_command, report
 from qkms_chaos.scenarios.saved import HISTORY
 from qkms_chaos.scenarios.secrecy import plant, with_secrecy
@@ -25,7 +25,7 @@ from qkms_chaos.scenarios.verdict import (
 )
 from qkms_chaos.workload.backlog import backlog_trials
 from qkms_chaos.workload.faulted import FaultedRun
-from qkms_chaos.workload.killings import killed, killings
+from qkms_chaos.workload.kill_schedule import killed_members, plan_kills
 from qkms_chaos.workload.northbound import northbound_once
 from qkms_chaos.workload.revocation import revocation_under_partition
 from qkms_chaos.workload.rotation import CLIENTS, LOAD, rotation_under_load
@@ -119,7 +119,7 @@ def _revocation(on: RunContext) -> tuple[FaultedRun, Verdict]:
 
 
 def _northbound(on: RunContext) -> tuple[FaultedRun, Verdict]:
-    turns, min_keys = killings(on.seed, on.world.nodes, on.seconds), round(on.seconds * KEYS_PER_S)
+    turns, min_keys = plan_kills(on.seed, on.world.nodes, on.seconds), round(on.seconds * KEYS_PER_S)
     run = asyncio.run(
         northbound_once(on.world, on.nemesis, on.recorder, turns, on.seconds, min_keys, on.on_progress, on.seed)
     )
@@ -128,10 +128,10 @@ def _northbound(on: RunContext) -> tuple[FaultedRun, Verdict]:
         "keys drawn": len(run.given("draw")),
         "keys collected": len(run.given("collect")),
         "keys reported as perhaps consumed": len(run.reported),
-        "killed, times": dict(sorted(Counter(killed(run.happened)).items())),
+        "killed, times": dict(sorted(Counter(killed_members(run.happened)).items())),
         "root epochs that came into use": len(run.epochs),
     }
-    counts = Counter(f"{one.kind} {one.status}{' ' + one.said if one.said else ''}" for one in run.attempts)
+    counts = Counter(f"{one.kind} {one.status}{' ' + one.reason if one.reason else ''}" for one in run.attempts)
     found = [
         CheckResult(PROMISE, run.breaches()),
         check_faults_injected(run.happened),

@@ -13,11 +13,11 @@ from pathlib import Path
 
 from qkms.pki.development import Identity
 from qkms_chaos.checking.history import Recorder
+from qkms_chaos.faults.backends import NETWORKS, REFUSED
 from qkms_chaos.faults.faulty_clock import FaultyClock
 from qkms_chaos.faults.faulty_disk import CompilerMissing, FaultyDisk, build_shim
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.faults.network import Unsupported
-from qkms_chaos.faults.opening import NETWORKS, REFUSED
 from qkms_chaos.faults.schedule import Step, encode
 from qkms_chaos.scenarios.report import REPORT, replay_command, report
 from qkms_chaos.scenarios.saved import HISTORY, build_record, save

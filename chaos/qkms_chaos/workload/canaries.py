@@ -112,7 +112,7 @@ async def _keys(ask: Callable[[], Awaitable[Answer]]) -> dict[str, bytes]:
     """The keys in the answer. Asks again while the nodes elect a leader, since such a request had no effect."""
     gives_up = time.monotonic() + patient(GIVES_UP_S)
     answer = await ask()
-    while answer.said == "NO_QUORUM" and time.monotonic() < gives_up:
+    while answer.reason == "NO_QUORUM" and time.monotonic() < gives_up:
         await asyncio.sleep(PAUSE_S)
         answer = await ask()
     return answer.keys

@@ -26,7 +26,7 @@ class Attempt:
     node: str
     asked: tuple[str, ...]
     status: int
-    said: str
+    reason: str
     keys: dict[str, bytes]
 
     def operation(self, client: str, pair: str, start: float, end: float) -> Op:
@@ -42,7 +42,7 @@ class Attempt:
             outcome=outcome,
             args={"key_ids": " ".join(self.asked)} if self.asked else {},
             answer={"key_ids": " ".join(self.keys)} if self.keys else {},
-            reason="UNAVAILABLE" if unreachable else self.said,
+            reason="UNAVAILABLE" if unreachable else self.reason,
             node=self.node,
         )
 
@@ -50,8 +50,8 @@ class Attempt:
     def undetermined(self) -> bool:
         """True if its keys may have been consumed without having been delivered."""
         if self.status == NO_ANSWER:
-            return self.said not in NOT_SENT
-        return self.said in UNDETERMINED
+            return self.reason not in NOT_SENT
+        return self.reason in UNDETERMINED
 
 
 def breaches(attempts: Iterable[Attempt]) -> list[str]:

@@ -52,12 +52,12 @@ class Answer:
     """An answer: status, the stable code or message of a refusal, and keys by key_ID."""
 
     status: int
-    said: str
+    reason: str
     keys: dict[str, bytes]
     body: Any = None
 
     def __repr__(self) -> str:
-        return f"Answer({self.status}, {self.said!r}, {len(self.keys)} keys)"
+        return f"Answer({self.status}, {self.reason!r}, {len(self.keys)} keys)"
 
 
 class Encryptor:

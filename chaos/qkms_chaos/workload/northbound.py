@@ -145,7 +145,7 @@ async def _pair(
         number = rng.randint(1, MAX_KEYS_AT_ONCE)
         start = time.monotonic()
         drawn = await master.draw(node, slave.sae, patience_s=_patience_s(rng), number=number, size=256)
-        attempt = Attempt(master.sae, "draw", node, (), drawn.status, drawn.said, drawn.keys)
+        attempt = Attempt(master.sae, "draw", node, (), drawn.status, drawn.reason, drawn.keys)
         run.note(client, f"{master.sae}/{slave.sae}", start, attempt)
         run.drawn += len(drawn.keys)
         if drawn.keys:
@@ -171,7 +171,7 @@ async def _collect(
             *(slave.collect(node, master, *key_ids, patience_s=_patience_s(rng)) for node in chosen)
         )
         for node, answer in zip(chosen, answers, strict=True):
-            attempt = Attempt(slave.sae, "collect", node, key_ids, answer.status, answer.said, answer.keys)
+            attempt = Attempt(slave.sae, "collect", node, key_ids, answer.status, answer.reason, answer.keys)
             run.note(client, f"{master}/{slave.sae}", start, attempt)
         if any(answer.status in (200, 400) for answer in answers):
             return
@@ -196,9 +196,11 @@ async def _replay(
             gives_up = time.monotonic() + patient(GIVES_UP_S)
             answer = await slave.collect(node, master, key_id)
             # While the nodes elect a leader, they cannot tell whether there is such a key.
-            while answer.said == "NO_QUORUM" and time.monotonic() < gives_up:
+            while answer.reason == "NO_QUORUM" and time.monotonic() < gives_up:
                 await asyncio.sleep(PAUSE_S)
                 answer = await slave.collect(node, master, key_id)
-        run.replays.append(Attempt(slave.sae, "collect", node, (key_id,), answer.status, answer.said, answer.keys))
+        run.replays.append(
+            Attempt(slave.sae, "collect", node, (key_id,), answer.status, answer.reason, answer.keys)
+        )
 
     await asyncio.gather(*(ask(rng.choice(nodes), key_id, master) for key_id, master in masters.items()))

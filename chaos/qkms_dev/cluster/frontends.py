@@ -47,7 +47,9 @@ def write_aws_credentials(layout: Layout) -> None:
     _write(path, {"credentials": [credential]})
 
 
-def write_faces(layout: Layout, network: Network, authority: DevelopmentPki, operator: Client) -> Path | None:
+def write_endpoints_file(
+    layout: Layout, network: Network, authority: DevelopmentPki, operator: Client
+) -> Path | None:
     """Writes `faces.toml` with a new token for Vault's API; returns its path, or None without integrations."""
     if not layout.sites[0].vault_port:
         return None

@@ -31,10 +31,6 @@ class KmeAdmin:
         """Cuts the quantum channel between two KMEs."""
         self.set_faults(kme, peer, cut=True)
 
-    def eavesdrop(self, kme: str, peer: str, fraction: float) -> None:
-        """Measures and resends a fraction (0 to 1) of the pulses, which adds a quarter of it to the QBER."""
-        self.set_faults(kme, peer, intercept_resend=fraction)
-
     def heal(self, kme: str, peer: str) -> None:
         """Removes all faults from the link between two KMEs."""
         self.set_faults(kme, peer)

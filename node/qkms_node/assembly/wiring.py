@@ -5,7 +5,7 @@ from collections.abc import Callable
 from qkms_node.config.node import Config
 from qkms_node.config.qkd import KmeSection, QkdSection
 from qkms_node.config.sections import TlsSection
-from qkms_node.consensus.engine import Limits, LinkSealing, SyncObjReplica, Timing, Tls
+from qkms_node.consensus.engine import Limits, LinkEncryption, SyncObjReplica, Timing, Tls
 from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.consensus.model.settings import MIB
 from qkms_node.pki.tls_files import stamp
@@ -56,7 +56,7 @@ def make_replica_factory(config: Config, links: Links) -> Callable[[StateMachine
             dial=raft.dial,
             limits=Limits(snapshot_after_entries=raft.snapshot_after_entries, keep_entries=raft.keep_entries),
             keys=LinkKeySource(links) if _uses_qkd(config) and raft.link_keys != "off" else None,
-            sealing=LinkSealing(
+            encryption=LinkEncryption(
                 required=raft.link_keys == "require_qkd",
                 rekey_s=raft.link_rekey_ms / 1000,
                 rekey_bytes=raft.link_rekey_mib * MIB,

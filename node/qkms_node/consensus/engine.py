@@ -23,7 +23,7 @@ from qkms_node.consensus.model.replica import (
     Role,
     StateMachine,
 )
-from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing, Tls
+from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing, Tls
 from qkms_node.consensus.net.peer_keys import PeerKeys
 from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.raft.proposals import Proposal
@@ -31,7 +31,7 @@ from qkms_node.consensus.raft.raft import Raft
 from qkms_node.consensus.raft.reads import Waiter
 from qkms_node.consensus.tick_thread import Member, TickThread
 
-__all__ = ["Limits", "LinkSealing", "SyncObjReplica", "Timing", "Tls"]
+__all__ = ["Limits", "LinkEncryption", "SyncObjReplica", "Timing", "Tls"]
 
 _MARGIN_S = 0.05  # the engine ends a proposal this much before the caller's timeout
 _HAND_OVER_S = 1.0
@@ -48,8 +48,8 @@ class SyncObjReplica:
     A `joining` member waits to be admitted instead, and `members` lists the nodes that may admit it. Once the log
     contains a configuration, the log decides and `members` is ignored. `dial` overrides the address at which
     this member dials some peers (id -> host:port), for example through a proxy. `keys` supplies the QKD keys
-    that encrypt the traffic between members inside TLS, as set by `sealing`. `remembered`: members that this one
-    knew before it lost its log (`raft.bootstrap`).
+    that encrypt the traffic between members inside TLS, as set by `encryption`. `remembered`: members that this
+    one knew before it lost its log (`raft.bootstrap`).
 
     `cluster_id` keeps clusters that share a CA apart, on the wire and on disk. `data_dir` holds the journal and
     snapshots and belongs to one process at a time.
@@ -70,7 +70,7 @@ class SyncObjReplica:
         joining: bool = False,
         dial: Mapping[str, str] | None = None,
         keys: PeerKeys | None = None,
-        sealing: LinkSealing | None = None,
+        encryption: LinkEncryption | None = None,
         remembered: Mapping[str, str] | None = None,
     ) -> None:
         if node_id not in members and not joining:
@@ -95,7 +95,7 @@ class SyncObjReplica:
             joining,
             dial or {},
             keys,
-            sealing or LinkSealing(),
+            encryption or LinkEncryption(),
             remembered or {},
         )
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -218,7 +218,7 @@ class SyncObjReplica:
             connected=view.connected,
             configuration=view.configuration,
             held=view.held,
-            sealed=view.sealed,
+            encrypted=view.encrypted,
             clock_problem=view.clock_problem,
             versions=view.versions,
             may_vote=view.may_vote,

@@ -22,7 +22,7 @@ from qkms_node.consensus.model.configuration import NOBODY, Configuration
 from qkms_node.consensus.model.files import DiskFault, lock_data_dir
 from qkms_node.consensus.model.messages import Message
 from qkms_node.consensus.model.replica import Role, StateMachine
-from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing, Tls
+from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing, Tls
 from qkms_node.consensus.net.mesh import Mesh
 from qkms_node.consensus.net.peer_keys import PeerKeys
 from qkms_node.consensus.raft.core import Report
@@ -59,7 +59,7 @@ class Member:
     joining: bool = False
     dial: Mapping[str, str] = field(default_factory=dict)
     keys: PeerKeys | None = None
-    sealing: LinkSealing = field(default_factory=LinkSealing)
+    encryption: LinkEncryption = field(default_factory=LinkEncryption)
     remembered: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -75,7 +75,7 @@ class View(NamedTuple):
     fresh_since: float | None = None
     configuration: Configuration = NOBODY
     held: Mapping[str, int] = {}
-    sealed: frozenset[str] = frozenset()
+    encrypted: frozenset[str] = frozenset()
     clock_problem: str = ""
     versions: Mapping[str, int] = {}
     may_vote: bool = True
@@ -146,7 +146,7 @@ class TickThread(threading.Thread):
                 member.report,
                 member.dial,
                 member.keys,
-                member.sealing,
+                member.encryption,
             )
             raft = self._load(mesh)
             mesh.bind(member.listen)

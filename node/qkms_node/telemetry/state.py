@@ -147,7 +147,7 @@ class NodeState(Collector):
         what = "1 if all Raft traffic with the member is encrypted under QKD keys inside TLS."
         sealed = GaugeMetricFamily("qkms_raft_peer_qkd_sealed", what, labels=("peer",))
         for peer in sorted(status.configuration.members.keys() - {self._identity["node"]}):
-            sealed.add_metric((peer,), float(peer in status.sealed))
+            sealed.add_metric((peer,), float(peer in status.encrypted))
         yield sealed
         what = "1 for the TLS key exchange of the Raft connections with the member."
         groups = GaugeMetricFamily("qkms_raft_peer_tls_group", what, labels=("peer", "group"))

@@ -44,7 +44,7 @@ from qkms_client.errors import KeyExists
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_dev.cluster.world import World
-from qkms_dev.up import say_how_to_reach
+from qkms_dev.up import print_access_commands
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 
 # By the beginning of the command line; the longest match applies.
@@ -324,7 +324,7 @@ def test_examples_of_help(typist: Typist) -> None:
 @pytest.mark.cluster
 def test_commands_printed_by_up(typist: Typist) -> None:
     printed = io.StringIO()
-    say_how_to_reach(Console(file=printed), typist.world.cluster)
+    print_access_commands(Console(file=printed), typist.world.cluster)
     commands = re.findall(r"^(?:operator|service): +(.*)$", printed.getvalue(), re.MULTILINE)
     assert len(commands) == 3
     for command in commands:

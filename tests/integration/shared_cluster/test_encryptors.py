@@ -13,7 +13,7 @@ import pytest
 from qkms_chaos.checking.history import Recorder
 from qkms_chaos.faults.nemesis import Nemesis
 from qkms_chaos.workload.encryptors import NorthboundProtocol, allow, encryptor_of, identity, northbound_urls
-from qkms_chaos.workload.killings import killed, killings
+from qkms_chaos.workload.kill_schedule import killed_members, plan_kills
 from qkms_chaos.workload.northbound import northbound_once
 from qkms_client import AuditChain, Grade, RateLimit, Rule
 from qkms_dev.cluster.waits import patient
@@ -99,7 +99,7 @@ async def test_a_key_requested_at_all_nodes_at_once_is_delivered_once(cluster: W
             answers = await asyncio.gather(*(b.collect(node, A, *drawn.keys) for node in cluster.nodes * 2))
             given = [answer for answer in answers if answer.status == 200]
             assert [answer.keys for answer in given] == [drawn.keys]
-            assert {(r.status, r.said) for r in answers if r not in given} == {(400, NOT_FOUND)}
+            assert {(r.status, r.reason) for r in answers if r not in given} == {(400, NOT_FOUND)}
 
 
 async def test_each_slave_gets_each_key_once_and_all_requested_keys_or_none(cluster: World) -> None:
@@ -109,9 +109,9 @@ async def test_each_slave_gets_each_key_once_and_all_requested_keys_or_none(clus
         for_b = await a.draw(second, B)
         ids = tuple(both.keys)
         assert (await c.collect(third, A, *ids)).keys == both.keys
-        assert (await c.collect(second, A, *ids)).said == NOT_FOUND
+        assert (await c.collect(second, A, *ids)).reason == NOT_FOUND
         mixed = await b.collect(second, A, ids[0], "00000000-0000-4000-8000-000000000000")
-        assert (mixed.status, mixed.said) == (400, NOT_FOUND)
+        assert (mixed.status, mixed.reason) == (400, NOT_FOUND)
         assert (await c.collect(second, A, *for_b.keys)).status == 401
         together = await b.collect(third, A, *ids, *for_b.keys)
         assert together.keys == both.keys | for_b.keys
@@ -148,7 +148,7 @@ async def test_a_refused_request_consumes_no_key(
         for _ in range(3):
             revision = cluster.operator.status(cluster.nodes[0]).revision
             answer = await a.draw(cluster.nodes[0], slave, **body)
-            assert (answer.status, answer.said[: len(said)]) == (status, said)
+            assert (answer.status, answer.reason[: len(said)]) == (status, said)
             changed.append(cluster.operator.status(cluster.nodes[0]).revision != revision)
     assert not all(changed), "the nodes themselves may write in between, but not each time"
 
@@ -169,7 +169,7 @@ async def test_requests_denied_by_policy_get_401_without_a_body_and_are_audited(
     async with encryptor_of(cluster, C) as c, encryptor_of(cluster, D) as d:
         refused = [await c.draw(node, A), await d.draw(node, A), await d.collect(node, A, str(identity))]
         refused += [await d.status(node, A)]
-    assert [(answer.status, answer.said, answer.body) for answer in refused[:2]] == [(401, "", None)] * 2
+    assert [(answer.status, answer.reason, answer.body) for answer in refused[:2]] == [(401, "", None)] * 2
     assert refused[2].status == 400  # not a UUID
     assert refused[3].status == 401
     records = cluster.operator.query_audit(
@@ -189,22 +189,22 @@ async def test_policy_limits_the_rate_and_requires_a_grade(cluster: World) -> No
         answers = [await d.draw(cluster.nodes[2], A) for _ in range(3)]
         graded = await d.draw(cluster.nodes[2], B)
     assert [answer.status for answer in answers] == [200, 200, 503]
-    assert answers[2].said == "RATE_LIMITED"
-    assert (graded.status, graded.said) == (503, "GRADE_TOO_LOW")
+    assert answers[2].reason == "RATE_LIMITED"
+    assert (graded.status, graded.reason) == (503, "GRADE_TOO_LOW")
 
 
 @pytest.mark.slow
 async def test_each_key_is_delivered_once_to_each_party_while_nodes_and_kmes_are_killed(
     cluster: World, tmp_path: Path
 ) -> None:
-    turns = killings(1, cluster.nodes, 2.0)
+    turns = plan_kills(1, cluster.nodes, 2.0)
     nemesis = Nemesis(cluster, None, lambda _: None, seed=1)
     with Recorder(tmp_path / "history.jsonl") as recorder:
         run = await northbound_once(cluster, nemesis, recorder, turns, 2.0, KEYS, lambda _: None, seed=1)
     assert [op.call for op in recorder.ops] == [one.kind for one in run.attempts]
     assert run.breaches() == []
     assert [one.problem for one in run.happened if one.problem] == []
-    assert {"KME" in name for name in killed(run.happened)} == {True, False}
+    assert {"KME" in name for name in killed_members(run.happened)} == {True, False}
     assert run.epochs
     assert len(run.given("draw")) >= KEYS
     assert len(run.replays) == len(run.given("collect"))

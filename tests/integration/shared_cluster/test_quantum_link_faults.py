@@ -21,7 +21,7 @@ Fault = Callable[[KmeAdmin, str, str], None]
 FAULTS: dict[str, Fault] = {
     "a cut fibre": lambda admin, one, other: admin.cut(one, other),
     # A quarter of the fraction adds to the error rate. So 60% adds 15%, above the 11% at which no key is left.
-    "an eavesdropper": lambda admin, one, other: admin.eavesdrop(one, other, 0.6),
+    "an eavesdropper": lambda admin, one, other: admin.set_faults(one, other, intercept_resend=0.6),
 }
 
 

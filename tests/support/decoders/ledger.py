@@ -9,8 +9,8 @@ from qkms_node.consensus.journal.listing import list_journal
 from qkms_node.consensus.model import entries
 from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.messages import Hello, Probe
+from qkms_node.consensus.net.encrypted_frames import FrameDecryptor, FrameEncryptor
 from qkms_node.consensus.net.frames import FrameReader, FrameRejected, frame
-from qkms_node.consensus.net.sealed_frames import Opening, Sealing
 from qkms_node.keys.node_link import LinkCipher
 from qkms_node.keys.secret import QkdSecret
 from qkms_node.ledger import commands
@@ -54,17 +54,17 @@ def _cipher() -> LinkCipher:
 
 def _frames(raw: bytes) -> object:
     """Reads the frames after the first one of a stream, sealed or not."""
-    opening = Opening()
-    opening.expect(_cipher())
-    reader = FrameReader(200_000, opening.opened)
+    decryptor = FrameDecryptor()
+    decryptor.expect(_cipher())
+    reader = FrameReader(200_000, decryptor.decrypt)
     reader.feed(frame(Hello("c", "n1", "n2")))
     return reader.feed(raw)
 
 
 def _sealed(frames: bytes) -> bytes:
-    sealing = Sealing()
-    sealing.change(_cipher())
-    return sealing.sealed(frames)
+    encryptor = FrameEncryptor()
+    encryptor.change(_cipher())
+    return encryptor.encrypt(frames)
 
 
 DECODERS = (
@@ -99,8 +99,8 @@ DECODERS = (
         (FrameRejected,),
     ),
     Decoder(
-        "frames sealed under a QKD key",
-        ("qkms_node.consensus.net.frames", "qkms_node.consensus.net.sealed_frames"),
+        "frames encrypted under a QKD key",
+        ("qkms_node.consensus.net.frames", "qkms_node.consensus.net.encrypted_frames"),
         _frames,
         _sealed(frame(Probe(1, 1)) * 2),
         (FrameRejected,),

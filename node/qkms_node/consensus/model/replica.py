@@ -29,13 +29,13 @@ class ReplicaStatus:
     `staleness_s`: seconds since the start of the last read barrier that this node completed and applied; None
     before the first. `connected`: ids of the other members with a live, authenticated connection. `configuration`:
     the newest one in this node's log, committed or not. `held`: on a leader, the last log index that each other
-    member holds durably; otherwise empty. `sealed`: ids of the members with which all traffic, in both directions,
-    is encrypted under QKD keys inside TLS. `clock_problem`: how this node's clock differs from the other voters',
-    in words. `versions`: the connected members, with the newest version (`ledger.cluster_version`) that they and
-    this node support. `may_vote`: False while this node votes only to bootstrap a cluster, because its disk may
-    lack entries that it acknowledged. `disk_problem`: how little disk space is left, in words; empty while there
-    is enough. `clock_error_ms`: how far this node's clock is ahead of the other voters', 0 while they agree.
-    `tls_groups`: the key exchange with each connected peer.
+    member holds durably; otherwise empty. `encrypted`: ids of the members with which all traffic, in both
+    directions, is encrypted under QKD keys inside TLS. `clock_problem`: how this node's clock differs from the
+    other voters', in words. `versions`: the connected members, with the newest version (`ledger.cluster_version`)
+    that they and this node support. `may_vote`: False while this node votes only to bootstrap a cluster, because
+    its disk may lack entries that it acknowledged. `disk_problem`: how little disk space is left, in words; empty
+    while there is enough. `clock_error_ms`: how far this node's clock is ahead of the other voters', 0 while they
+    agree. `tls_groups`: the key exchange with each connected peer.
     """
 
     role: Role
@@ -47,7 +47,7 @@ class ReplicaStatus:
     connected: frozenset[str]
     configuration: Configuration
     held: Mapping[str, int] = field(default_factory=dict)
-    sealed: frozenset[str] = frozenset()
+    encrypted: frozenset[str] = frozenset()
     clock_problem: str = ""
     versions: Mapping[str, int] = field(default_factory=dict)
     may_vote: bool = True

@@ -66,7 +66,7 @@ class Timing:
 
 
 @dataclass(frozen=True)
-class LinkSealing:
+class LinkEncryption:
     """Settings for encrypting the traffic between members under QKD keys, inside TLS.
 
     `required`: a route without such keys carries no traffic. A key is replaced, as soon as another one is

@@ -14,9 +14,9 @@ from functools import cached_property
 from qkms.errors import InvalidInput
 from qkms.tls import Chain, Context, Session, TlsError
 from qkms_node.consensus.model.messages import Received
+from qkms_node.consensus.net.encrypted_frames import FrameDecryptor, FrameEncryptor
 from qkms_node.consensus.net.frames import RECORD_BYTES, FrameReader, FrameRejected, frame
 from qkms_node.consensus.net.identity import common_version
-from qkms_node.consensus.net.sealed_frames import Opening, Sealing
 
 READ_BYTES = 256 * 1024
 
@@ -49,8 +49,8 @@ class Connection:
         self.tls_failed = False
         self.tls = Session(context)
         self._trusted_by = context
-        self.encryptor, self.decryptor = Sealing(), Opening()
-        self._reader = FrameReader(max_frame, self.decryptor.opened, encrypted_only=encrypted_only)
+        self.encryptor, self.decryptor = FrameEncryptor(), FrameDecryptor()
+        self._reader = FrameReader(max_frame, self.decryptor.decrypt, encrypted_only=encrypted_only)
         self._max_queue = max_queue
         self._frames: deque[bytes] = deque()
         self._frames_bytes = 0
@@ -146,7 +146,7 @@ class Connection:
                 size += len(plain[-1])
             self._frames_bytes -= size
             try:
-                self._outgoing = memoryview(self.tls.send(self.encryptor.sealed(b"".join(plain))))
+                self._outgoing = memoryview(self.tls.send(self.encryptor.encrypt(b"".join(plain))))
             except (InvalidInput, TlsError) as error:
                 raise ConnectionLost(str(error)) from error
         return bool(self._outgoing)

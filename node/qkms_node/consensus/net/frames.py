@@ -3,7 +3,7 @@
 A frame is a 4-byte big-endian length, one byte for the kind, and the body:
 
     VERSION    one message, a msgpack array whose first element is its tag
-    ENCRYPTED  a record under a key of a QKD link, which contains frames of the first kind (`sealed_frames`)
+    ENCRYPTED  a record under a key of a QKD link, which contains frames of the first kind (`encrypted_frames`)
 
 The first frame of a stream is a Hello. This module does not decide which peer may send which message.
 """

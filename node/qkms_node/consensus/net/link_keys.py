@@ -10,7 +10,7 @@ If the KMEs gave the two ends different keys under one key_ID, the proof reveals
 A key outlives a connection and gets fresh nonces on each one, so a link that flaps uses up no keys. A member
 that lost the key in a restart says so, and another one is drawn. A key is replaced after some time or some
 amount of encrypted data; if no new key is available, the old one stays in use. A peer without keys is accepted
-unless `required` (see `LinkSealing`).
+unless `required` (see `LinkEncryption`).
 
 This module runs on the engine's thread. `PeerKeys` works elsewhere and returns its results through a queue that
 `poll` empties. The answer to an offer is sent before the first frame under its key can arrive, and the accepting
@@ -28,7 +28,7 @@ from hmac import compare_digest
 from typing import Protocol
 
 from qkms_node.consensus.model.messages import KeyAnswer, KeyOffer, LinkMessage
-from qkms_node.consensus.model.settings import LinkSealing
+from qkms_node.consensus.model.settings import LinkEncryption
 from qkms_node.consensus.net.connection import Connection
 from qkms_node.consensus.net.dialing import Backoff
 from qkms_node.consensus.net.identity import PeerRefused
@@ -86,7 +86,7 @@ class LinkKeys:
         self,
         node_id: str,
         cluster_id: str,
-        settings: LinkSealing,
+        settings: LinkEncryption,
         keys: PeerKeys,
         owner: Owner,
         report: Callable[..., None],

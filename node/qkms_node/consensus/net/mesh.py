@@ -27,7 +27,7 @@ from qkms_node.consensus.model.messages import (
     Message,
     Received,
 )
-from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing, Tls
+from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing, Tls
 from qkms_node.consensus.net.connection import Connection, ConnectionLost
 from qkms_node.consensus.net.dialing import Backoff, Resolver
 from qkms_node.consensus.net.identity import PeerRefused, follow_files, peer_id, require_member
@@ -102,7 +102,7 @@ class Mesh:
     """This node's routes to the members admitted by `admit`; none at first.
 
     `dial` overrides the addresses of members. `keys` supplies QKD keys that encrypt the routes as set by
-    `sealing`; without it, routes use TLS alone.
+    `encryption`; without it, routes use TLS alone.
     """
 
     def __init__(
@@ -115,7 +115,7 @@ class Mesh:
         report: Callable[..., None],
         dial: Mapping[str, str] | None = None,
         keys: PeerKeys | None = None,
-        sealing: LinkSealing | None = None,
+        encryption: LinkEncryption | None = None,
     ) -> None:
         self._id = node_id
         self._cluster_id = cluster_id
@@ -133,9 +133,9 @@ class Mesh:
         self._rng = random.Random()  # noqa: S311  # only spreads attempts in time
         self._routes: dict[str, _Route] = {}
         self._young: dict[Connection, float] = {}  # connections without a Hello -> deadline
-        sealing = sealing or LinkSealing()
-        self._encrypted_only = sealing.required
-        self._keys = LinkKeys(node_id, cluster_id, sealing, keys, self, report) if keys is not None else None
+        encryption = encryption or LinkEncryption()
+        self._encrypted_only = encryption.required
+        self._keys = LinkKeys(node_id, cluster_id, encryption, keys, self, report) if keys is not None else None
         self._sockets = Sockets(
             self, limits.frame_bytes, limits.peer_buffer_bytes, timing.idle_s, encrypted_only=self._encrypted_only
         )

@@ -103,7 +103,7 @@ class Roster:
             holds_root=root is not None and node_id in root.confirmed,
             behind=behind,
             trouble=self._membership.troubles.get(node_id, ""),
-            qkd_sealed=None if node_id == self._node_id else node_id in status.sealed,
+            qkd_sealed=None if node_id == self._node_id else node_id in status.encrypted,
         )
 
     async def add(self, command: AddMember) -> Outcome:

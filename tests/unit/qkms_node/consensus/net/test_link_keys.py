@@ -11,16 +11,16 @@ from tests.unit.qkms_node.consensus.net.test_mesh import Recorder, run
 
 from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.messages import Forward, Hello, KeyAnswer, KeyOffer, Message, Probe
-from qkms_node.consensus.model.settings import Limits, LinkSealing, Timing
+from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing
+from qkms_node.consensus.net.encrypted_frames import FrameDecryptor, FrameEncryptor
 from qkms_node.consensus.net.frames import ENCRYPTED, FrameReader, FrameRejected, frame, framed
 from qkms_node.consensus.net.mesh import Mesh
 from qkms_node.consensus.net.peer_keys import Drawn
-from qkms_node.consensus.net.sealed_frames import Opening, Sealing
 from qkms_node.keys.node_link import LinkCipher
 from qkms_node.keys.secret import QkdSecret
 
 TIMING = Timing(handshake_s=patient(2), reconnect_max_s=0.2, idle_s=patient(2))
-SEALING = LinkSealing(retry_min_s=0.05, retry_max_s=0.1)
+ENCRYPTION = LinkEncryption(retry_min_s=0.05, retry_max_s=0.1)
 
 
 class Quantum:
@@ -63,7 +63,7 @@ class Node(Recorder):
     """A mesh and its reports."""
 
     def __init__(
-        self, me: str, world: "World", keys: Ends | None, sealing: LinkSealing, limits: Limits | None
+        self, me: str, world: "World", keys: Ends | None, encryption: LinkEncryption, limits: Limits | None
     ) -> None:
         self.reports: list[tuple[str, dict[str, Any]]] = []
         tls = world.authority.node(me)
@@ -76,7 +76,7 @@ class Node(Recorder):
                 limits or Limits(),
                 lambda event, **f: self.reports.append((event, f)),
                 keys=keys,
-                sealing=sealing,
+                encryption=encryption,
             )
         )
         self.mesh.admit(world.members)
@@ -94,11 +94,11 @@ class World:
         self.nodes: dict[str, Node] = {}
 
     def start(
-        self, me: str, *, keys: bool = True, sealing: LinkSealing = SEALING, limits: Limits | None = None
+        self, me: str, *, keys: bool = True, encryption: LinkEncryption = ENCRYPTION, limits: Limits | None = None
     ) -> Node:
         if me in self.nodes:
             self.nodes[me].mesh.close()
-        self.nodes[me] = Node(me, self, self.quantum.at(me) if keys else None, sealing, limits)
+        self.nodes[me] = Node(me, self, self.quantum.at(me) if keys else None, encryption, limits)
         return self.nodes[me]
 
     def run(self, until: Callable[[], object]) -> None:
@@ -176,8 +176,8 @@ def test_a_readmitted_member_gets_a_new_key(world: World) -> None:
 
 @pytest.mark.parametrize("bound", [{"rekey_bytes": 5_000}, {"rekey_s": 0.2}], ids=str)
 def test_a_key_is_replaced_in_use(world: World, bound: dict[str, Any]) -> None:
-    sealing = LinkSealing(retry_min_s=0.05, retry_max_s=0.1, **bound)
-    one = world.start("node-1", sealing=sealing)
+    encryption = LinkEncryption(retry_min_s=0.05, retry_max_s=0.1, **bound)
+    one = world.start("node-1", encryption=encryption)
     world.start("node-2")
     world.run(world.encrypted)
     for number in range(20):
@@ -188,7 +188,7 @@ def test_a_key_is_replaced_in_use(world: World, bound: dict[str, Any]) -> None:
 
 
 def test_the_old_key_stays_in_use_while_no_new_one_is_available(world: World) -> None:
-    one = world.start("node-1", sealing=LinkSealing(rekey_s=0.1, retry_min_s=0.05, retry_max_s=0.1))
+    one = world.start("node-1", encryption=LinkEncryption(rekey_s=0.1, retry_min_s=0.05, retry_max_s=0.1))
     world.start("node-2")
     world.run(world.encrypted)
     world.quantum.problem = "the fibre is cut"
@@ -229,7 +229,7 @@ def test_a_key_that_differs_between_the_ends_is_not_used(world: World) -> None:
 
 
 def test_a_replacement_that_differs_leaves_the_key_in_use(world: World) -> None:
-    one = world.start("node-1", sealing=LinkSealing(rekey_s=0.1, retry_min_s=0.05, retry_max_s=0.1))
+    one = world.start("node-1", encryption=LinkEncryption(rekey_s=0.1, retry_min_s=0.05, retry_max_s=0.1))
     world.start("node-2")
     world.run(world.encrypted)
     world.quantum.lies = True
@@ -241,7 +241,7 @@ def test_a_replacement_that_differs_leaves_the_key_in_use(world: World) -> None:
 
 def test_require_qkd_allows_no_traffic_without_keys(world: World) -> None:
     world.quantum.problem = "the fibre is cut"
-    one = world.start("node-1", sealing=LinkSealing(required=True, retry_min_s=0.05, retry_max_s=0.1))
+    one = world.start("node-1", encryption=LinkEncryption(required=True, retry_min_s=0.05, retry_max_s=0.1))
     two = world.start("node-2")
     world.run(lambda: one.reported("consensus.link_key_missing") and two.reported("consensus.link_key_missing"))
     assert not one.up
@@ -254,7 +254,7 @@ def test_require_qkd_allows_no_traffic_without_keys(world: World) -> None:
 
 
 def test_a_member_without_qkd_is_told_what_to_change(world: World) -> None:
-    world.start("node-1", sealing=LinkSealing(required=True, retry_min_s=0.05, retry_max_s=0.1))
+    world.start("node-1", encryption=LinkEncryption(required=True, retry_min_s=0.05, retry_max_s=0.1))
     two = world.start("node-2", keys=False)
     world.run(lambda: any("prefer_qkd" in f["problem"] for f in two.reported("consensus.stranger_refused")))
     assert not two.up
@@ -283,7 +283,7 @@ def test_frames_of_the_maximum_size_can_be_encrypted(world: World) -> None:
 # The frame reader.
 
 
-def ends() -> tuple[Sealing, Opening]:
+def ends() -> tuple[FrameEncryptor, FrameDecryptor]:
     def cipher() -> LinkCipher:
         return LinkCipher(
             QkdSecret(bytes(32)),
@@ -295,27 +295,27 @@ def ends() -> tuple[Sealing, Opening]:
             receiver_nonce=bytes(32),
         )
 
-    sealing, opening = Sealing(), Opening()
-    sealing.change(cipher())
-    opening.expect(cipher())
-    return sealing, opening
+    encryptor, decryptor = FrameEncryptor(), FrameDecryptor()
+    encryptor.change(cipher())
+    decryptor.expect(cipher())
+    return encryptor, decryptor
 
 
 @contextmanager
-def reading(*, encrypted_only: bool = False) -> Iterator[tuple[FrameReader, Sealing]]:
-    sealing, opening = ends()
-    reader = FrameReader(4096, opening.opened, encrypted_only=encrypted_only)
+def reading(*, encrypted_only: bool = False) -> Iterator[tuple[FrameReader, FrameEncryptor]]:
+    encryptor, decryptor = ends()
+    reader = FrameReader(4096, decryptor.decrypt, encrypted_only=encrypted_only)
     reader.feed(frame(Hello("dev", "node-1", "node-2")))
-    yield reader, sealing
+    yield reader, encryptor
 
 
 PROBE = frame(Probe(1, 1))
 
 
 def test_a_plain_frame_after_an_encrypted_one_is_refused() -> None:
-    with reading() as (reader, sealing):
+    with reading() as (reader, encryptor):
         assert reader.feed(PROBE) == [Probe(1, 1)]
-        assert reader.feed(sealing.sealed(PROBE * 2)) == [Probe(1, 1)] * 2
+        assert reader.feed(encryptor.encrypt(PROBE * 2)) == [Probe(1, 1)] * 2
         with pytest.raises(FrameRejected, match="plain frame"):
             reader.feed(PROBE)
 
@@ -332,8 +332,8 @@ def test_with_encrypted_only_only_the_key_agreement_is_accepted_in_plain() -> No
     "content", [PROBE[:-1], PROBE + b"\0", framed(ENCRYPTED, b"x" * 40), b"\0" * 5, b"garbage!"]
 )
 def test_an_encrypted_frame_must_contain_complete_plain_frames(content: bytes) -> None:
-    with reading() as (reader, sealing), pytest.raises(FrameRejected):
-        reader.feed(sealing.sealed(content))
+    with reading() as (reader, encryptor), pytest.raises(FrameRejected):
+        reader.feed(encryptor.encrypt(content))
 
 
 @given(st.binary(max_size=200))
@@ -343,10 +343,10 @@ def test_arbitrary_bytes_are_not_accepted_as_an_encrypted_record(body: bytes) ->
 
 
 def test_an_encrypted_frame_needs_a_hello_and_an_agreed_key() -> None:
-    sealing, opening = ends()
+    encryptor, decryptor = ends()
     with pytest.raises(FrameRejected, match="before the Hello"):
-        FrameReader(4096, opening.opened).feed(sealing.sealed(PROBE))
+        FrameReader(4096, decryptor.decrypt).feed(encryptor.encrypt(PROBE))
     reader = FrameReader(4096)
     reader.feed(frame(Hello("dev", "node-1", "node-2")))
     with pytest.raises(FrameRejected, match="no key was agreed on"):
-        reader.feed(sealing.sealed(PROBE))
+        reader.feed(encryptor.encrypt(PROBE))

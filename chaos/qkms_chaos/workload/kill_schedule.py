@@ -26,7 +26,7 @@ KILLED = str(Kill(""))
 """The end of the text of every kill."""
 
 
-def killings(seed: int, nodes: Sequence[str], seconds: float) -> list[list[Step]]:
+def plan_kills(seed: int, nodes: Sequence[str], seconds: float) -> list[list[Step]]:
     """One turn for each six seconds, at least one; a seed always gives the same turns."""
     rng = random.Random(f"killings {seed}")  # noqa: S311
     turns = max(1, round(seconds / TURN_S))
@@ -45,6 +45,6 @@ def _turn(rng: random.Random, nodes: Sequence[str], lasts: float, killed_node: s
     return sorted((Step(round(at, 2), fault) for at, fault in faults), key=lambda step: step.at_s)
 
 
-def killed(happened: Sequence[Happened]) -> list[str]:
+def killed_members(happened: Sequence[Happened]) -> list[str]:
     """The killed members in order: nodes by name, KMEs as "the KME of" their node."""
     return [one.text.removesuffix(KILLED) for one in happened if one.text.endswith(KILLED) and not one.problem]

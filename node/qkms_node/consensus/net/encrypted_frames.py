@@ -13,7 +13,7 @@ from qkms_node.keys.node_link import LinkCipher
 _NUMBER_BYTES = 4
 
 
-class Sealing:
+class FrameEncryptor:
     """The sending end. Frames stay plain until there is a key."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Sealing:
         self._number += 1
         self.bytes = 0
 
-    def sealed(self, frames: bytes) -> bytes:
+    def encrypt(self, frames: bytes) -> bytes:
         """Encrypts complete frames for sending. Raises InvalidInput if the key is used up."""
         if self._cipher is None:
             return frames
@@ -41,7 +41,7 @@ class Sealing:
         return framed(ENCRYPTED, self._number.to_bytes(_NUMBER_BYTES, "big") + self._cipher.seal(frames))
 
 
-class Opening:
+class FrameDecryptor:
     """The receiving end."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class Opening:
         """Sets the key that replaces the current one."""
         self._next = cipher
 
-    def opened(self, body: bytes) -> bytes:
+    def decrypt(self, body: bytes) -> bytes:
         """Returns the frames in the body of an encrypted frame. Raises FrameRejected."""
         number = int.from_bytes(body[:_NUMBER_BYTES], "big")
         if number == self._number + 1 and self._next is not None:
