@@ -30,7 +30,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of all calls fail through the fault of the cluster"
-          runbook: "qkms status; docs/develop/grpc.md#common-errors"
+          runbook: "qkms status; docs/reference/errors.md#errors-from-nodes"
 
       - alert: QkmsRootBelowPolicy
         expr: max by (job, policy) (qkms_root_below_policy) == 1
@@ -38,7 +38,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the root has no QKD, although the policy is {{ $labels.policy }}"
-          runbook: "qkms status; docs/qkd/alarms.md#a-root-below-the-policy"
+          runbook: "qkms status; docs/qkd/policy.md#a-root-below-the-policy"
 
       - alert: QkmsRootOld
         # 15 days more than root.rotation_period_ms, which is 30 days by default.
@@ -47,7 +47,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the root epoch has not been replaced for {{ $value | humanizeDuration }}"
-          runbook: "qkms root show; docs/qkd/alarms.md#policy"
+          runbook: "qkms root show; docs/qkd/policy.md#policy-for-the-root"
 
   - name: qkms-nodes
     rules:
@@ -57,7 +57,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: metrics cannot be read: the node is down, or refuses Prometheus"
-          runbook: "qkms status; docs/operate/members.md#when-something-fails"
+          runbook: "qkms status; docs/operate/troubleshooting.md#troubleshooting"
 
       - alert: QkmsNodeSealed
         expr: max by (job, instance) (qkms_sealed) == 1
@@ -65,7 +65,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the node is sealed and serves no keys"
-          runbook: "qkms unseal; docs/operate/members.md#the-root"
+          runbook: "qkms unseal; docs/operate/backup.md#seal-and-unseal-a-node"
 
       - alert: QkmsNodeLags
         expr: qkms_staleness_seconds > 10 or qkms_raft_apply_lag > 10000
@@ -105,7 +105,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the node cannot write its audit log"
-          runbook: "qkms audit head; docs/operate/access.md#audit"
+          runbook: "qkms audit head; docs/operate/audit.md#audit"
 
       - alert: QkmsAuditNotArchived
         expr: qkms_audit_archive_fails == 1
@@ -113,7 +113,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: old audit files cannot be archived and fill the disk"
-          runbook: "qkms status; docs/operate/monitoring.md#the-audit-archive"
+          runbook: "qkms status; docs/operate/audit.md#archive-old-files"
 
       - alert: QkmsCertificateExpires
         # Nodes renew their own certificates earlier, when a third of the 90 days is left.
@@ -122,7 +122,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the certificate {{ $labels.certificate }} {{ $labels.kme }} expires in {{ $value | humanizeDuration }}"
-          runbook: "qkms status; docs/operate/members.md#members"
+          runbook: "qkms status; docs/operate/certificates.md#certificates"
 
       - alert: QkmsCaExpires
         expr: qkms_certificate_expiry_timestamp_seconds{certificate=~"ca|.+_ca"} - time() < 180 * 86400
@@ -130,7 +130,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a CA certificate ({{ $labels.certificate }} {{ $labels.kme }}) expires in {{ $value | humanizeDuration }}"
-          runbook: "qkms status; docs/operate/members.md#a-new-cluster"
+          runbook: "qkms status; docs/operate/certificates.md#replace-the-ca"
 
       - alert: QkmsClockWrong
         expr: qkms_clock_wrong == 1
@@ -138,7 +138,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the clock differs by more than a minute from those of most nodes"
-          runbook: "qkms status; docs/operate/members.md#when-something-fails"
+          runbook: "qkms status; docs/operate/troubleshooting.md#troubleshooting"
 
   - name: qkms-links
     # Thresholds are those of [qkd.alarms]. Severities: 3 warning, 4 minor, 5 major, 6 critical.
@@ -164,4 +164,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: KME {{ $labels.kme }} has few keys left for {{ $labels.peer }}"
-          runbook: "qkms links; docs/qkd/alarms.md#when-a-store-is-exhausted"
+          runbook: "qkms links; docs/qkd/policy.md#when-a-store-is-exhausted"

@@ -32,6 +32,7 @@ ALIASES = {
     "qkms_client.link_types": "qkms_client.types.links",
     "qkms_client.pending": "qkms_client.types.pending",
     "qkms_client.private_keys": "qkms_client.formats.private_keys",
+    "qkms_client.renewal": "qkms_client.transport.renewal",
     "qkms_client.root_types": "qkms_client.types.roots",
     "qkms_client.secret": "qkms_client.types.secret",
     "qkms_node.integrations": "qkms_node.frontends",

@@ -2,12 +2,12 @@
 
 import click
 
+from qkms.cli.lazy import LazyCommand, LazyCommands, format_summaries
 from qkms.cli.program import Program
 from qkms_client.cli import options
 from qkms_client.cli.commands.audit import audit
 from qkms_client.cli.effects import effects, explain_interruption
 from qkms_client.cli.failure import EXIT_CODES, exit_code, explanation
-from qkms_client.cli.loading import LazyCommand, LazyCommands, write_command_list
 from qkms_client.errors import QkmsError
 
 COMMANDS = {
@@ -66,7 +66,7 @@ class Qkms(Program):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists the commands without loading them."""
-        write_command_list(COMMANDS, formatter)
+        format_summaries(dict(sorted(COMMANDS.items())), formatter)
 
 
 @click.group("qkms", cls=Qkms, epilog=EXIT_CODES, context_settings={"help_option_names": ["-h", "--help"]})
@@ -90,5 +90,5 @@ def main() -> None:
     """
 
 
-main.commands = LazyCommands(COMMANDS)
+main.commands = LazyCommands("qkms_client.cli.commands", COMMANDS)
 main.add_command(audit)  # loaded at once: `qkms_client.cli.main.audit` exists in every release

@@ -1,4 +1,4 @@
-"""Operations with secret keys: encrypt, decrypt, rewrap, data keys, derived keys, random bytes."""
+"""Operations with secret keys: encrypt, decrypt, rewrap, data keys, derived keys, leases, random bytes."""
 
 from collections.abc import Mapping
 

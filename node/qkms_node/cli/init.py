@@ -53,7 +53,7 @@ def init(options: InitOptions) -> str:
         raise BootstrapFailed("--node: name at least one node, such as --node node-1=10.0.0.1")
     kmes = dict(text.partition("=")[::2] for text in options.kme)
     if len(kmes) < len(options.kme):
-        raise BootstrapFailed("--kme: name one KME per node; add others to its node.toml (docs/qkd/alarms.md)")
+        raise BootstrapFailed("--kme: name one KME per node; add others to its node.toml (docs/qkd/attach-kme.md)")
     nodes = [InitialNode.parse(text) for text in addresses]
     spec = ClusterSpec(options.cluster, nodes, options.trust_domain or options.cluster, kmes)
     folder = options.dir or Path(spec.cluster)

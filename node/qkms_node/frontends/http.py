@@ -1,7 +1,7 @@
 """An HTTP/1.1 server that authenticates a request before it reads the body.
 
 llhttp parses heads and chunks. It knows a fixed list of methods, without Vault's LIST, so it is given one head at
-a time with the method replaced (docs/internals/decisions/http-parser.md).
+a time with the method replaced (docs/internals/decisions/listeners.md).
 """
 
 import re

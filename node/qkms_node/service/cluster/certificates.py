@@ -5,7 +5,8 @@ certificate: from its local CA, or from another node that can sign. It then repl
 and clients use the new certificate for their next connections; existing connections continue. When a sixth is left
 (15 days of 90), log, status and health warn until the certificate is renewed.
 
-Renewal needs no quorum. The node does not renew its own certificates for KMEs; it only warns of their expiry.
+Renewal needs no quorum. The node never renews its certificates for KMEs, because a KME may recognise it by that
+exact certificate; it only warns of their expiry.
 """
 
 import asyncio

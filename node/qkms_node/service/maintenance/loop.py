@@ -1,7 +1,7 @@
 """Runs the node's maintenance tasks, and restarts background loops that fail.
 
 The loop wakes when the ledger changes in more than the use of keys, or a short period ends. Its tasks run in
-order, because later ones rely on earlier ones: a link must exist before a root envelope is opened. All steps
+order, because later ones rely on earlier ones: a link must exist before a root envelope is unwrapped. All steps
 are idempotent, so waking too often or failing half-way is harmless. Errors are logged, shown in the status, and
 retried. Keys are rotated by a separate loop (`keys.rotation`), because generating some kinds takes seconds.
 """
@@ -104,8 +104,8 @@ class MaintenanceLoop:
         if self._store.applied <= seen:
             return False
         due_ms = state.next_due_ms()
-        unfinished = state.unconfirmed or len(state.versions.counts["epoch"]) > 1
-        return bool(unfinished) or (due_ms is not None and due_ms <= state.time_ms) or _mark(state) != mark
+        rewrapping = len(state.versions.counts["epoch"]) > 1
+        return rewrapping or (due_ms is not None and due_ms <= state.time_ms) or _mark(state) != mark
 
 
 def _mark(state: State) -> _Mark:

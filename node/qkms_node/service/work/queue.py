@@ -1,7 +1,7 @@
 """Runs slow work away from the event loop and Raft, fairly between principals and within a budget for each.
 
 Each kind of work has its own lane of threads, so that a signature never waits for a key generation or a file.
-See docs/internals/decisions/keys-slow-ones.md.
+See docs/internals/decisions/slow-cryptography.md.
 """
 
 import asyncio

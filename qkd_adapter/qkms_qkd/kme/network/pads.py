@@ -2,7 +2,7 @@
 
 Ordering: a pad encrypts only after this end has reserved it and the peer has granted it. Neither end frees it
 afterwards, whatever happens to the message: two messages under one pad reveal their XOR. The receiver deletes a
-pad as it takes it. docs/internals/decisions/qkd-relays.md has the argument.
+pad as it takes it. docs/internals/decisions/simulated-kme.md has the argument.
 """
 
 import sqlite3
