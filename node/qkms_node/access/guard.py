@@ -17,8 +17,8 @@ import structlog
 from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.access.policy import Call, Decision, Explanation, Reason, Rule, Rules, decide, explain, holds
 from qkms_node.access.rate import Buckets
-from qkms_node.access.rules import ConfiguredRule, compiled, configured
-from qkms_node.audit.trail import Noted, Trail, trail
+from qkms_node.access.rules import ConfiguredRule, compile_configured, compile_rules
+from qkms_node.audit.trail import NotedDecision, Trail, trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.state import State
 
@@ -56,7 +56,7 @@ class Guard:
         view: Callable[[], AbstractContextManager[State]] = lambda: nullcontext(_ALONE),
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._fixed = configured(rules)
+        self._fixed = compile_configured(rules)
         self._admins = admins
         self._view = view
         self._now_s = now_s
@@ -66,7 +66,7 @@ class Guard:
         self._by_principal: PatternIndex[Rule] = PatternIndex((), _principals)
         self._concerning: OrderedDict[str, Rules] = OrderedDict()
         self._conditions = _NO_KEYS
-        self._decisions: dict[_Question, tuple[Decision, Noted]] = {}
+        self._decisions: dict[_Question, tuple[Decision, NotedDecision]] = {}
         self._logs_decisions = bool(log.is_enabled_for(logging.DEBUG))
 
     def require(
@@ -96,7 +96,7 @@ class Guard:
     def waive(self, action: str, reason: str) -> None:
         """Records that the current call needs no permission for `action`; `reason` stands in place of a rule."""
         if (call := trail.get()) is not None:
-            call.note(Noted(action, "", True, reason))
+            call.note(NotedDecision(action, "", True, reason))
 
     def unlimited(self, principal: str, action: str, key_id: str, context: Collection[str], grade: int) -> None:
         """Like `require`, but also refuses an action with a rate limit, which a leased key would evade."""
@@ -169,13 +169,13 @@ class Guard:
             )
         return decision
 
-    def _evaluate(self, question: _Question, now_ms: int) -> tuple[Decision, Noted]:
+    def _evaluate(self, question: _Question, now_ms: int) -> tuple[Decision, NotedDecision]:
         principal, action, key_id, context, grade, implied_by = question
         rules = self._of(principal)
         decision = decide(rules, Call(principal, action, key_id, context, grade), now_ms)
         if implied_by and decision.reason is Reason.NO_RULE:
             decision = decide(rules, Call(principal, implied_by, key_id, context, grade), now_ms)
-        found = decision, Noted(action, key_id, decision.allowed, decision.rule)
+        found = decision, NotedDecision(action, key_id, decision.allowed, decision.rule)
         if decision.reason is not Reason.GRANTED:  # a grant expires without a new access revision
             if len(self._decisions) >= MAX_DECISIONS:
                 self._decisions.clear()
@@ -205,7 +205,7 @@ class Guard:
         return self._of(principal), grade, now_ms
 
     def _compile(self, state: State) -> None:
-        self._all = rules = compiled(self._fixed, self._admins, state)
+        self._all = rules = compile_rules(self._fixed, self._admins, state)
         self._by_principal = PatternIndex(rules.rules, _principals)
         self._conditions = _NO_KEYS.union(
             *(rule.context_keys for rule in rules.rules), *(grant.context_keys for grant in rules.grants)

@@ -25,7 +25,7 @@ class ConfiguredRule(Protocol):
     def effect(self) -> str: ...
 
 
-def configured(rules: Sequence[ConfiguredRule]) -> tuple[Rule, ...]:
+def compile_configured(rules: Sequence[ConfiguredRule]) -> tuple[Rule, ...]:
     """Converts the rules of the configuration."""
     return tuple(
         Rule(f"configuration/rules/{number}", r.principals, r.actions, r.keys, allow=r.effect == "allow")
@@ -33,7 +33,7 @@ def configured(rules: Sequence[ConfiguredRule]) -> tuple[Rule, ...]:
     )
 
 
-def compiled(fixed: tuple[Rule, ...], admins: tuple[str, ...], state: State) -> Rules:
+def compile_rules(fixed: tuple[Rule, ...], admins: tuple[str, ...], state: State) -> Rules:
     """Returns all rules in force for this state of the ledger."""
     given = tuple(
         _rule(role, state.policies[policy_id], number, record)

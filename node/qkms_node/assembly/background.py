@@ -14,7 +14,7 @@ from qkms_node.service.audit.anchoring import Anchorer
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.cluster.enrolment import Enrolment
 from qkms_node.service.cluster.reconciler import Membership
-from qkms_node.service.keys.evidence import Witness
+from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import Rotator
 from qkms_node.service.keys.version_factory import VersionFactory
@@ -68,7 +68,7 @@ class Background:
         rewrapper = Rewrapper(store, roots, proposer, now_ms)
         self._root_steps = self.voter, seeder, redistribution, rewrapper
         self.seeder = seeder
-        witness = Witness(config.node.id, store, roots, self.materials, proposer)
+        witness = VersionValidator(config.node.id, store, roots, self.materials, proposer)
         keys = KeyMaintenance(roots, self.versions, witness)
         reporter = AlarmReporter(config.node.id, links.monitor, store, proposer, time.monotonic)
         members = MemberMaintenance(self.membership, base.versions, now_ms)

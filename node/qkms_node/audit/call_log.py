@@ -85,7 +85,7 @@ class CallLog:
         """
         wait = wait and self._refuse
         with self._wake:
-            self._tell_refusals()
+            self._report_refusals()
             records = [record for record in records if not self._refusals.counts(record)]
         if not records or (wait and self._at_once(records)):
             return None
@@ -122,7 +122,7 @@ class CallLog:
             self._disk.release()
         return True
 
-    def _tell_refusals(self, at_once: bool = False) -> None:
+    def _report_refusals(self, at_once: bool = False) -> None:
         """Queues the counts of refused calls, once their period has ended."""
         self._waiting += self._refusals.due(self._now_ms(), at_once)
 
@@ -132,8 +132,8 @@ class CallLog:
                 while not self._waiting and not self._closing:
                     if not self._wake.wait(PROBE_S) and self.failure:
                         break
-                    self._tell_refusals()
-                self._tell_refusals(at_once=self._closing)
+                    self._report_refusals()
+                self._report_refusals(at_once=self._closing)
                 # While nothing waits any more, `_at_once` must not write a later record before these.
                 self._disk.acquire()
                 batch, self._waiting = self._waiting, []

@@ -13,7 +13,7 @@ MAX_DECISIONS = 64
 MAX_DENIED = 256
 
 
-class Noted(NamedTuple):
+class NotedDecision(NamedTuple):
     """A decision on one action; `rule` determined it."""
 
     action: str
@@ -41,10 +41,10 @@ class Trail:
     """What the call has waited for (`service.work.waiting`)."""
 
     def __init__(self) -> None:
-        self.decisions: list[Noted] = []
+        self.decisions: list[NotedDecision] = []
         """At most 64, or 256 with denials."""
 
-    def note(self, decision: Noted, context_keys: Collection[str] = ()) -> None:
+    def note(self, decision: NotedDecision, context_keys: Collection[str] = ()) -> None:
         """Adds a decision unless it repeats an earlier one."""
         if context_keys:
             self.context_keys = {*self.context_keys, *context_keys}

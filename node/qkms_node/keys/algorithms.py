@@ -18,13 +18,13 @@ from qkms_node.keys.scheme import (
     MacScheme,
     PublicKeyEncryptionScheme,
     Scheme,
-    SealingScheme,
     SignatureScheme,
+    SymmetricScheme,
 )
 from qkms_node.keys.signing import Ecdsa, Ed25519, MlDsa
 from qkms_node.keys.slh_dsa import SLH_DSA_SHA2_128F, SLH_DSA_SHA2_192F
 
-SEALING: Mapping[str, SealingScheme] = {"AES_256_GCM": SealingScheme()}
+SYMMETRIC: Mapping[str, SymmetricScheme] = {"AES_256_GCM": SymmetricScheme()}
 
 MACS: Mapping[str, MacScheme] = {"HMAC_SHA256": Hmac(SHA256()), "HMAC_SHA512": Hmac(SHA512())}
 
@@ -52,8 +52,8 @@ KEMS: Mapping[str, KemScheme] = {
     "X25519MLKEM768": X25519MlKem768(),
 }
 
-ENCRYPTION: Mapping[str, SealingScheme | PublicKeyEncryptionScheme] = {**SEALING, **PUBLIC_KEY_ENCRYPTION}
+ENCRYPTION: Mapping[str, SymmetricScheme | PublicKeyEncryptionScheme] = {**SYMMETRIC, **PUBLIC_KEY_ENCRYPTION}
 
 WITH_PUBLIC_KEY: Mapping[str, Scheme] = {**SIGNATURES, **PUBLIC_KEY_ENCRYPTION, **KEMS}
 
-ALGORITHMS: Mapping[str, Scheme] = {**SEALING, **MACS, **WITH_PUBLIC_KEY}
+ALGORITHMS: Mapping[str, Scheme] = {**SYMMETRIC, **MACS, **WITH_PUBLIC_KEY}

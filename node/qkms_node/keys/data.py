@@ -55,7 +55,7 @@ class ContextKeys:
 
     def hmac_key(self) -> bytes:
         """The key with which a key for encryption computes HMACs: the derived key of HMAC_CONTEXT."""
-        self._hmac_key = self._hmac_key or derived_key(self._material, *self._names, HMAC_CONTEXT)
+        self._hmac_key = self._hmac_key or derive_key(self._material, *self._names, HMAC_CONTEXT)
         return self._hmac_key
 
     def forget(self) -> None:
@@ -63,7 +63,7 @@ class ContextKeys:
         self._last, self._expander, self._hmac_key = None, None, b""
 
 
-def derived_key(
+def derive_key(
     material: VersionSecret,
     algorithm: str,
     key_id: str,

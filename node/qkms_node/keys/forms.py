@@ -9,9 +9,9 @@ from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.expanded import Agrees
 from qkms_node.keys.identifiers import NAMES
 from qkms_node.keys.pkcs8 import PrivateKeyInfo, subject_public_key
-from qkms_node.keys.scheme import Manner, RandomBytes, Scheme, SignatureScheme
+from qkms_node.keys.scheme import RandomBytes, Scheme, SignatureOptions, SignatureScheme
 from qkms_node.keys.secret import SECRET_BYTES, VersionSecret
-from qkms_node.keys.spellings import described
+from qkms_node.keys.spellings import describe
 
 _SEED = 0x80
 
@@ -20,11 +20,11 @@ class MaterialEncoding(ABC):
     """The external encoding of one algorithm's material."""
 
     @abstractmethod
-    def take_in(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
+    def decode_material(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
         """Validates external material and converts it for `scheme`. Raises MaterialRejected; never quotes it."""
 
     @abstractmethod
-    def give_out(self, material: VersionSecret) -> bytes:
+    def encode_material(self, material: VersionSecret) -> bytes:
         """The external encoding of `material`. Secret."""
 
 
@@ -34,13 +34,13 @@ class Raw(MaterialEncoding):
     def __init__(self, size: int) -> None:
         self._size = size
 
-    def take_in(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
+    def decode_material(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
         """Requires the exact length, and bytes that are not all identical."""
         if len(outside) != self._size:
             raise MaterialRejected(f"it has {len(outside)} bytes; the key takes {self._size}")
         return VersionSecret(_varied(outside))
 
-    def give_out(self, material: VersionSecret) -> bytes:
+    def encode_material(self, material: VersionSecret) -> bytes:
         """The bytes, unchanged."""
         return bytes(material.reveal())
 
@@ -57,7 +57,7 @@ class HmacSecret(Raw):
     def __init__(self) -> None:
         super().__init__(SECRET_BYTES)
 
-    def take_in(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
+    def decode_material(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
         """Requires an allowed length, and bytes that are not all identical."""
         if len(outside) not in self.SIZES:
             least, most = self.SIZES[0], self.SIZES[-1]
@@ -71,11 +71,11 @@ class Pkcs8(MaterialEncoding):
     def __init__(self, identifier: bytes) -> None:
         self._identifier = identifier
 
-    def take_in(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
+    def decode_material(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
         """Requires a valid key of exactly this algorithm; a public key in it must match the private key."""
         info = self._usual(PrivateKeyInfo.from_bytes(outside))
         if info.algorithm != self._identifier:
-            found = described(info.algorithm)
+            found = describe(info.algorithm)
             raise MaterialRejected(f"its algorithm is {found}, not {NAMES[self._identifier]}")
         try:
             material = VersionSecret(self._material(info.private, scheme, random))
@@ -86,7 +86,7 @@ class Pkcs8(MaterialEncoding):
             raise MaterialRejected("its public key does not match its private key")
         return material
 
-    def give_out(self, material: VersionSecret) -> bytes:
+    def encode_material(self, material: VersionSecret) -> bytes:
         """PrivateKeyInfo of version 0."""
         return PrivateKeyInfo(self._identifier, self._private(bytes(material.reveal()))).to_bytes()
 
@@ -112,11 +112,11 @@ class Seeded(Pkcs8):
         self._agrees = agrees
         self._tag = der.OCTET_STRING if agrees is None else _SEED
 
-    def take_in(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
+    def decode_material(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
         """Accepts PKCS #8 and the bare seed; the length tells them apart."""
         if len(outside) == self._size:
             return VersionSecret(_varied(outside))
-        return super().take_in(outside, scheme, random)
+        return super().decode_material(outside, scheme, random)
 
     def _material(self, private: bytes, scheme: Scheme, random: RandomBytes) -> bytes:
         if self._agrees is None or der.begins_with(private, self._tag):
@@ -154,8 +154,8 @@ class HashBased(Pkcs8):
         # The library cannot compute PK.root, so check it by verifying a signature.
         signatures = cast(SignatureScheme, scheme)
         with VersionSecret(private) as material:
-            signature = signatures.sign(material, b"", Manner())
-            if not signatures.verify(scheme.public_key(material), b"", signature, Manner()):
+            signature = signatures.sign(material, b"", SignatureOptions())
+            if not signatures.verify(scheme.public_key(material), b"", signature, SignatureOptions()):
                 raise MaterialRejected("its public key does not match its private key")
         return private
 

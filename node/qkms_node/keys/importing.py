@@ -39,13 +39,13 @@ class ImportBinding:
         return f"keys/{self.key_id}/imports/{self.import_id}"
 
 
-def seal_import_key(kek: KeyEncryptionKey, private: WrappingPrivateKey, bound: ImportBinding) -> bytes:
+def wrap_import_key(kek: KeyEncryptionKey, private: WrappingPrivateKey, bound: ImportBinding) -> bytes:
     """Wraps a private key; the result is 16 bytes longer than its encoding."""
     return _cipher(kek, bound).encrypt(_NONCE, private.to_bytes(), None)
 
 
-def open_import_key(kek: KeyEncryptionKey, sealed: bytes, bound: ImportBinding) -> WrappingPrivateKey:
-    """The inverse of `seal_import_key`. Raises WrapRejected."""
+def unwrap_import_key(kek: KeyEncryptionKey, sealed: bytes, bound: ImportBinding) -> WrappingPrivateKey:
+    """The inverse of `wrap_import_key`. Raises WrapRejected."""
     try:
         return WrappingPrivateKey.from_bytes(bound.method, _cipher(kek, bound).decrypt(_NONCE, sealed, None))
     except InvalidTag as error:
@@ -55,17 +55,17 @@ def open_import_key(kek: KeyEncryptionKey, sealed: bytes, bound: ImportBinding) 
 
 
 @holds_gil
-def imported_material(algorithm: str, outside: bytes, random: RandomBytes) -> VersionSecret:
+def decode_material(algorithm: str, outside: bytes, random: RandomBytes) -> VersionSecret:
     """Converts external bytes to a version's material. RSA takes a second. Raises MaterialRejected."""
     try:
-        return ENCODINGS[algorithm].take_in(outside, ALGORITHMS[algorithm], random)
+        return ENCODINGS[algorithm].decode_material(outside, ALGORITHMS[algorithm], random)
     except MaterialRejected as error:
         raise MaterialRejected(f"the material does not suit {algorithm}: {error}") from None
 
 
-def exported_material(algorithm: str, material: VersionSecret) -> bytes:
+def encode_material(algorithm: str, material: VersionSecret) -> bytes:
     """A version's material in the form that import accepts. Secret."""
-    return ENCODINGS[algorithm].give_out(material)
+    return ENCODINGS[algorithm].encode_material(material)
 
 
 def _cipher(kek: KeyEncryptionKey, bound: ImportBinding) -> AESGCM:

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from qkms.crypto.hybrid import CIPHERTEXT_BYTES, hybrid_decapsulate, hybrid_encapsulate, hybrid_public_bytes
 from qkms.crypto.kem import MLKEM_SEED_BYTES, X25519_BYTES, HybridPrivateKey
 from qkms.errors import CiphertextMalformed, CiphertextRejected, KemRejected
-from qkms_node.keys.scheme import KemScheme, RandomBytes, loaded_public
+from qkms_node.keys.scheme import KemScheme, RandomBytes, load_public
 from qkms_node.keys.secret import VersionSecret
 
 
@@ -36,7 +36,7 @@ class MlKem(KemScheme):
 
     def encapsulate(self, public_key: bytes) -> tuple[bytes, bytes]:
         """A ciphertext of 1088 or 1568 bytes and the shared secret of 32 bytes (FIPS 203, 7.2)."""
-        secret, ciphertext = cast(MLKEM768PublicKey, loaded_public(public_key)).encapsulate()
+        secret, ciphertext = cast(MLKEM768PublicKey, load_public(public_key)).encapsulate()
         return ciphertext, secret
 
     def decapsulate(self, material: VersionSecret, ciphertext: bytes) -> bytes:

@@ -18,7 +18,7 @@ from qkms.errors import InvalidInput
 from qkms_node.keys.errors import LocalSealRejected
 from qkms_node.keys.secret import LocalSealKey
 
-__all__ = ["LocalSealRejected", "open_local", "seal_local"]
+__all__ = ["LocalSealRejected", "unseal_local", "seal_local"]
 
 FORMAT = b"\x01"
 NONCE_BYTES = 24
@@ -33,7 +33,7 @@ def seal_local(key: LocalSealKey, payload: bytes, *, cluster_id: str, node_id: s
     return FORMAT + nonce + _cipher(key, nonce).encrypt(_ZERO, payload, _aad(cluster_id, node_id))
 
 
-def open_local(key: LocalSealKey, data: bytes, *, cluster_id: str, node_id: str) -> bytes:
+def unseal_local(key: LocalSealKey, data: bytes, *, cluster_id: str, node_id: str) -> bytes:
     """The inverse of `seal_local`. Raises LocalSealRejected."""
     if data[:1] != FORMAT:
         raise LocalSealRejected("it is not a sealed store of this format")

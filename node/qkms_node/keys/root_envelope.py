@@ -23,7 +23,7 @@ from qkms.errors import InvalidInput, KemRejected
 from qkms_node.keys.errors import EnvelopeRejected
 from qkms_node.keys.secret import QkdSecret, RootSecret
 
-__all__ = ["Binding", "EnvelopeRejected", "RootEnvelope", "open_envelope", "seal_envelope"]
+__all__ = ["Binding", "EnvelopeRejected", "RootEnvelope", "unwrap_root", "wrap_root"]
 
 _NONCE = bytes(12)
 _NO_PSK = bytes(32)
@@ -48,9 +48,7 @@ class RootEnvelope:
     sealed: bytes
 
 
-def seal_envelope(
-    root: RootSecret, bound: Binding, public: HybridPublicKey, psk: QkdSecret | None
-) -> RootEnvelope:
+def wrap_root(root: RootSecret, bound: Binding, public: HybridPublicKey, psk: QkdSecret | None) -> RootEnvelope:
     """Wraps `root` to the holder of `public`; `psk` is the QKD key between leader and node.
 
     Generates randomness (`qkms.crypto.kem.encapsulate`). Raises KemRejected for an invalid public key,
@@ -62,10 +60,10 @@ def seal_envelope(
     return RootEnvelope(ciphertext, AESGCM(key).encrypt(_NONCE, root.reveal(), None))
 
 
-def open_envelope(
+def unwrap_root(
     envelope: RootEnvelope, bound: Binding, private: HybridPrivateKey, psk: QkdSecret | None
 ) -> RootSecret:
-    """Unwraps `envelope` and returns the root. Raises EnvelopeRejected, and InvalidInput like `seal_envelope`.
+    """Unwraps `envelope` and returns the root. Raises EnvelopeRejected, and InvalidInput like `wrap_root`.
 
     The key_ID of the QKD key is bound, so removing it (a downgrade to PQC) makes the envelope
     unreadable.

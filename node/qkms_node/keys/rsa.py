@@ -30,12 +30,12 @@ from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.keys.errors import PlaintextTooLong
 from qkms_node.keys.rsa_soundness import EXPONENT
 from qkms_node.keys.scheme import (
-    Manner,
     PublicKeyEncryptionScheme,
     RandomBytes,
     Scheme,
+    SignatureOptions,
     SignatureScheme,
-    loaded_public,
+    load_public,
 )
 from qkms_node.keys.secret import VersionSecret
 
@@ -73,11 +73,11 @@ class RsaPss(_Rsa, SignatureScheme):
 
     digest_bytes = HASH_BYTES
 
-    def sign(self, material: VersionSecret, message: bytes, manner: Manner) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
         """RFC 8017, 8.1.1."""
         return material.loaded(_load).sign(message, _PSS, _hash(manner))
 
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: Manner) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
         """RFC 8017, 8.1.2; accepts only a salt of 32 bytes."""
         try:
             _public(public_key).verify(signature, message, _PSS, _hash(manner))
@@ -116,8 +116,8 @@ def _load(material: memoryview) -> RSAPrivateKey:
 
 
 def _public(public_key: bytes) -> RSAPublicKey:
-    return cast(RSAPublicKey, loaded_public(public_key))
+    return cast(RSAPublicKey, load_public(public_key))
 
 
-def _hash(manner: Manner) -> SHA256 | Prehashed:
+def _hash(manner: SignatureOptions) -> SHA256 | Prehashed:
     return _OF_DIGEST if manner.digested else _OF_MESSAGE

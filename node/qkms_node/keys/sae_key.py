@@ -33,13 +33,13 @@ class SaeKeyBinding:
     epoch: int
 
 
-def seal_sae_key(kek: KeyEncryptionKey, key: bytes, bound: SaeKeyBinding) -> bytes:
+def wrap_sae_key(kek: KeyEncryptionKey, key: bytes, bound: SaeKeyBinding) -> bytes:
     """Wraps a key; the result is 16 bytes longer."""
     return _cipher(kek, bound).encrypt(_NONCE, key, None)
 
 
-def open_sae_key(kek: KeyEncryptionKey, sealed: bytes, bound: SaeKeyBinding) -> bytes:
-    """The inverse of `seal_sae_key`. Raises WrapRejected."""
+def unwrap_sae_key(kek: KeyEncryptionKey, sealed: bytes, bound: SaeKeyBinding) -> bytes:
+    """The inverse of `wrap_sae_key`. Raises WrapRejected."""
     try:
         return _cipher(kek, bound).decrypt(_NONCE, sealed, None)
     except InvalidTag as error:

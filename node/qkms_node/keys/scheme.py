@@ -31,7 +31,7 @@ def holds_gil(function: F) -> F:
 
 
 @lru_cache(CACHED_PUBLIC_KEYS)
-def loaded_public(public_key: bytes) -> Any:
+def load_public(public_key: bytes) -> Any:
     """The library's object for a SubjectPublicKeyInfo in DER."""
     return load_der_public_key(public_key)
 
@@ -55,7 +55,7 @@ class Scheme(ABC):
         return b""
 
 
-class SealingScheme(Scheme):
+class SymmetricScheme(Scheme):
     """Symmetric encryption and key derivation (see `keys.data`)."""
 
     operations = ("encrypt", "decrypt", "rewrap", "generate data key", "derive")
@@ -80,7 +80,7 @@ class MacScheme(Scheme):
 
 
 @dataclass(frozen=True)
-class Manner:
+class SignatureOptions:
     """Signing options: `digested` input, a `context` (bytes), a `raw` r || s signature."""
 
     digested: bool = False
@@ -89,7 +89,7 @@ class Manner:
 
 
 class SignatureScheme(Scheme):
-    """Signatures. The class variables tell which options of `Manner` a scheme supports."""
+    """Signatures. The class variables tell which options of `SignatureOptions` a scheme supports."""
 
     operations = ("sign", "verify", "get public key")
     digest_bytes: ClassVar[int] = 0
@@ -100,14 +100,14 @@ class SignatureScheme(Scheme):
     """True if the scheme also supports the encoding r || s."""
 
     @abstractmethod
-    def sign(self, material: VersionSecret, message: bytes, manner: Manner) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
         """The signature, in its standard encoding. The caller has called `check`."""
 
     @abstractmethod
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: Manner) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
         """Returns True if `signature` is valid, False for any other bytes. The caller has called `check`."""
 
-    def check(self, message: bytes, manner: Manner) -> None:
+    def check(self, message: bytes, manner: SignatureOptions) -> None:
         """Raises InputRefused if this scheme does not support the message or an option."""
         if manner.digested and not self.digest_bytes:
             raise InputRefused("digest", "is not supported by this algorithm; send the message")

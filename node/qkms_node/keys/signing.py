@@ -32,7 +32,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.scheme import Manner, RandomBytes, SignatureScheme, loaded_public
+from qkms_node.keys.scheme import RandomBytes, SignatureOptions, SignatureScheme, load_public
 from qkms_node.keys.secret import VersionSecret
 
 SEED_BYTES = 32
@@ -51,13 +51,13 @@ class Ed25519(SignatureScheme):
         public = material.loaded(Ed25519PrivateKey.from_private_bytes).public_key()
         return public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
-    def sign(self, material: VersionSecret, message: bytes, manner: Manner) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
         """64 bytes."""
         return material.loaded(Ed25519PrivateKey.from_private_bytes).sign(message)
 
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: Manner) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
         """RFC 8032, 5.1.7."""
-        public: Ed25519PublicKey = loaded_public(public_key)
+        public: Ed25519PublicKey = load_public(public_key)
         try:
             public.verify(signature, message)
         except InvalidSignature:
@@ -88,14 +88,14 @@ class Ecdsa(SignatureScheme):
         public = material.loaded(_load_ecdsa).public_key()
         return public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
-    def sign(self, material: VersionSecret, message: bytes, manner: Manner) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
         """The signature in DER, or r || s of 64 or 96 bytes if `manner.raw`."""
         signature = material.loaded(_load_ecdsa).sign(message, self._algorithm(manner))
         if not manner.raw:
             return signature
         return b"".join(n.to_bytes(self._scalar_bytes, "big") for n in decode_dss_signature(signature))
 
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: Manner) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
         """FIPS 186-5, 6.4.2."""
         if manner.raw:
             half = self._scalar_bytes
@@ -103,14 +103,14 @@ class Ecdsa(SignatureScheme):
                 return False
             r, s = (int.from_bytes(part, "big") for part in (signature[:half], signature[half:]))
             signature = encode_dss_signature(r, s)
-        public: ec.EllipticCurvePublicKey = loaded_public(public_key)
+        public: ec.EllipticCurvePublicKey = load_public(public_key)
         try:
             public.verify(signature, message, self._algorithm(manner))
         except InvalidSignature:
             return False
         return True
 
-    def _algorithm(self, manner: Manner) -> ec.ECDSA:
+    def _algorithm(self, manner: SignatureOptions) -> ec.ECDSA:
         return self._of_digest if manner.digested else self._of_message
 
 
@@ -137,14 +137,14 @@ class MlDsa(SignatureScheme):
         public = material.loaded(self._load).public_key()
         return public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
-    def sign(self, material: VersionSecret, message: bytes, manner: Manner) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
         """The signature of FIPS 204, 7.2."""
         private = material.loaded(self._load)
         return private.sign_mu(message) if manner.digested else private.sign(message, manner.context)
 
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: Manner) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
         """FIPS 204, 5.3."""
-        public: mldsa.MLDSA65PublicKey = loaded_public(public_key)
+        public: mldsa.MLDSA65PublicKey = load_public(public_key)
         try:
             if manner.digested:
                 public.verify_mu(signature, message)
@@ -154,7 +154,7 @@ class MlDsa(SignatureScheme):
             return False
         return True
 
-    def check(self, message: bytes, manner: Manner) -> None:
+    def check(self, message: bytes, manner: SignatureOptions) -> None:
         """Also refuses a context together with the digest mu, which already includes it."""
         super().check(message, manner)
         if manner.digested and manner.context:

@@ -15,7 +15,7 @@ from pqcrypto.sign import slh_dsa_sha2_128f, slh_dsa_sha2_192f
 
 from qkms.crypto import der
 from qkms_node.keys import identifiers
-from qkms_node.keys.scheme import Manner, RandomBytes, SignatureScheme, holds_gil
+from qkms_node.keys.scheme import RandomBytes, SignatureOptions, SignatureScheme, holds_gil
 from qkms_node.keys.secret import VersionSecret
 
 __all__ = ["SLH_DSA_SHA2_128F", "SLH_DSA_SHA2_192F", "SlhDsa"]
@@ -45,12 +45,12 @@ class SlhDsa(SignatureScheme):
         return der.tlv(der.SEQUENCE, self._algorithm + der.tlv(der.BIT_STRING, b"\0" + public))
 
     @holds_gil
-    def sign(self, material: VersionSecret, message: bytes, manner: Manner) -> bytes:
+    def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
         """A signature of 17088 or 35664 bytes (FIPS 205, 10.2.1)."""
         return bytes(self._library.sign(bytes(material.reveal()), message, manner.context))
 
     @holds_gil
-    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: Manner) -> bool:
+    def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
         """FIPS 205, 10.3."""
         if len(signature) != self._library.SIGNATURE_SIZE:
             return False

@@ -63,7 +63,7 @@ def named_curve(info: PrivateKeyInfo) -> PrivateKeyInfo:
     return PrivateKeyInfo(named.algorithm, named.private, info.public)
 
 
-def described(algorithm: bytes) -> str:
+def describe(algorithm: bytes) -> str:
     """A readable name of an AlgorithmIdentifier."""
     if algorithm in NAMES:
         return NAMES[algorithm]

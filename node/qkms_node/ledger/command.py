@@ -27,11 +27,11 @@ class Command(msgspec.Struct, frozen=True, tag_field="t", forbid_unknown_fields=
     """Base of all commands."""
 
 
-class Asked(Command, frozen=True):
+class ClientCommand(Command, frozen=True):
     """A command requested by a client: already authorised by policy, and audited under its principal."""
 
     request: Request
 
 
-class Mutation(Asked, frozen=True):
+class Mutation(ClientCommand, frozen=True):
     """A command whose outcome is remembered, so that a retried request is answered from memory."""

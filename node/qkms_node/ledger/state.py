@@ -36,8 +36,8 @@ from qkms_node.ledger.roots.records import (
 )
 from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord
 from qkms_node.ledger.store.counted import (
-    Names,
-    Tally,
+    CountedTable,
+    NameTable,
     TokenTable,
     grant_tally,
     key_tally,
@@ -82,12 +82,12 @@ class State:
     root_requested: bool = False
     root_needed: bool = False
     first_event: int = 1
-    keys: Names[KeyRecord] = field(default_factory=key_tally)
-    versions: Tally[tuple[str, int], VersionRecord] = field(default_factory=version_tally)
+    keys: NameTable[KeyRecord] = field(default_factory=key_tally)
+    versions: CountedTable[tuple[str, int], VersionRecord] = field(default_factory=version_tally)
     roots: Table[int, RootRecord] = field(default_factory=Table)
     nodes: Table[str, NodeRecord] = field(default_factory=Table)
-    sessions: Tally[str, SessionRecord] = field(default_factory=session_tally)
-    sae_keys: Tally[str, SaeKeyRecord] = field(default_factory=sae_key_tally)
+    sessions: CountedTable[str, SessionRecord] = field(default_factory=session_tally)
+    sae_keys: CountedTable[str, SaeKeyRecord] = field(default_factory=sae_key_tally)
     requests: Queue[str, RequestRecord] = field(default_factory=lambda: Queue(RequestRecord))
     qkd_key_epochs: Table[str, int] = field(default_factory=Table)
     members: Table[str, MemberRecord] = field(default_factory=Table)
@@ -97,7 +97,7 @@ class State:
     policies: Table[str, PolicyRecord] = field(default_factory=Table)
     roles: Table[str, RoleRecord] = field(default_factory=Table)
     tenants: Table[str, TenantRecord] = field(default_factory=Table)
-    grants: Tally[str, GrantRecord] = field(default_factory=grant_tally)
+    grants: CountedTable[str, GrantRecord] = field(default_factory=grant_tally)
     tokens: TokenTable = field(default_factory=TokenTable)
     audit_length: int = 0
     audit_base: bytes = MUTATIONS_GENESIS
@@ -109,7 +109,7 @@ class State:
     # Scheduled actions. Older nodes read them from a snapshot as a heap, which a sorted list is.
     due: SortedList[Due] = field(default_factory=SortedList)
     # Deleted keys: their names are never reused.
-    tombstones: Names[KeyRecord] = field(default_factory=Names)
+    tombstones: NameTable[KeyRecord] = field(default_factory=NameTable)
     # Versions that some voter has neither confirmed nor rejected yet, with the revision of their staging.
     unconfirmed: Table[tuple[str, int], int] = field(default_factory=Table)
     # Keys whose rotation is due, with its due time.

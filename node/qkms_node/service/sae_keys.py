@@ -20,7 +20,7 @@ from urllib.parse import quote
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade, satisfies
-from qkms_node.keys.sae_key import SaeKeyBinding, open_sae_key, seal_sae_key
+from qkms_node.keys.sae_key import SaeKeyBinding, unwrap_sae_key, wrap_sae_key
 from qkms_node.ledger.commands import CollectSaeKeys, DrawSaeKeys, NewSaeKey
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.sessions.records import SaeKeyRecord
@@ -180,12 +180,12 @@ class SaeKeys:
         kek = self._roots.kek(root)
         bound = [SaeKeyBinding(each.key_id, master, slaves, root.epoch) for each in drawn]
         return tuple(
-            NewSaeKey(b.key_id, seal_sae_key(kek, each.key, b)) for each, b in zip(drawn, bound, strict=True)
+            NewSaeKey(b.key_id, wrap_sae_key(kek, each.key, b)) for each, b in zip(drawn, bound, strict=True)
         )
 
     def _unwrap_key(self, record: SaeKeyRecord, root: RootRecord) -> SaeKey:
         bound = SaeKeyBinding(record.key_id, record.master, record.slaves, record.epoch)
-        key = open_sae_key(self._roots.kek(root), record.sealed, bound)
+        key = unwrap_sae_key(self._roots.kek(root), record.sealed, bound)
         return SaeKey(record.key_id, key, record.grade, record.epoch, record.expire_ms)
 
     def _require(self, principal: str, action: str, pair: str, grade: int) -> None:

@@ -43,7 +43,7 @@ PKCS8 = ("qkms_node.keys.pkcs8",)
 LISTING = key_pb2.ListKeysRequest(page_size=2)
 ID = "0d782086-1a5f-4d1b-8d5a-0c3a4d1c5b11"
 BOUND = root_envelope.Binding("c", 1, "node-1", "node-2", "")
-SHARE = root_envelope.seal_envelope(secret.RootSecret(KEY), BOUND, PRIVATE.public, None)
+SHARE = root_envelope.wrap_root(secret.RootSecret(KEY), BOUND, PRIVATE.public, None)
 IMPORT = importing.ImportBinding("payments", ID, Method.MLKEM768_AES_KWP, 1)
 UNDER_PASSPHRASE = passphrase_seal.PassphraseSeal(
     b"passphrase", None, "c", "n", memory_kib=passphrase.MIN_MEMORY_KIB, passes=1, lanes=1
@@ -51,12 +51,12 @@ UNDER_PASSPHRASE = passphrase_seal.PassphraseSeal(
 
 
 def _material(algorithm: str, raw: bytes) -> object:
-    return importing.imported_material(algorithm, raw, os.urandom)
+    return importing.decode_material(algorithm, raw, os.urandom)
 
 
 def _share(raw: bytes) -> object:
     sealed = root_envelope.RootEnvelope(HybridCiphertext(raw[:1088], raw[1088:1120]), raw[1120:])
-    return root_envelope.open_envelope(sealed, BOUND, PRIVATE, None)
+    return root_envelope.unwrap_root(sealed, BOUND, PRIVATE, None)
 
 
 DECODERS = (
@@ -77,7 +77,7 @@ DECODERS = (
     Decoder(
         "sealed store",
         ("qkms_node.keys.local",),
-        lambda raw: local.open_local(secret.LocalSealKey(KEY), raw, cluster_id="c", node_id="n"),
+        lambda raw: local.unseal_local(secret.LocalSealKey(KEY), raw, cluster_id="c", node_id="n"),
         local.seal_local(secret.LocalSealKey(KEY), b"payload", cluster_id="c", node_id="n", nonce=bytes(24)),
         (errors.LocalSealRejected,),
     ),
@@ -127,8 +127,8 @@ DECODERS = (
     Decoder(
         "sealed import key",
         ("qkms_node.keys.importing",),
-        lambda raw: importing.open_import_key(secret.KeyEncryptionKey(KEY), raw, IMPORT),
-        importing.seal_import_key(secret.KeyEncryptionKey(KEY), MLKEM, IMPORT),
+        lambda raw: importing.unwrap_import_key(secret.KeyEncryptionKey(KEY), raw, IMPORT),
+        importing.wrap_import_key(secret.KeyEncryptionKey(KEY), MLKEM, IMPORT),
         (errors.WrapRejected,),
     ),
     *(
@@ -136,7 +136,7 @@ DECODERS = (
             f"imported material of {algorithm}",
             ("qkms_node.keys.importing", "qkms_node.keys.forms", *more),
             partial(_material, algorithm),
-            importing.exported_material(algorithm, ALGORITHMS[algorithm].draw(os.urandom)),
+            importing.encode_material(algorithm, ALGORITHMS[algorithm].draw(os.urandom)),
             (errors.MaterialRejected,),
         )
         for algorithm, more in {

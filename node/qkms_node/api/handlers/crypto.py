@@ -7,7 +7,7 @@ from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
-from qkms_node.keys.scheme import Manner
+from qkms_node.keys.scheme import SignatureOptions
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.encryption import MAX_BYTES, Encryption
 from qkms_node.service.crypto.kem import Encapsulation
@@ -246,13 +246,13 @@ class CryptoHandlers(Handlers):
         return pb.RandomBytesResponse(header=self._headers.make(STALE_OK), data=data)
 
 
-def _message(request: pb.SignRequest | pb.VerifyRequest) -> tuple[bytes, Manner]:
+def _message(request: pb.SignRequest | pb.VerifyRequest) -> tuple[bytes, SignatureOptions]:
     given = request.WhichOneof("input")
     if given is None:
         raise InvalidField("message", "is missing; set a message, which may be empty, or a digest")
     if request.encoding not in pb.SignatureEncoding.values():
         raise InvalidField("encoding", f"is {request.encoding}, which is not a known encoding")
-    manner = Manner(given == "digest", request.context, raw=request.encoding == pb.P1363)
+    manner = SignatureOptions(given == "digest", request.context, raw=request.encoding == pb.P1363)
     return fields.message(given, request.digest if manner.digested else request.message), manner
 
 

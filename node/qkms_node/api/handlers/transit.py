@@ -9,7 +9,7 @@ from qkms_node.api.operations import Handlers, read
 from qkms_node.keys import algorithms
 from qkms_node.keys.encoding import ENCODINGS
 from qkms_node.keys.forms import Pkcs8
-from qkms_node.keys.scheme import Manner
+from qkms_node.keys.scheme import SignatureOptions
 from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.macs import HASHES, Macs
@@ -19,7 +19,7 @@ _RSA = {name for name in algorithms.ALGORITHMS if name.startswith("RSA_")}  # in
 EXPORTS = {
     "encryption-key": {*algorithms.ENCRYPTION, *algorithms.KEMS, *_RSA},
     "signing-key": {*algorithms.SIGNATURES, *_RSA},
-    "hmac-key": {*algorithms.MACS, *algorithms.SEALING},
+    "hmac-key": {*algorithms.MACS, *algorithms.SYMMETRIC},
     "public-key": {*algorithms.WITH_PUBLIC_KEY},
 }
 """The algorithms that have each type of export."""
@@ -120,6 +120,6 @@ class TransitHandlers(Handlers):
         return hashlib.new(HASHES[request.hash_name], request.data).digest()
 
 
-def _read_signed(request: Message) -> tuple[str, bytes, Manner]:
+def _read_signed(request: Message) -> tuple[str, bytes, SignatureOptions]:
     data = fields.message("digest" if request.prehashed else "message", request.data)
-    return fields.key_name("name", request.name), data, Manner(request.prehashed, raw=request.p1363)
+    return fields.key_name("name", request.name), data, SignatureOptions(request.prehashed, raw=request.p1363)

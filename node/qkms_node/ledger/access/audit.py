@@ -15,7 +15,7 @@ from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.ledger.commands import (
     AnchorAudit,
     AnyCommand,
-    Asked,
+    ClientCommand,
     CollectSaeKeys,
     DrawSaeKeys,
     Outcome,
@@ -67,7 +67,7 @@ _OF_ROOTS = frozenset(
 
 def record_effect(state: State, command: AnyCommand) -> None:
     """Adds the audit record of a command that changed something, at the revision the command will have."""
-    request = command.request if isinstance(command, Asked) else None
+    request = command.request if isinstance(command, ClientCommand) else None
     _add(
         state,
         principal=request.principal if request else CLUSTER,

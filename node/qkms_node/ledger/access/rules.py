@@ -55,7 +55,7 @@ def create_policy(state: State, command: CreatePolicy) -> Outcome:
 @applies(UpdatePolicy)
 def update_policy(state: State, command: UpdatePolicy) -> Outcome:
     """Replaces a policy's description and rules."""
-    old = found("policies", state.policies, command.policy_id)
+    old = find_record("policies", state.policies, command.policy_id)
     _same("policies", command.policy_id, old.revision, command.expected_revision)
     record = replace(
         old,
@@ -71,7 +71,7 @@ def update_policy(state: State, command: UpdatePolicy) -> Outcome:
 @applies(DeletePolicy)
 def delete_policy(state: State, command: DeletePolicy) -> Outcome:
     """Removes a policy that no role refers to."""
-    old = found("policies", state.policies, command.policy_id)
+    old = find_record("policies", state.policies, command.policy_id)
     _same("policies", command.policy_id, old.revision, command.expected_revision)
     users = sorted(role.role_id for role in state.roles.values() if command.policy_id in role.policies)
     if users:
@@ -106,7 +106,7 @@ def create_role(state: State, command: CreateRole) -> Outcome:
 @applies(UpdateRole)
 def update_role(state: State, command: UpdateRole) -> Outcome:
     """Replaces a role's description, principals and policies."""
-    old = found("roles", state.roles, command.role_id)
+    old = find_record("roles", state.roles, command.role_id)
     _same("roles", command.role_id, old.revision, command.expected_revision)
     _known_policies(state, command.policies)
     record = replace(
@@ -124,7 +124,7 @@ def update_role(state: State, command: UpdateRole) -> Outcome:
 @applies(DeleteRole)
 def delete_role(state: State, command: DeleteRole) -> Outcome:
     """Removes a role and keeps its policies."""
-    old = found("roles", state.roles, command.role_id)
+    old = find_record("roles", state.roles, command.role_id)
     _same("roles", command.role_id, old.revision, command.expected_revision)
     del state.roles[command.role_id]
     return _changed(state)
@@ -152,7 +152,7 @@ def create_tenant(state: State, command: CreateTenant) -> Outcome:
 @applies(UpdateTenant)
 def update_tenant(state: State, command: UpdateTenant) -> Outcome:
     """Replaces a tenant's description, principals and quotas; nothing is deleted if usage exceeds a new quota."""
-    old = found("tenants", state.tenants, command.tenant_id)
+    old = find_record("tenants", state.tenants, command.tenant_id)
     _same("tenants", command.tenant_id, old.revision, command.expected_revision)
     record = replace(
         old,
@@ -171,7 +171,7 @@ def update_tenant(state: State, command: UpdateTenant) -> Outcome:
 @applies(DeleteTenant)
 def delete_tenant(state: State, command: DeleteTenant) -> Outcome:
     """Removes a tenant's quotas and keeps its keys."""
-    old = found("tenants", state.tenants, command.tenant_id)
+    old = find_record("tenants", state.tenants, command.tenant_id)
     _same("tenants", command.tenant_id, old.revision, command.expected_revision)
     del state.tenants[command.tenant_id]
     return _changed(state)
@@ -208,7 +208,7 @@ def create_grant(state: State, command: CreateGrant) -> Outcome:
 @applies(RevokeGrant)
 def revoke_grant(state: State, command: RevokeGrant) -> Outcome:
     """Ends a grant before it expires."""
-    record = found("grants", state.grants, command.grant_id)
+    record = find_record("grants", state.grants, command.grant_id)
     del state.grants[command.grant_id]
     cancel(state, record.expire_ms, EXPIRE_GRANT, record.grant_id)
     return _changed(state, grant=record)
@@ -225,7 +225,7 @@ def expire_grant_due(state: State, grant_id: str, due_ms: int) -> bool:
     return True
 
 
-def found(collection: str, table: Mapping[str, T], identifier: str) -> T:
+def find_record(collection: str, table: Mapping[str, T], identifier: str) -> T:
     """Returns the record, or refuses with `*_NOT_FOUND`."""
     record = table.get(identifier)
     if record is None:
@@ -260,7 +260,7 @@ def _same(collection: str, identifier: str, actual: int, expected: int) -> None:
 
 def _known_policies(state: State, policies: tuple[str, ...]) -> None:
     for policy_id in policies:
-        found("policies", state.policies, policy_id)
+        find_record("policies", state.policies, policy_id)
 
 
 def _changed(

@@ -54,14 +54,14 @@ def create_token(state: State, command: CreateToken) -> Outcome:
 @applies(RenewToken)
 def renew_token(state: State, command: RenewToken) -> Outcome:
     """Lets a token expire `ttl_ms` from now; the service has capped that at the token's own TTL."""
-    token = found(state, command.token_id)
+    token = find_token(state, command.token_id)
     return _store(state, token, command.ttl_ms or token.ttl_ms)
 
 
 @applies(RevokeToken)
 def revoke_token(state: State, command: RevokeToken) -> Outcome:
     """Ends a token."""
-    record = found(state, command.token_id)
+    record = find_token(state, command.token_id)
     del state.tokens[command.token_id]
     return Outcome(state.revision + 1, changed=True, token=record)
 
@@ -91,7 +91,7 @@ def expire_due(state: State, token_id: str, due_ms: int) -> bool:
     return True
 
 
-def found(state: State, token_id: str) -> TokenRecord:
+def find_token(state: State, token_id: str) -> TokenRecord:
     """Returns the token, or refuses with TOKEN_NOT_FOUND."""
     record = state.tokens.get(token_id)
     # Many tokens that expire together are dropped over several commands.

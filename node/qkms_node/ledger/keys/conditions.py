@@ -5,11 +5,11 @@ from collections.abc import Collection
 from msgspec import UnsetType
 from msgspec.structs import replace
 
-from qkms_node.keys.algorithms import ALGORITHMS, SEALING
+from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC
 from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.commands import NewVersion
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
-from qkms_node.ledger.roots.provenance import Demands, require_root
+from qkms_node.ledger.roots.provenance import Requirements, require_root
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.state import Refusal, State
 
@@ -19,7 +19,7 @@ PROPOSAL_STALE = "PROPOSAL_STALE"
 
 
 def new_version(
-    state: State, name: str, new: NewVersion, expected: int, required_grade: int, demands: Demands
+    state: State, name: str, new: NewVersion, expected: int, required_grade: int, demands: Requirements
 ) -> VersionRecord:
     """Returns the ACTIVE record of new material. Refuses with PROPOSAL_STALE if the state has changed since."""
     if new.version != expected:
@@ -64,7 +64,7 @@ def require_grade(name: str, grade: Grade, required: int) -> None:
 
 def require_context_fits(key_id: str, algorithm: str, required: Collection[str] | UnsetType | None) -> None:
     """Refuses a required context if the key's algorithm takes no context."""
-    if required and algorithm not in SEALING:
+    if required and algorithm not in SYMMETRIC:
         raise Refusal(
             "ALGORITHM_UNSUITABLE",
             f"keys/{key_id} has algorithm {algorithm}, which takes no context that could be required",
@@ -76,7 +76,7 @@ def require_context_fits(key_id: str, algorithm: str, required: Collection[str] 
 
 def require_leases_fit(key_id: str, algorithm: str, allowed: bool | UnsetType | None) -> None:
     """Refuses leases of a key that does not encrypt data by context."""
-    if allowed and algorithm not in SEALING:
+    if allowed and algorithm not in SYMMETRIC:
         raise Refusal(
             "ALGORITHM_UNSUITABLE",
             f"keys/{key_id} has algorithm {algorithm}, whose keys cannot be leased",

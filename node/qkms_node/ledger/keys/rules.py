@@ -36,7 +36,7 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
-from qkms_node.ledger.roots.provenance import Demands, demands_of, require_root, require_version
+from qkms_node.ledger.roots.provenance import Requirements, require_root, require_version, requirements_of
 from qkms_node.ledger.schedule import cancel
 from qkms_node.ledger.state import Refusal, State
 
@@ -62,7 +62,7 @@ def create_key(state: State, command: CreateKey) -> Outcome:
     require_leases_fit(command.key_id, command.algorithm, command.allow_leases)
     version = None
     if command.new is not None:
-        version = new_version(state, name, command.new, 1, command.required_grade, demands_of(command))
+        version = new_version(state, name, command.new, 1, command.required_grade, requirements_of(command))
     given = {name: getattr(command, name) for name in _SETTINGS}
     given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY}
     number = 0 if version is None else 1
@@ -90,7 +90,7 @@ def rotate_key(state: State, command: RotateKey) -> Outcome:
     require_none_staged(key)
     name = f"keys/{key.key_id}"
     number = key.version_count + 1
-    version = new_version(state, name, command.new, number, key.required_grade, demands_of(key))
+    version = new_version(state, name, command.new, number, key.required_grade, requirements_of(key))
     if command.for_qkd:
         require_grade(name, version.grade, Grade.QKD)
     return make_primary(state, replace(key, version_count=version.version), version)
@@ -199,7 +199,7 @@ def with_next_rotation(state: State, key: KeyRecord) -> KeyRecord:
     return replace(key, next_rotation_ms=due_ms)
 
 
-def deactivated(state: State, key: KeyRecord) -> KeyRecord:
+def deactivate(state: State, key: KeyRecord) -> KeyRecord:
     """Returns the key with its primary version marked as deactivated, and cancels its automatic rotations."""
     key = replace(key, deactivate_ms=state.time_ms)
     _note_lack_of_qkd(state, key)
@@ -263,8 +263,8 @@ def _check_changes(state: State, key: KeyRecord, changes: KeyChanges) -> None:
         require_version(state, f"keys/{key.key_id}", primary, demanded)
 
 
-def _demanded_anew(key: KeyRecord, changes: KeyChanges) -> Demands:
+def _demanded_anew(key: KeyRecord, changes: KeyChanges) -> Requirements:
     """The demands in `changes` that are stricter than what the key demands now."""
     max_qber = changes.max_qber or 0.0
     lowered = max_qber < key.max_qber or not key.max_qber
-    return Demands(bool(changes.refuse_relays) and not key.refuse_relays, max_qber if lowered else 0.0)
+    return Requirements(bool(changes.refuse_relays) and not key.refuse_relays, max_qber if lowered else 0.0)

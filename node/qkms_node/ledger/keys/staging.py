@@ -38,14 +38,14 @@ from qkms_node.ledger.keys.conditions import (
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, VersionState, WrappingRecord
 from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, drop_wrapping, make_primary
 from qkms_node.ledger.keys.transitions import Step
-from qkms_node.ledger.keys.versions import allowed, end_staging, erase, store
+from qkms_node.ledger.keys.versions import end_staging, erase, require_transition, store
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.provenance import (
-    demands_of,
     provenance_of,
     provenance_of_root,
     require_root,
     require_version,
+    requirements_of,
 )
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import Refusal, State
@@ -63,7 +63,7 @@ def open_import(state: State, command: OpenImport) -> Outcome:
     key = state.key(command.key_id)
     require_enabled(key)
     root = usable_root(state, command.epoch)
-    require_root(f"keys/{key.key_id}", root, demands_of(key))
+    require_root(f"keys/{key.key_id}", root, requirements_of(key))
     wrapping = WrappingRecord(
         key_id=key.key_id,
         import_id=command.import_id,
@@ -85,14 +85,14 @@ def import_version(state: State, command: ImportVersion) -> Outcome:
     """Stages imported material with grade IMPORTED, and consumes its wrapping key."""
     key = state.key(command.key_id)
     # The root of the wrapping key's epoch also protected the imported material in transit.
-    under = state.roots[wrapping(state, key.key_id, command.import_id).epoch]
-    require_root(f"keys/{key.key_id}", under, demands_of(key))
+    under = state.roots[find_wrapping(state, key.key_id, command.import_id).epoch]
+    require_root(f"keys/{key.key_id}", under, requirements_of(key))
     outcome = _stage(state, key, command.new, command.voters, under)
     drop_wrapping(state, key.key_id)
     return outcome
 
 
-def wrapping(state: State, key_id: str, import_id: str) -> WrappingRecord:
+def find_wrapping(state: State, key_id: str, import_id: str) -> WrappingRecord:
     """Returns the wrapping key of an import, or refuses with IMPORT_NOT_FOUND."""
     known = state.wrappings.get(key_id)
     if known is None or known.import_id != import_id:
@@ -117,7 +117,7 @@ def expire_import(state: State, key_id: str, due_ms: int) -> bool:
 @applies(ConfirmVersion)
 def confirm_version(state: State, command: ConfirmVersion) -> Outcome:
     """Records a voter's confirmation, also after activation; repeating it changes nothing."""
-    key, version, staging = _witnessed(state, command)
+    key, version, staging = _find_staging(state, command)
     if command.node_id in staging.confirmed or (key.key_id, version.version) not in state.unconfirmed:
         return Outcome(state.revision, note="already settled", key=key, version=public(version))
     if command.revision < staging.revision:
@@ -135,7 +135,7 @@ def reject_version(state: State, command: RejectVersion) -> Outcome:
 
     A version that is already active stays, since a quorum can unwrap it; the rejection is recorded.
     """
-    key, version, staging = _witnessed(state, command)
+    key, version, staging = _find_staging(state, command)
     if version.state is VersionState.PRE_ACTIVATION:
         return _abort(state, key, version, f"{command.node_id}: {command.reason}")
     if command.node_id in staging.rejected or (key.key_id, version.version) not in state.unconfirmed:
@@ -173,13 +173,13 @@ def validate_version(state: State, command: ValidateVersion) -> Outcome:
     requirements."""
     key = state.key(command.key_id)
     version = state.version(key.key_id, command.version)
-    allowed(key, version, Step.ACTIVATE)
+    require_transition(key, version, Step.ACTIVATE)
     staging = version.staging
     assert staging is not None
     if staging.validate_ms:
         return Outcome(state.revision, note="already validated", key=key, version=public(version))
     require_grade(f"keys/{key.key_id}", version.grade, key.required_grade)
-    require_version(state, f"keys/{key.key_id}", version, demands_of(key))
+    require_version(state, f"keys/{key.key_id}", version, requirements_of(key))
     needed = quorum(staging)
     if len(staging.confirmed) < needed:
         missing = sorted(set(staging.voters) - set(staging.confirmed))
@@ -201,7 +201,7 @@ def activate_version(state: State, command: ActivateVersion) -> Outcome:
     name = f"keys/{key.key_id}/versions/{version.version}"
     if key.primary == version.version:
         return Outcome(state.revision, note="already active", key=key, version=public(version))
-    target = allowed(key, version, Step.ACTIVATE)
+    target = require_transition(key, version, Step.ACTIVATE)
     require_primary(key, command.expected_primary)
     require_enabled(key)
     staging = version.staging
@@ -216,7 +216,7 @@ def activate_version(state: State, command: ActivateVersion) -> Outcome:
             wait_ms=wait_ms,
         )
     require_grade(f"keys/{key.key_id}", version.grade, key.required_grade)
-    require_version(state, f"keys/{key.key_id}", version, demands_of(key))
+    require_version(state, f"keys/{key.key_id}", version, requirements_of(key))
     return make_primary(state, key, replace(version, state=target, activate_ms=state.time_ms))
 
 
@@ -227,7 +227,7 @@ def abort_version(state: State, command: AbortVersion) -> Outcome:
     version = state.version(key.key_id, command.version)
     if version.state is VersionState.DESTROYED and not version.activate_ms:
         return Outcome(state.revision, note="already aborted", key=key, version=public(version))
-    allowed(key, version, Step.ABORT)
+    require_transition(key, version, Step.ABORT)
     return _abort(state, key, version, command.reason)
 
 
@@ -246,7 +246,7 @@ def _stage(
     require_enabled(key)
     require_none_staged(key)
     name = f"keys/{key.key_id}"
-    version = new_version(state, name, new, key.version_count + 1, 0, demands_of(key))
+    version = new_version(state, name, new, key.version_count + 1, 0, requirements_of(key))
     if imported_under is not None:
         seen = provenance_of(state, version).with_more(provenance_of_root(imported_under))
         version = replace(version, grade=Grade.IMPORTED, relayed=seen.relayed, qber=seen.qber)
@@ -275,7 +275,7 @@ def _record(state: State, key: KeyRecord, version: VersionRecord, staging: Stagi
     return Outcome(state.revision + 1, changed=True, key=key, version=public(version))
 
 
-def _witnessed(
+def _find_staging(
     state: State, command: ConfirmVersion | RejectVersion
 ) -> tuple[KeyRecord, VersionRecord, StagingRecord]:
     key = state.key(command.key_id)

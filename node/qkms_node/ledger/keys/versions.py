@@ -17,7 +17,7 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.keys.conditions import public, require_unprotected
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
-from qkms_node.ledger.keys.rules import deactivated
+from qkms_node.ledger.keys.rules import deactivate
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
@@ -35,10 +35,10 @@ def deactivate_version(state: State, command: DeactivateVersion) -> Outcome:
     """
     key = state.key(command.key_id)
     version = state.version(command.key_id, command.version)
-    target = allowed(key, version, Step.DEACTIVATE)
+    target = require_transition(key, version, Step.DEACTIVATE)
     if key.deactivate_ms or key.primary != version.version:
         return Outcome(state.revision, note="already deactivated", key=key, version=public(version))
-    return store(state, deactivated(state, key), replace(version, state=target))
+    return store(state, deactivate(state, key), replace(version, state=target))
 
 
 @applies(DisableVersion)
@@ -60,7 +60,7 @@ def compromise_version(state: State, command: CompromiseVersion) -> Outcome:
     """Marks a version as compromised, permanently. A scheduled destruction stays scheduled."""
     key = state.key(command.key_id)
     version = state.version(command.key_id, command.version)
-    target = allowed(key, version, Step.COMPROMISE)
+    target = require_transition(key, version, Step.COMPROMISE)
     if version.compromise_ms:
         return Outcome(state.revision, note="already compromised", key=key, version=public(version))
     if version.state is VersionState.PRE_ACTIVATION:
@@ -133,7 +133,7 @@ def store(state: State, key: KeyRecord, version: VersionRecord) -> Outcome:
     return Outcome(state.revision + 1, changed=True, key=touched, version=public(version))
 
 
-def allowed(key: KeyRecord, version: VersionRecord, step: Step) -> VersionState:
+def require_transition(key: KeyRecord, version: VersionRecord, step: Step) -> VersionState:
     """Returns the state after `step`, or refuses with ILLEGAL_TRANSITION."""
     target = next_state(version.state, step)
     if target is None:
@@ -149,7 +149,7 @@ def allowed(key: KeyRecord, version: VersionRecord, step: Step) -> VersionState:
 def _step(state: State, key_id: str, number: int, step: Step, destroy_ms: int | None = None) -> Outcome:
     key = state.key(key_id)
     version = state.version(key_id, number)
-    target = allowed(key, version, step)
+    target = require_transition(key, version, step)
     if target is version.state:
         return Outcome(state.revision, note=f"already {target.name}", key=key, version=public(version))
     due_ms = version.destroy_ms if destroy_ms is None else destroy_ms

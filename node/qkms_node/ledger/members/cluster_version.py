@@ -1,9 +1,9 @@
 """The cluster version: the newest version of commands and records that every member can read.
 
 Nodes of several releases work in one cluster. Each supports all versions up to SUPPORTED, and a command is
-proposed only once the cluster has the version that it needs (`needed`). The leader raises the cluster version when
-all members support a higher one. It never falls, so an older node can no longer join: it stops at the first log
-entry or snapshot that it cannot read.
+proposed only once the cluster has the version that it needs (`required_version`). The leader raises the cluster
+version when all members support a higher one. It never falls, so an older node can no longer join: it stops at the
+first log entry or snapshot that it cannot read.
 
 | version | release | adds |
 |--:|---|---|
@@ -17,7 +17,7 @@ entry or snapshot that it cannot read.
 
 from qkms_node.ledger.commands import (
     AnyCommand,
-    Asked,
+    ClientCommand,
     CreateKey,
     CreateToken,
     DeactivateVersion,
@@ -46,10 +46,10 @@ def cluster_version(state: State) -> int:
     return next(recorded, 1) if state.cluster_versions else 1
 
 
-def needed(command: AnyCommand) -> int:
+def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
     match command:
-        case Asked() if command.request.forget:
+        case ClientCommand() if command.request.forget:
             return 6
         case CreateToken() if command.max_ttl_ms or command.not_after_ms or command.ca:
             return 6

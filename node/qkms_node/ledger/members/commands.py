@@ -43,7 +43,7 @@ class RedeemToken(Mutation, frozen=True, tag="redeem_token"):
     certificate: bytes
 
 
-class FoundMembers(Command, frozen=True, tag="found_members"):
+class BootstrapMembers(Command, frozen=True, tag="found_members"):
     """Records the members from the configuration file; sent by the first leader."""
 
     members: tuple[MemberRecord, ...]

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from qkms_node.ledger.commands import (
     AddMember,
-    FoundMembers,
+    BootstrapMembers,
     Outcome,
     PromoteMember,
     RemoveMember,
@@ -32,8 +32,8 @@ HANDOVER = "leader"
 HANDOVER_MS = 30_000
 
 
-@applies(FoundMembers)
-def found_members(state: State, command: FoundMembers) -> Outcome:
+@applies(BootstrapMembers)
+def bootstrap_members(state: State, command: BootstrapMembers) -> Outcome:
     """Records the initial members of the cluster; changes nothing if members are recorded already."""
     if state.members:
         return Outcome(state.revision, note="already recorded")
@@ -44,7 +44,7 @@ def found_members(state: State, command: FoundMembers) -> Outcome:
 @applies(AddMember)
 def add_member(state: State, command: AddMember) -> Outcome:
     """Adds a learner, with a join token if one is given. Adding the same member again replaces its token."""
-    _require_founded(state)
+    _require_bootstrapped(state)
     known = state.members.get(command.node_id)
     member = known or MemberRecord(
         node_id=command.node_id,
@@ -159,14 +159,14 @@ def _check_free(state: State, command: AddMember) -> None:
 
 
 def _member(state: State, node_id: str) -> MemberRecord:
-    _require_founded(state)
+    _require_bootstrapped(state)
     member = state.members.get(node_id)
     if member is None:
         raise Refusal("MEMBER_NOT_FOUND", f"{node_id} is not a member of this cluster", node_id=node_id)
     return member
 
 
-def _require_founded(state: State) -> None:
+def _require_bootstrapped(state: State) -> None:
     if not state.members:
         raise Refusal("NOT_FOUNDED", "the first leader has not recorded the members yet; try again")
 

@@ -16,7 +16,7 @@ import msgspec
 
 from qkms_node.ledger.commands import CreateKey
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
-from qkms_node.ledger.roots.records import QBER_UNTOLD, EnvelopeRecord, RootRecord
+from qkms_node.ledger.roots.records import QBER_UNREPORTED, EnvelopeRecord, RootRecord
 from qkms_node.ledger.state import Refusal, State
 from qkms_node.ledger.store.tables import Captured
 
@@ -38,7 +38,7 @@ class Provenance(NamedTuple):
         return Provenance(self.relayed or other.relayed, max(self.qber, other.qber))
 
 
-class Demands(NamedTuple):
+class Requirements(NamedTuple):
     """A key's limits on the QKD keys that protect it. `max_qber` 0 means no limit."""
 
     refuse_relays: bool
@@ -53,12 +53,12 @@ class Demands(NamedTuple):
         return bool(self.max_qber) and provenance.qber > self.max_qber
 
 
-NO_DEMANDS = Demands(False, 0.0)
+NO_DEMANDS = Requirements(False, 0.0)
 
 
-def demands_of(key: KeyRecord | CreateKey) -> Demands:
+def requirements_of(key: KeyRecord | CreateKey) -> Requirements:
     """The demands of a key, or of one that is being created."""
-    return Demands(key.refuse_relays, key.max_qber)
+    return Requirements(key.refuse_relays, key.max_qber)
 
 
 # Not str.isprintable: its result depends on the Python release, so nodes could disagree.
@@ -77,7 +77,7 @@ def provenance_of(state: State, version: VersionRecord) -> Provenance:
     return seen if root is None else seen.with_more(provenance_of_root(root))
 
 
-def gathered(known: tuple[str, ...], shares: Iterable[EnvelopeRecord]) -> tuple[str, ...]:
+def combine(known: tuple[str, ...], shares: Iterable[EnvelopeRecord]) -> tuple[str, ...]:
     """Merges the known relays of an epoch with those of more envelopes, sorted. Refuses malformed names."""
     found = set(known)
     for share in shares:
@@ -99,13 +99,13 @@ def worst_qber(known: float, shares: Iterable[EnvelopeRecord]) -> float:
     found = known
     for share in shares:
         # "not <=" so that NaN is refused: later comparisons with NaN would all be False.
-        if not 0 <= share.qber <= QBER_UNTOLD or (share.qber and not share.qkd_key_id):
+        if not 0 <= share.qber <= QBER_UNREPORTED or (share.qber and not share.qkd_key_id):
             raise Refusal("QBER_MALFORMED", f"the share for node {share.node_id} has the QBER {share.qber}")
         found = max(found, share.qber)
     return found
 
 
-def require_root(name: str, root: RootRecord, demands: Demands) -> None:
+def require_root(name: str, root: RootRecord, demands: Requirements) -> None:
     """Refuses an epoch whose provenance does not meet the key's demands."""
     provenance = provenance_of_root(root)
     if demands.refuse_relays and root.relays:
@@ -120,14 +120,14 @@ def require_root(name: str, root: RootRecord, demands: Demands) -> None:
         raise _qber_too_high(
             name,
             demands,
-            f"that of the links which QKD keys of root epoch {root.epoch} came over {_said(root.qber)}; rotate "
-            "the root (qkms root rotate) once it is lower",
+            f"that of the links which QKD keys of root epoch {root.epoch} came over {_describe_qber(root.qber)}; "
+            "rotate the root (qkms root rotate) once it is lower",
             qber=root.qber,
             epoch=root.epoch,
         )
 
 
-def require_version(state: State, name: str, version: VersionRecord, demands: Demands) -> None:
+def require_version(state: State, name: str, version: VersionRecord, demands: Requirements) -> None:
     """Refuses a version that has been under an epoch whose provenance does not meet the key's demands."""
     provenance = provenance_of(state, version)
     if demands.refuse_relays and provenance.relayed:
@@ -141,21 +141,21 @@ def require_version(state: State, name: str, version: VersionRecord, demands: De
         raise _qber_too_high(
             name,
             demands,
-            f"its version {version.version} has been under a root epoch where it {_said(provenance.qber)}; make a "
-            "new version under one where it is lower",
+            f"its version {version.version} has been under a root epoch where it {_describe_qber(provenance.qber)}; "
+            "make a new version under one where it is lower",
             qber=provenance.qber,
             version=version.version,
         )
 
 
-def _qber_too_high(name: str, demands: Demands, what: str, qber: float, **of: int) -> Refusal:
+def _qber_too_high(name: str, demands: Requirements, what: str, qber: float, **of: int) -> Refusal:
     limit = f"{name} allows a QBER of {demands.max_qber:.2%} at most"
-    told = "" if qber == QBER_UNTOLD else qber
+    told = "" if qber == QBER_UNREPORTED else qber
     return Refusal("QBER_TOO_HIGH", f"{limit}, and {what}", qber=told, max_qber=demands.max_qber, **of)
 
 
-def _said(qber: float) -> str:
-    return "was not reported by a KME" if qber == QBER_UNTOLD else f"was {qber:.2%}"
+def _describe_qber(qber: float) -> str:
+    return "was not reported by a KME" if qber == QBER_UNREPORTED else f"was {qber:.2%}"
 
 
 def would_worsen(
@@ -173,7 +173,7 @@ def would_worsen(
     losing = frozenset(
         msgspec.msgpack.decode(stored, type=str)
         for stored, key in keys
-        if (demands := demands_of(key)).met(now) and not demands.met(then)
+        if (demands := requirements_of(key)).met(now) and not demands.met(then)
     )
     if losing & importing:
         return True
@@ -184,5 +184,7 @@ def would_worsen(
 def names_demanding_more(keys: Captured[KeyRecord], provenance: Provenance) -> frozenset[str]:
     """The ids of the keys whose demands this provenance does not meet."""
     return frozenset(
-        msgspec.msgpack.decode(stored, type=str) for stored, key in keys if not demands_of(key).met(provenance)
+        msgspec.msgpack.decode(stored, type=str)
+        for stored, key in keys
+        if not requirements_of(key).met(provenance)
     )

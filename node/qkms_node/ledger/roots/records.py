@@ -5,7 +5,7 @@ from enum import IntEnum
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.records import Record
 
-QBER_UNTOLD = 1.0
+QBER_UNREPORTED = 1.0
 """Stands for a QBER that the KME does not report; counts as the worst possible."""
 
 
@@ -23,7 +23,7 @@ class EnvelopeRecord(Record, frozen=True):
     """A root envelope: the root of an epoch, wrapped by `leader_id` for one node (see keys.root_envelope).
 
     `relays`: the KMEs that relayed its QKD key and saw it in clear, sorted. `qber`: of the link that delivered its
-    QKD key, as a fraction; QBER_UNTOLD if the KME does not report it, 0 without a QKD key.
+    QKD key, as a fraction; QBER_UNREPORTED if the KME does not report it, 0 without a QKD key.
     """
 
     node_id: str

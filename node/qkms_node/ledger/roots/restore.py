@@ -76,7 +76,7 @@ def restore_part(state: State, command: RestorePart) -> Outcome:
     return Outcome(state.revision + 1, changed=True)
 
 
-def gathered(parts: list[bytes]) -> State:
+def assemble_backup(parts: list[bytes]) -> State:
     """Decodes the backup's ledger from its parts, given in order. Raises SnapshotRejected."""
     return restore(row for part in parts for row in _rows.decode(part))
 
@@ -91,7 +91,7 @@ def finish_restore(state: State, command: FinishRestore) -> Outcome:
     if record is None or record.next_part != command.parts:
         raise Refusal("RESTORE_CONFLICT", f"restore {command.restore_id} is not complete; begin it anew")
     try:
-        backup = gathered([state.restore_parts[part] for part in sorted(state.restore_parts)])
+        backup = assemble_backup([state.restore_parts[part] for part in sorted(state.restore_parts)])
     except SnapshotRejected as error:
         raise Refusal("BACKUP_REJECTED", f"the ledger in the backup cannot be read: {error}") from error
     # Older members cannot read such a backup and refuse it, so all must. One of them may have proposed it.

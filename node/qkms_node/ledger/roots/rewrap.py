@@ -13,12 +13,12 @@ from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.commands import DestroyRoot, Outcome, RewrapVersions
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.ledger.registry import applies
-from qkms_node.ledger.roots.provenance import Demands, demands_of, provenance_of, provenance_of_root
+from qkms_node.ledger.roots.provenance import Requirements, provenance_of, provenance_of_root, requirements_of
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.state import Refusal, State
 
 
-def movable(version: VersionRecord, active: RootRecord, demands: Demands) -> bool:
+def movable(version: VersionRecord, active: RootRecord, demands: Requirements) -> bool:
     """Returns True if a version should be moved to the active epoch."""
     if not demands.met(provenance_of_root(active)):
         return False
@@ -59,7 +59,7 @@ def rewrap_versions(state: State, command: RewrapVersions) -> Outcome:
         key, version = state.keys.get(item.key_id), state.versions.get((item.key_id, item.version))
         if key is None or version is None or version.epoch != item.from_epoch:
             continue
-        if not movable(version, active, demands_of(key)):
+        if not movable(version, active, requirements_of(key)):
             continue
         seen = provenance_of(state, version).with_more(provenance_of_root(active))
         moved_version = replace(

@@ -24,7 +24,7 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
-from qkms_node.ledger.roots.provenance import gathered, worst_qber
+from qkms_node.ledger.roots.provenance import combine, worst_qber
 from qkms_node.ledger.roots.records import EnvelopeRecord, EpochState, NodeRecord, RootRecord, RootRefusalRecord
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import Refusal, State, voters
@@ -124,7 +124,7 @@ def stage_root(state: State, command: StageRoot) -> Outcome:
         shares=command.shares,
         stage_ms=state.time_ms,
         fallback=command.fallback,
-        relays=gathered((), command.shares.values()),
+        relays=combine((), command.shares.values()),
         qber=worst_qber(0.0, command.shares.values()),
     )
     state.roots[root.epoch] = root
@@ -181,7 +181,7 @@ def replace_envelope(state: State, command: ReplaceEnvelope) -> Outcome:
     key_id = command.share.qkd_key_id
     if key_id and key_id in state.qkd_key_epochs:
         raise Refusal("KEY_REPLAYED", f"QKD key {key_id} was used already; draw another key", key_id=key_id)
-    relays, qber = gathered(root.relays, [command.share]), worst_qber(root.qber, [command.share])
+    relays, qber = combine(root.relays, [command.share]), worst_qber(root.qber, [command.share])
     if key_id:
         state.qkd_key_epochs[key_id] = root.epoch
     rejected = {node: reason for node, reason in root.rejected.items() if node != node_id}

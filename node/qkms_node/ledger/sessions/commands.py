@@ -7,7 +7,7 @@ requests, which many encryptors would otherwise fill.
 
 import msgspec
 
-from qkms_node.ledger.command import Asked, Mutation
+from qkms_node.ledger.command import ClientCommand, Mutation
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord
 
 
@@ -49,7 +49,7 @@ class NewSaeKey(msgspec.Struct, frozen=True):
     sealed: bytes
 
 
-class DrawSaeKeys(Asked, frozen=True, tag="draw_sae_keys"):
+class DrawSaeKeys(ClientCommand, frozen=True, tag="draw_sae_keys"):
     """Stores new keys for `slaves`; the first is the one named in the URL path. `epoch`: wraps the keys.
 
     `max_waiting`: the limit of uncollected keys for the pair of master and first slave, including these.
@@ -65,7 +65,7 @@ class DrawSaeKeys(Asked, frozen=True, tag="draw_sae_keys"):
     ttl_ms: int
 
 
-class CollectSaeKeys(Asked, frozen=True, tag="collect_sae_keys"):
+class CollectSaeKeys(ClientCommand, frozen=True, tag="collect_sae_keys"):
     """Delivers these keys of `master` to `slave`, all or none."""
 
     master: str

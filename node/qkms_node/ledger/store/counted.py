@@ -27,7 +27,7 @@ FEW = 64
 ENDED = frozenset({SessionState.CLOSED, SessionState.EXPIRED})
 
 
-class Tally(Table[K, V]):
+class CountedTable(Table[K, V]):
     """A table with `counts`: for each grouping, the number of records per group. Group None is not counted."""
 
     __slots__ = ("_groupings", "counts")
@@ -75,7 +75,7 @@ class Tally(Table[K, V]):
                 del counter[group]
 
 
-class Names(Tally[str, V]):
+class NameTable(CountedTable[str, V]):
     """A tally whose keys are names, sorted on demand."""
 
     __slots__ = ("_new", "_ordered")
@@ -123,7 +123,7 @@ class Names(Tally[str, V]):
         self._new.append(stored)
 
 
-class TokenTable(Tally[str, TokenRecord]):
+class TokenTable(CountedTable[str, TokenRecord]):
     """Counts access tokens by principal and kind, and orders them by expiry.
 
     `by_expiry`: (expire_ms, token_id) of all tokens, ascending. `logins`: the same for each principal's logins.
@@ -174,36 +174,36 @@ def tenant_of(key_id: str) -> str:
     return tenant if dot else ""
 
 
-def key_tally() -> Names[KeyRecord]:
+def key_tally() -> NameTable[KeyRecord]:
     """Counts keys by tenant and by algorithm."""
-    return Names(tenant=lambda key_id, _: tenant_of(key_id), algorithm=lambda _, key: key.algorithm)
+    return NameTable(tenant=lambda key_id, _: tenant_of(key_id), algorithm=lambda _, key: key.algorithm)
 
 
-def version_tally() -> Tally[tuple[str, int], VersionRecord]:
+def version_tally() -> CountedTable[tuple[str, int], VersionRecord]:
     """Counts versions by tenant, by the epoch that they are wrapped under, and by state."""
-    return Tally(
+    return CountedTable(
         tenant=lambda key, v: None if v.state is VersionState.DESTROYED else tenant_of(key[0]),
         epoch=lambda _, v: v.epoch if v.wrapped else None,
         state=lambda _, v: v.state,
     )
 
 
-def session_tally() -> Tally[str, SessionRecord]:
+def session_tally() -> CountedTable[str, SessionRecord]:
     """Counts sessions that have not ended, by initiator and by epoch."""
-    return Tally(
+    return CountedTable(
         initiator=lambda _, s: None if s.state in ENDED else s.initiator,
         epoch=lambda _, s: None if s.state in ENDED else s.epoch,
     )
 
 
-def grant_tally() -> Tally[str, GrantRecord]:
+def grant_tally() -> CountedTable[str, GrantRecord]:
     """Counts grants by grantor."""
-    return Tally(grantor=lambda _, grant: grant.grantor)
+    return CountedTable(grantor=lambda _, grant: grant.grantor)
 
 
-def sae_key_tally() -> Tally[str, SaeKeyRecord]:
+def sae_key_tally() -> CountedTable[str, SaeKeyRecord]:
     """Counts SAE keys that are held, by master and first slave, and by the epoch that they are wrapped under."""
-    return Tally(
+    return CountedTable(
         pair=lambda _, key: (key.master, key.slaves[0]) if key.sealed else None,
         epoch=lambda _, key: key.epoch if key.sealed else None,
     )

@@ -15,7 +15,7 @@ from qkms_node.access.policy import Call, Explanation
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.access.quotas import sessions_of
 from qkms_node.ledger.access.records import GrantRecord, PolicyRecord, RoleRecord, TenantRecord
-from qkms_node.ledger.access.rules import found
+from qkms_node.ledger.access.rules import find_record
 from qkms_node.ledger.commands import AnyCommand, CreateGrant, Mutation, Outcome, RevokeGrant
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
@@ -74,7 +74,9 @@ class Access:
             # If the grant is gone, only a retry may pass: no other needs a log entry.
             is_retry = command.request.request_id in state.requests
             grant = (
-                state.grants.get(command.grant_id) if is_retry else found("grants", state.grants, command.grant_id)
+                state.grants.get(command.grant_id)
+                if is_retry
+                else find_record("grants", state.grants, command.grant_id)
             )
         if grant is None or principal in (grant.grantor, grant.grantee):
             self._guard.waive("grants.revoke", "own grant")
@@ -86,7 +88,7 @@ class Access:
         """Returns one policy."""
         await admit(self._guard, self._freshness, wanted, principal, "policies.get")
         with self._store.view() as state:
-            return found("policies", state.policies, policy_id)
+            return find_record("policies", state.policies, policy_id)
 
     async def policies(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[PolicyRecord]:
         """Returns up to `limit` policies by id, after `after`."""
@@ -98,7 +100,7 @@ class Access:
         """Returns one role."""
         await admit(self._guard, self._freshness, wanted, principal, "roles.get")
         with self._store.view() as state:
-            return found("roles", state.roles, role_id)
+            return find_record("roles", state.roles, role_id)
 
     async def roles(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[RoleRecord]:
         """Returns up to `limit` roles by id, after `after`."""
@@ -110,7 +112,7 @@ class Access:
         """Returns one tenant with its usage."""
         await admit(self._guard, self._freshness, wanted, principal, "tenants.get")
         with self._store.view() as state:
-            return _with_usage(state, found("tenants", state.tenants, tenant_id))
+            return _with_usage(state, find_record("tenants", state.tenants, tenant_id))
 
     async def tenants(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[TenantView]:
         """Returns up to `limit` tenants with their usage, by id, after `after`."""

@@ -21,7 +21,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.audit.trail import trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.access.records import TokenRecord
-from qkms_node.ledger.access.tokens import expiry_after, found
+from qkms_node.ledger.access.tokens import expiry_after, find_token
 from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.service.access.authorization import admit
@@ -146,7 +146,7 @@ class Tokens:
     def get(self, name: str) -> TokenRecord:
         """Returns the token with this id, for the caller that has authenticated with it. Raises QkmsError."""
         with self._store.view() as state:
-            return found(state, name)
+            return find_token(state, name)
 
     async def find_recent(self, token: str) -> TokenRecord | None:
         """Like `find_valid`, for a token that another node may have just created or renewed."""

@@ -17,7 +17,7 @@ from qkms_node.config.node import Config
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.replica import ChangeRefused, ConsensusError, Replica, ReplicaStatus
 from qkms_node.consensus.raft.leading import CAUGHT_UP_ENTRIES
-from qkms_node.ledger.commands import FoundMembers, SettleHandover
+from qkms_node.ledger.commands import BootstrapMembers, SettleHandover
 from qkms_node.ledger.members.records import HandoverRecord, MemberRecord, MemberRole
 from qkms_node.ledger.members.rules import HANDOVER
 from qkms_node.service.cluster.members import Members
@@ -54,7 +54,7 @@ class Membership:
             handover = state.handovers.get(HANDOVER)
         if not wanted:
             if self._members.initial:
-                await self._proposer.execute(FoundMembers(self._members.initial))
+                await self._proposer.execute(BootstrapMembers(self._members.initial))
             return
         status = self._replica.status()
         if handover is not None and await self._follow(handover, wanted, status, now_ms):

@@ -24,7 +24,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import FinishRestore, Request, RestorePart
-from qkms_node.ledger.roots.restore import gathered, require_empty
+from qkms_node.ledger.roots.restore import assemble_backup, require_empty
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import SnapshotRejected, split
 from qkms_node.service.cluster.members import Members
@@ -210,7 +210,7 @@ class Restore:
 def _find_missing(parts: list[bytes]) -> str:
     """Names a record that the backup refers to but lacks. Unreadable records are left for the ledger to refuse."""
     try:
-        return missing_record(gathered(parts))
+        return missing_record(assemble_backup(parts))
     except SnapshotRejected:
         return ""
 

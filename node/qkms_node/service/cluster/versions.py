@@ -9,7 +9,7 @@ import structlog
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import AnyCommand, RaiseVersion
-from qkms_node.ledger.members.cluster_version import FIRST_RECORDED, SUPPORTED, cluster_version, needed
+from qkms_node.ledger.members.cluster_version import FIRST_RECORDED, SUPPORTED, cluster_version, required_version
 from qkms_node.ledger.state import State
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.proposer import RETRY_AFTER_S, Proposer
@@ -43,7 +43,7 @@ class ClusterVersions:
 
         This is not a refusal: an earlier attempt may have taken effect, and only the ledger can tell.
         """
-        wanted = needed(command)
+        wanted = required_version(command)
         with self._store.view() as state:
             current = cluster_version(state)
             older = [member for member, version in self._supported(state).items() if version < wanted]

@@ -12,10 +12,10 @@ from functools import cached_property
 from qkms.crypto.ciphertext import RANDOM_BYTES, ciphertext_version
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
-from qkms_node.keys.algorithms import ENCRYPTION, SEALING
-from qkms_node.keys.data import DERIVED_BYTES, derived_key
+from qkms_node.keys.algorithms import ENCRYPTION, SYMMETRIC
+from qkms_node.keys.data import DERIVED_BYTES, derive_key
 from qkms_node.keys.errors import PlaintextTooLong
-from qkms_node.keys.scheme import Scheme, SealingScheme
+from qkms_node.keys.scheme import Scheme, SymmetricScheme
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.keys.versions import Usable
@@ -50,7 +50,7 @@ class Encryption(KeyUseCases):
             raise _too_large(len(plaintext), MAX_BYTES)
         used = self._versions.to_protect(selection, ENCRYPTION, "encrypt")
         require_context(used, context)
-        if isinstance(used.scheme, SealingScheme):
+        if isinstance(used.scheme, SymmetricScheme):
             return self._encrypt(used, plaintext, context, aad), used.version, effective
         _require_unbound(used.key.algorithm, context, aad)
         try:
@@ -77,7 +77,7 @@ class Encryption(KeyUseCases):
         )
         scheme = self._versions.scheme(selection, ENCRYPTION, "decrypt")
         try:
-            if isinstance(scheme, SealingScheme):
+            if isinstance(scheme, SymmetricScheme):
                 if (named := ciphertext_version(ciphertext)) != selection.number:
                     raise InvalidField("version", f"is {number}, but the ciphertext is under version {named}")
                 used = self._versions.to_process(selection, ENCRYPTION, "decrypt")
@@ -106,14 +106,14 @@ class Encryption(KeyUseCases):
         selection, effective = self._admit(
             principal, "crypto.rewrap", key_id, _read_version(ciphertext), wanted, context
         )
-        self._versions.scheme(selection, SEALING, "rewrap")
+        self._versions.scheme(selection, SYMMETRIC, "rewrap")
         try:
             number = ciphertext_version(ciphertext)
-            source = self._versions.to_process(selection, SEALING, "rewrap")
+            source = self._versions.to_process(selection, SYMMETRIC, "rewrap")
             plaintext = source.derived.cipher(context).decrypt(ciphertext, aad)
         except (CiphertextMalformed, CiphertextRejected) as error:
             raise _bad_ciphertext(error) from error
-        target = self._versions.to_protect(self._versions.select(key_id), SEALING, "rewrap")
+        target = self._versions.to_protect(self._versions.select(key_id), SYMMETRIC, "rewrap")
         require_context(target, context, "; decrypt the data and encrypt it again with a context")
         self._guard.still(principal, "crypto.rewrap", key_id, context, int(target.version.grade))
         if target.version.version != number:
@@ -129,7 +129,7 @@ class Encryption(KeyUseCases):
         """
         implied_by = "" if size == DATA_KEY_BYTES else "crypto.encrypt"
         selection, effective = self._admit(principal, "crypto.data_key", key_id, 0, wanted, context, implied_by)
-        used = self._versions.to_protect(selection, SEALING, "generate data key")
+        used = self._versions.to_protect(selection, SYMMETRIC, "generate data key")
         require_context(used, context)
         plaintext = os.urandom(size)
         return plaintext, self._encrypt(used, plaintext, context, b""), used.version, effective
@@ -145,12 +145,12 @@ class Encryption(KeyUseCases):
         if length not in DERIVED_BYTES:
             raise InvalidField("length", f"is {length}; it must be {DERIVED_BYTES[0]} to {DERIVED_BYTES[-1]}")
         if number:
-            used = self._versions.to_process(selection, SEALING, "derive")
+            used = self._versions.to_process(selection, SYMMETRIC, "derive")
         else:
-            used = self._versions.to_protect(selection, SEALING, "derive")
+            used = self._versions.to_protect(selection, SYMMETRIC, "derive")
             require_context(used, context)
         version = used.version
-        derived = derived_key(used.material, used.key.algorithm, key_id, version.version, context, length)
+        derived = derive_key(used.material, used.key.algorithm, key_id, version.version, context, length)
         return derived, version, effective
 
     def random_bytes(self, principal: str, length: int) -> bytes:

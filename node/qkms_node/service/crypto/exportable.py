@@ -10,8 +10,8 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from qkms_node.errors import InvalidField
-from qkms_node.keys.algorithms import ALGORITHMS, SEALING
-from qkms_node.keys.importing import exported_material
+from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC
+from qkms_node.keys.importing import encode_material
 from qkms_node.keys.scheme import Scheme
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
@@ -30,9 +30,9 @@ class ExportableKeys(KeyUseCases):
         selection, _ = self._admit(principal, "keys.export", key_id, number, LINEARIZABLE)
         used = self._versions.to_process(selection, ALGORITHMS, "export")
         require_exportable(used.key)
-        if hmac_key and used.key.algorithm in SEALING:
+        if hmac_key and used.key.algorithm in SYMMETRIC:
             return used.derived.hmac_key()
-        return bytes(exported_material(used.key.algorithm, used.material))
+        return bytes(encode_material(used.key.algorithm, used.material))
 
     def encrypt(
         self, principal: str, key_id: str, number: int, plaintext: bytes, aad: bytes, nonce: bytes
@@ -44,7 +44,7 @@ class ExportableKeys(KeyUseCases):
         selection, _ = self._admit(principal, "crypto.encrypt", key_id, number, None, implied_by="keys.export")
         if nonce:
             self._guard.still(principal, "crypto.decrypt", key_id, (), selection.grade, implied_by="keys.export")
-        used = self._versions.to_protect(selection, SEALING, "encrypt")
+        used = self._versions.to_protect(selection, SYMMETRIC, "encrypt")
         require_context(used, {})
         cipher, nonce = _cipher(used), nonce or secrets.token_bytes(NONCE_BYTES)
         try:
@@ -58,7 +58,7 @@ class ExportableKeys(KeyUseCases):
     ) -> bytes:
         """The inverse of `encrypt`."""
         selection, _ = self._admit(principal, "crypto.decrypt", key_id, number, None, implied_by="keys.export")
-        cipher = _cipher(self._versions.to_process(selection, SEALING, "decrypt"))
+        cipher = _cipher(self._versions.to_process(selection, SYMMETRIC, "decrypt"))
         try:
             if len(tag) != TAG_BYTES:
                 raise InvalidTag

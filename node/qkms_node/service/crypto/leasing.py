@@ -12,7 +12,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.audit.trail import trail
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
-from qkms_node.keys.algorithms import SEALING
+from qkms_node.keys.algorithms import SYMMETRIC
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.keys.transitions import ENCRYPTS
 from qkms_node.service.crypto.admission import KeyUseCases
@@ -64,9 +64,9 @@ class Leasing(KeyUseCases):
         wanted = Consistency(Level.BOUNDED, 0, max(1, selection.key.max_staleness_ms // 2 if selection.key else 0))
         effective = self._versions.is_fresh(selection, wanted) or self._wait_until_fresh(key_id, number, wanted)
         if number:
-            used = self._versions.to_process(selection, SEALING, "lease")
+            used = self._versions.to_process(selection, SYMMETRIC, "lease")
         else:
-            used = self._versions.to_protect(selection, SEALING, "lease")
+            used = self._versions.to_protect(selection, SYMMETRIC, "lease")
             require_context(used, context)
         lifetime_ms = self._lifetime_ms(used.key)
         version = used.version

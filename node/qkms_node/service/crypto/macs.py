@@ -7,7 +7,7 @@ from it. Whoever may derive that key may use it, so `crypto.derive` suffices as 
 import hmac
 
 from qkms_node.errors import InvalidField
-from qkms_node.keys.algorithms import MACS, SEALING
+from qkms_node.keys.algorithms import MACS, SYMMETRIC
 from qkms_node.keys.data import HMAC_CONTEXT
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.scheme import MacScheme
@@ -50,7 +50,7 @@ class Macs(KeyUseCases):
         selection, effective, derives = self._admit_mac(principal, "crypto.mac", key_id, number, wanted, hash_name)
         if derives:
             usable = self._versions.to_process if self._is_superseded(selection) else self._versions.to_protect
-            source = usable(selection, SEALING, "mac")
+            source = usable(selection, SYMMETRIC, "mac")
             require_context(source, HMAC_CONTEXT)
             return hmac.digest(source.derived.hmac_key(), data, HASHES[hash_name]), source.version, effective
         used = _with_hash(self._versions.to_protect(selection, MACS, "mac"), hash_name)
@@ -74,7 +74,7 @@ class Macs(KeyUseCases):
             principal, "crypto.verify_mac", key_id, number, wanted, hash_name
         )
         if derives:
-            source = self._versions.to_process(selection, SEALING, "verify mac")
+            source = self._versions.to_process(selection, SYMMETRIC, "verify mac")
             expected = hmac.digest(source.derived.hmac_key(), data, HASHES[hash_name])
             return hmac.compare_digest(expected, mac), source.version, effective
         used = _with_hash(self._versions.to_process(selection, MACS, "verify mac"), hash_name)
@@ -85,7 +85,7 @@ class Macs(KeyUseCases):
     ) -> tuple[Selection, Consistency, bool]:
         """Like `_admit`; also returns whether the HMAC key is derived."""
         key = self._versions.select(key_id, number).key if hash_name else None
-        if not hash_name or (key is not None and key.algorithm not in SEALING):
+        if not hash_name or (key is not None and key.algorithm not in SYMMETRIC):
             return *self._admit(principal, action, key_id, number, wanted), False
         return *self._admit(
             principal, action, key_id, number, wanted, HMAC_CONTEXT, implied_by="crypto.derive"

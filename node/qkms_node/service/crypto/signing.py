@@ -7,7 +7,7 @@ version. Signing therefore returns the version that it used, and callers pass it
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import SIGNATURES, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.scheme import Manner, SignatureScheme
+from qkms_node.keys.scheme import SignatureOptions, SignatureScheme
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.keys.versions import Usable
@@ -26,7 +26,7 @@ class Signing(KeyUseCases):
         key_id: str,
         number: int,
         message: bytes,
-        manner: Manner,
+        manner: SignatureOptions,
         wanted: Consistency | None,
         hash_name: str = "",
     ) -> tuple[bytes, VersionRecord, Consistency]:
@@ -44,7 +44,7 @@ class Signing(KeyUseCases):
         number: int,
         message: bytes,
         signature: bytes,
-        manner: Manner,
+        manner: SignatureOptions,
         wanted: Consistency | None,
         hash_name: str = "",
     ) -> tuple[bool, VersionRecord, Consistency]:
@@ -69,7 +69,7 @@ class Signing(KeyUseCases):
         return used.key.algorithm, used.version, effective
 
 
-def _check(used: Usable[SignatureScheme], message: bytes, manner: Manner, hash_name: str) -> None:
+def _check(used: Usable[SignatureScheme], message: bytes, manner: SignatureOptions, hash_name: str) -> None:
     if hash_name and used.key.algorithm != "ED25519":  # for which Vault ignores the hash
         own = "sha2-384" if used.key.algorithm.endswith("_SHA384") else "sha2-256"
         if hash_name != own:

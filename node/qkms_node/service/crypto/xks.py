@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from qkms.crypto import labels
 from qkms.crypto.hkdf import expand
-from qkms_node.keys.algorithms import SEALING
+from qkms_node.keys.algorithms import SYMMETRIC
 from qkms_node.keys.scheme import Scheme
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
@@ -86,7 +86,7 @@ class MessageKeys(KeyUseCases):
     ) -> tuple[bytes, VersionRecord]:
         """The key for a new message, under the primary version. Raises QkmsError."""
         selection, _ = self._admit(principal, "crypto.encrypt", key_id, 0, None, context)
-        used = self._versions.to_protect(selection, SEALING, "encrypt")
+        used = self._versions.to_protect(selection, SYMMETRIC, "encrypt")
         require_context(used, context)
         return _message_key(used, context, salt), used.version
 
@@ -95,7 +95,7 @@ class MessageKeys(KeyUseCases):
     ) -> bytes:
         """The key of a message under version `number`. Raises QkmsError."""
         selection, _ = self._admit(principal, "crypto.decrypt", key_id, number, None, context)
-        return _message_key(self._versions.to_process(selection, SEALING, "decrypt"), context, salt)
+        return _message_key(self._versions.to_process(selection, SYMMETRIC, "decrypt"), context, salt)
 
 
 def _message_key(used: Usable[Scheme], context: Mapping[str, str], salt: bytes) -> bytes:

@@ -15,7 +15,7 @@ from qkms_node.keys.errors import CheckValueMismatch, WrapRejected
 from qkms_node.ledger.commands import ConfirmVersion, RejectVersion, SettleVersion
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.keys.staging import awaits_only_removed_voters
-from qkms_node.ledger.members.cluster_version import cluster_version, needed
+from qkms_node.ledger.members.cluster_version import cluster_version, required_version
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.keys.key_material import Materials
@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 PER_PASS = 256
 
 
-class Witness:
+class VersionValidator:
     """Supplies this node's evidence on staged versions."""
 
     def __init__(
@@ -95,5 +95,7 @@ def _find_abandoned(state: State, staged: Iterable[tuple[str, int]]) -> Iterator
     """The commands for the versions that wait only for voters that have left."""
     for key_id, number in staged:
         command = SettleVersion(key_id, number)
-        if awaits_only_removed_voters(state, key_id, number) and cluster_version(state) >= needed(command):
+        if awaits_only_removed_voters(state, key_id, number) and cluster_version(state) >= required_version(
+            command
+        ):
             yield command

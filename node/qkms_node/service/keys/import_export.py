@@ -12,10 +12,10 @@ from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.importing import (
     ImportBinding,
-    exported_material,
-    imported_material,
-    open_import_key,
-    seal_import_key,
+    decode_material,
+    encode_material,
+    unwrap_import_key,
+    wrap_import_key,
 )
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.ledger.commands import ImportVersion, NewVersion, OpenImport, Outcome, Request
@@ -69,7 +69,7 @@ class ImportExport:
             with self._store.view() as state:
                 root = state.active_root()
             bound = ImportBinding(key_id, str(uuid.uuid4()), method, root.epoch)
-            sealed = seal_import_key(self._roots.kek(root), private, bound)
+            sealed = wrap_import_key(self._roots.kek(root), private, bound)
             return OpenImport(
                 request, key_id, bound.import_id, method, private.public, root.epoch, sealed, IMPORT_TTL_MS
             )
@@ -122,13 +122,13 @@ class ImportExport:
         if known is None or known.import_id != import_id or root is None:
             # Already used, perhaps by this very request: the ledger then replays its outcome, or refuses.
             return _NO_VERSION
-        private = open_import_key(self._roots.kek(root), known.sealed, _binding(known))
+        private = unwrap_import_key(self._roots.kek(root), known.sealed, _binding(known))
         cost_ms = ALGORITHMS[key.algorithm].cost_ms("import")
         try:
             outside = await self._work.run(principal, UNWRAP_MS, private.unwrap, wrapped, _binding(known).purpose)
             self._roots.root(root)  # raises if the node was sealed meanwhile
             material = await self._work.run(
-                principal, cost_ms, imported_material, key.algorithm, outside, secrets.token_bytes
+                principal, cost_ms, decode_material, key.algorithm, outside, secrets.token_bytes
             )
         except (WrappingRejected, MaterialRejected) as error:
             raise InvalidField("wrapped_material", str(error), code=error.code) from None
@@ -152,7 +152,7 @@ def _generation_ms(method: Method) -> float:
 
 
 def _wrap_material(material: VersionSecret, algorithm: str, method: Method, public: bytes, purpose: str) -> bytes:
-    return wrap(method, public, exported_material(algorithm, material), purpose)
+    return wrap(method, public, encode_material(algorithm, material), purpose)
 
 
 def _binding(known: WrappingRecord) -> ImportBinding:

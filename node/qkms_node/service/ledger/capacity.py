@@ -33,7 +33,7 @@ _WITHDRAWALS = (
     *(c.CreatePolicy, c.UpdatePolicy, c.DeletePolicy, c.CreateRole, c.UpdateRole, c.DeleteRole),
 )
 # By name of the limit: the commands that count against it, and advice for the operator.
-_GROWING: dict[str, tuple[tuple[type[c.Asked], ...], str]] = {
+_GROWING: dict[str, tuple[tuple[type[c.ClientCommand], ...], str]] = {
     "max_requests": ((c.Mutation,), "requests are remembered for a day: send fewer"),
     "max_keys": ((c.CreateKey,), "the names of deleted keys count too and stay reserved"),
     "max_sessions": ((c.OpenSession,), "close finished sessions; they count for another hour"),
@@ -58,7 +58,7 @@ class Capacity:
     def check(self, command: c.AnyCommand) -> c.AnyCommand:
         """Returns the command to propose. Raises QkmsError LEDGER_FULL if it would exceed a limit."""
         # Only withdrawals, logins and renewals are forgotten, and those schedule nothing.
-        if not isinstance(command, c.Asked) or command.request.forget:
+        if not isinstance(command, c.ClientCommand) or command.request.forget:
             return command
         with self._store.view() as state:
             request, withdraws = command.request, _withdraws(state, command)
@@ -113,7 +113,7 @@ def _count_used(state: State, name: str) -> int:
             return len(state.due)
 
 
-def _withdraws(state: State, command: c.Asked) -> bool:
+def _withdraws(state: State, command: c.ClientCommand) -> bool:
     if not isinstance(command, c.UpdateKey):
         return isinstance(command, _WITHDRAWALS)
     key, labels = state.keys.get(command.key_id), command.changes.labels or {}

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from qkms_node.consensus.model.replica import NoQuorum, NotCommitted, OutcomeUnknown, Replica
 from qkms_node.errors import CommandRefused, QkmsError
-from qkms_node.ledger.commands import AnyCommand, Asked, Outcome, Request, decode_outcome, encode_command
+from qkms_node.ledger.commands import AnyCommand, ClientCommand, Outcome, Request, decode_outcome, encode_command
 
 RETRY_AFTER_S = 0.2
 
@@ -46,7 +46,7 @@ class Proposer:
         """Returns the outcome, refusals included. Raises QkmsError NO_QUORUM, NOT_COMMITTED, OUTCOME_UNKNOWN."""
         command = self._check(command)
         try:
-            if isinstance(command, Asked):
+            if isinstance(command, ClientCommand):
                 await self._require_recent_state()
             return decode_outcome(await self._replica.propose(encode_command(command), self._timeout_s))
         except NoQuorum as error:

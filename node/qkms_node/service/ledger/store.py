@@ -17,7 +17,7 @@ from types import TracebackType
 from qkms_node.audit.spool import Spool
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.apply import apply
-from qkms_node.ledger.commands import AnyCommand, Asked, Mutation, Outcome, decode_command, encode_outcome
+from qkms_node.ledger.commands import AnyCommand, ClientCommand, Mutation, Outcome, decode_command, encode_outcome
 from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.state import REQUEST_MEMORY_MS, Refusal, State
 from qkms_node.ledger.store.queues import Keep, Queue, in_memory
@@ -117,7 +117,7 @@ class LedgerStore:
         now_ms = self._state.time_ms
         self.requests.expire(now_ms)
         self.scheduled.expire(now_ms)
-        if not isinstance(command, Asked) or outcome.code or outcome.replayed:
+        if not isinstance(command, ClientCommand) or outcome.code or outcome.replayed:
             return
         if isinstance(command, Mutation) and not command.request.forget:
             self.requests.add(command.request.principal, now_ms + REQUEST_MEMORY_MS)

@@ -9,7 +9,7 @@ from qkms_node.ledger.state import State
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.versions import ClusterVersions
-from qkms_node.service.keys.evidence import Witness
+from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
@@ -27,7 +27,7 @@ from qkms_node.service.root_store.roots import RootStore
 class KeyMaintenance:
     """Wipes cached versions that must no longer be used, and validates staged ones."""
 
-    def __init__(self, roots: RootStore, versions: Versions, witness: Witness) -> None:
+    def __init__(self, roots: RootStore, versions: Versions, witness: VersionValidator) -> None:
         self._roots = roots
         self._versions = versions
         self._witness = witness

@@ -22,11 +22,11 @@ import structlog
 
 from qkms.crypto.kem import HybridPublicKey, KemRejected, validate_public_key
 from qkms_node.keys.grade import Grade
-from qkms_node.keys.root_envelope import Binding, seal_envelope
+from qkms_node.keys.root_envelope import Binding, wrap_root
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import ReplaceEnvelope
 from qkms_node.ledger.roots.provenance import Provenance, provenance_of_root, would_worsen
-from qkms_node.ledger.roots.records import QBER_UNTOLD, EnvelopeRecord, EpochState, NodeRecord, RootRecord
+from qkms_node.ledger.roots.records import QBER_UNREPORTED, EnvelopeRecord, EpochState, NodeRecord, RootRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
@@ -81,7 +81,7 @@ class Redistribution:
         """Wraps the root for `node`, under a QKD key if there is one."""
         bound = Binding(self._cluster_id, epoch, self._node_id, node.node_id, psk.key_id if psk else "")
         public = HybridPublicKey(node.mlkem_public, node.x25519_public)
-        envelope = seal_envelope(root, bound, public, psk.secret if psk else None)
+        envelope = wrap_root(root, bound, public, psk.secret if psk else None)
         return EnvelopeRecord(
             node_id=node.node_id,
             leader_id=self._node_id,
@@ -185,7 +185,7 @@ def _is_valid_key(mlkem: bytes, x25519: bytes) -> bool:
 
 
 def _qber(psk: AdmittedKey) -> float:
-    return QBER_UNTOLD if psk.qber is None else psk.qber
+    return QBER_UNREPORTED if psk.qber is None else psk.qber
 
 
 def _describe_worse_provenance(psk: AdmittedKey, peer: str) -> str:

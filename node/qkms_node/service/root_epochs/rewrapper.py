@@ -19,8 +19,8 @@ from qkms_node.keys.errors import WrapRejected
 from qkms_node.keys.version import VersionBinding, unwrap_version, wrap_version
 from qkms_node.ledger.commands import DestroyRoot, ForgetEpochs, Rewrapped, RewrapVersions
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
-from qkms_node.ledger.members.cluster_version import cluster_version, needed
-from qkms_node.ledger.roots.provenance import NO_DEMANDS, demands_of, names_demanding_more, provenance_of_root
+from qkms_node.ledger.members.cluster_version import cluster_version, required_version
+from qkms_node.ledger.roots.provenance import NO_DEMANDS, names_demanding_more, provenance_of_root, requirements_of
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.rewrap import movable
 from qkms_node.ledger.store.tables import Captured
@@ -122,7 +122,7 @@ class Rewrapper:
             source = state.roots.get(version.epoch) if version is not None else None
         if key is None or version is None or source is None:
             return None
-        if not movable(version, active, demands_of(key)):
+        if not movable(version, active, requirements_of(key)):
             return None
         if not self._roots.holds(source):
             self.waiting = f"the leader does not hold root epoch {source.epoch}, which key versions still use"
@@ -186,7 +186,7 @@ class EpochPruner:
             last, version = state.last_epoch, cluster_version(state)
         if len(aborted) > MAX_ABORTED:
             command = ForgetEpochs(aborted[-KEPT_ABORTED])
-            if version < needed(command):
+            if version < required_version(command):
                 return
             await self._proposer.execute(command)
         self._checked_epoch = last

@@ -15,7 +15,7 @@ from qkms.errors import CryptoError
 from qkms_node.config.node import Config
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.root import check_commitment
-from qkms_node.keys.root_envelope import Binding, RootEnvelope, open_envelope
+from qkms_node.keys.root_envelope import Binding, RootEnvelope, unwrap_root
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import ConfirmRoot, RegisterNode, RejectEnvelope
 from qkms_node.ledger.roots.records import EnvelopeRecord, EpochState, RootRecord
@@ -191,7 +191,7 @@ class Voter:
     def _unwrap_root(self, root: RootRecord, envelope: EnvelopeRecord, psk: AdmittedKey | None) -> RootSecret:
         bound = Binding(self._cluster_id, root.epoch, envelope.leader_id, self._node_id, envelope.qkd_key_id)
         sealed = RootEnvelope(HybridCiphertext(envelope.mlkem_ciphertext, envelope.x25519_public), envelope.sealed)
-        secret = open_envelope(sealed, bound, self._roots.envelope_key, psk.secret if psk else None)
+        secret = unwrap_root(sealed, bound, self._roots.envelope_key, psk.secret if psk else None)
         check_commitment(secret, self._cluster_id, root.epoch, root.commitment)
         return secret
 

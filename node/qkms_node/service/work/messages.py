@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from qkms_node.keys.scheme import Manner
+from qkms_node.keys.scheme import SignatureOptions
 from qkms_node.keys.secret import Secret
 
 
@@ -44,7 +44,7 @@ def _tag(value: object) -> tuple[str, object]:
         return "secret", (kind.__module__, kind.__name__, bytes(value.reveal()))
     if isinstance(value, Exception):
         return "error", (kind.__module__, kind.__name__, str(value))
-    if isinstance(value, Manner):
+    if isinstance(value, SignatureOptions):
         return "manner", astuple(value)
     if isinstance(value, Path):
         return "path", str(value)
@@ -59,7 +59,7 @@ def _name(function: Callable[..., Any]) -> str:
 
 def _untag(tag: str, content: Any) -> Any:
     if tag not in ("secret", "error"):
-        return Manner(*content) if tag == "manner" else Path(content) if tag == "path" else content
+        return SignatureOptions(*content) if tag == "manner" else Path(content) if tag == "path" else content
     module, name, data = content
     kind = getattr(sys.modules.get(module), name, None)
     if tag == "secret" and isinstance(kind, type) and issubclass(kind, Secret):

@@ -8,7 +8,7 @@ import pytest
 from ledger_world import World, request, seeded
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call, Reason
-from qkms_node.audit.trail import Noted, Trail, trail
+from qkms_node.audit.trail import NotedDecision, Trail, trail
 from qkms_node.config.sections import Rule
 from qkms_node.errors import QkmsError
 from qkms_node.ledger import commands as c
@@ -152,7 +152,7 @@ def test_decisions_leave_a_trail_with_context_keys_and_without_values() -> None:
     finally:
         trail.reset(token)
     assert noted.decisions == [
-        Noted("crypto.encrypt", "k", True, "configuration/rules/0"),
-        Noted("keys.get", "k", False, ""),
+        NotedDecision("crypto.encrypt", "k", True, "configuration/rules/0"),
+        NotedDecision("keys.get", "k", False, ""),
     ]
     assert noted.context_keys == {"tenant"}

@@ -24,10 +24,10 @@ import slh_dsa_reference as slh_dsa
 from qkms.errors import CiphertextRejected
 from qkms_node.keys.algorithms import KEMS, MACS, SIGNATURES
 from qkms_node.keys.rsa import RsaOaep, RsaPss
-from qkms_node.keys.scheme import Manner
+from qkms_node.keys.scheme import SignatureOptions
 from qkms_node.keys.secret import VersionSecret
 
-PLAIN, RAW = Manner(), Manner(raw=True)
+PLAIN, RAW = SignatureOptions(), SignatureOptions(raw=True)
 Fields = dict[str, str]
 
 
@@ -114,7 +114,7 @@ def test_ecdsa_known_answers_of_nist(algorithm: str, title: str, curve: ec.Ellip
         message = bytes.fromhex(case["Msg"])
         assert scheme.verify(public, message, raw, RAW) is good
         digest = hashlib.new("sha256" if size == 32 else "sha384", message).digest()
-        assert scheme.verify(public, digest, raw, Manner(digested=True, raw=True)) is good
+        assert scheme.verify(public, digest, raw, SignatureOptions(digested=True, raw=True)) is good
         seen.add(good)
     assert seen == {True, False}
     for case in records(section(lines("asymmetric", "ECDSA", "FIPS_186-3", "SigGen.rsp"), title), "Msg"):
@@ -169,7 +169,10 @@ def test_rsa_pss_signatures_follow_rfc_8017() -> None:
     numbers = public.public_numbers()
     assert (numbers.e, numbers.n.bit_length()) == (65537, 3072)
     salts = set()
-    for manner, message in ((PLAIN, b"message"), (Manner(digested=True), hashlib.sha256(b"message").digest())):
+    for manner, message in (
+        (PLAIN, b"message"),
+        (SignatureOptions(digested=True), hashlib.sha256(b"message").digest()),
+    ):
         signature = scheme.sign(material, message, manner)
         opened = pow(int.from_bytes(signature, "big"), numbers.e, numbers.n).to_bytes(384, "big")
         digest = opened[-33:-1]
@@ -226,12 +229,12 @@ def test_ml_dsa_known_answers(algorithm: str) -> None:
     name = f"kat_MLDSA_{algorithm[-2:]}_det_pure.rsp"
     for case in records(lines("asymmetric", "MLDSA", name), "count"):
         material = VersionSecret(bytes.fromhex(case["xi"]))
-        message, manner = bytes.fromhex(case["msg"]), Manner(context=bytes.fromhex(case.get("ctx", "")))
+        message, manner = bytes.fromhex(case["msg"]), SignatureOptions(context=bytes.fromhex(case.get("ctx", "")))
         signature = bytes.fromhex(case["sm"])[: -len(message)]
         public = scheme.public_key(material)
         assert public.endswith(bytes.fromhex(case["pk"]))
         assert scheme.verify(public, message, signature, manner)
-        assert not scheme.verify(public, message, signature, Manner(context=b"another"))
+        assert not scheme.verify(public, message, signature, SignatureOptions(context=b"another"))
         assert not scheme.verify(public, message + b"x", signature, manner)
         count += 1
     assert count == 100
@@ -245,13 +248,15 @@ def test_ml_dsa_interoperates_with_a_second_implementation(algorithm: str, secon
     raw = public[-second.PUBLIC_KEY_SIZE :]
     # The second implementation refuses contexts of 254 and 255 bytes; FIPS 204 allows 255.
     for context in (b"", b"c", bytes(253)):
-        second.verify(raw, b"message", scheme.sign(material, b"message", Manner(context=context)), context or None)
+        second.verify(
+            raw, b"message", scheme.sign(material, b"message", SignatureOptions(context=context)), context or None
+        )
     theirs, private = (bytes(half) for half in second.keygen())
     head = public[: -len(raw)]
     for context in (b"", b"c", bytes(253)):
         signature = bytes(second.sign(private, b"message", context or None))
-        assert scheme.verify(head + theirs, b"message", signature, Manner(context=context))
-        assert not scheme.verify(head + theirs, b"message", signature, Manner(context=context + b"x"))
+        assert scheme.verify(head + theirs, b"message", signature, SignatureOptions(context=context))
+        assert not scheme.verify(head + theirs, b"message", signature, SignatureOptions(context=context + b"x"))
 
 
 @pytest.mark.parametrize("algorithm", [name for name, _ in ML_DSA])
@@ -262,11 +267,11 @@ def test_ml_dsa_mu_is_the_message_hashed_with_key_and_context(algorithm: str) ->
     public, raw_size = scheme.public_key(material), dict(ML_DSA)[algorithm].PUBLIC_KEY_SIZE
     tr = hashlib.shake_256(public[-raw_size:]).digest(64)
     mu = hashlib.shake_256(tr + b"\0\x03ctx" + b"message").digest(64)
-    signature = scheme.sign(material, mu, Manner(digested=True))
-    assert scheme.verify(public, b"message", signature, Manner(context=b"ctx"))
-    other = scheme.sign(material, b"message", Manner(context=b"ctx"))
-    assert scheme.verify(public, mu, other, Manner(digested=True))
-    assert not scheme.verify(public, bytes(64), other, Manner(digested=True))
+    signature = scheme.sign(material, mu, SignatureOptions(digested=True))
+    assert scheme.verify(public, b"message", signature, SignatureOptions(context=b"ctx"))
+    other = scheme.sign(material, b"message", SignatureOptions(context=b"ctx"))
+    assert scheme.verify(public, mu, other, SignatureOptions(digested=True))
+    assert not scheme.verify(public, bytes(64), other, SignatureOptions(digested=True))
 
 
 @pytest.mark.parametrize(
@@ -278,11 +283,11 @@ def test_slh_dsa_known_answers(algorithm: str, parameters: slh_dsa.Parameters, c
     scheme = SIGNATURES[algorithm]
     material = scheme.draw(token_bytes)
     raw = scheme.public_key(material)[-2 * parameters.n :]
-    signature = scheme.sign(material, b"message", Manner(context=context))
+    signature = scheme.sign(material, b"message", SignatureOptions(context=context))
     assert slh_dsa.verify(parameters, raw, b"message", signature, context)
     assert not slh_dsa.verify(parameters, raw, b"other", signature, context)
     assert not slh_dsa.verify(parameters, raw, b"message", signature, context[1:] + b"x")
-    assert scheme.verify(scheme.public_key(material), b"message", signature, Manner(context=context))
+    assert scheme.verify(scheme.public_key(material), b"message", signature, SignatureOptions(context=context))
 
 
 @pytest.mark.parametrize(("algorithm", "oid"), [("SLH_DSA_SHA2_128F", 21), ("SLH_DSA_SHA2_192F", 23)])

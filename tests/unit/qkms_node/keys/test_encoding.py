@@ -23,7 +23,7 @@ from qkms_node.keys import identifiers
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, WITH_PUBLIC_KEY
 from qkms_node.keys.encoding import ENCODINGS
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.importing import exported_material, imported_material
+from qkms_node.keys.importing import decode_material, encode_material
 from qkms_node.keys.pkcs8 import PrivateKeyInfo, subject_public_key
 
 BY_LIBRARY = {
@@ -71,13 +71,13 @@ def with_public(data: bytes, public: bytes) -> bytes:
 
 def taken(algorithm: str, outside: bytes) -> tuple[bytes, bytes]:
     """Imports a key; returns its public half and its exported form."""
-    with imported_material(algorithm, outside, secrets.token_bytes) as material:
-        return ALGORITHMS[algorithm].public_key(material), exported_material(algorithm, material)
+    with decode_material(algorithm, outside, secrets.token_bytes) as material:
+        return ALGORITHMS[algorithm].public_key(material), encode_material(algorithm, material)
 
 
 def refusal(algorithm: str, outside: bytes) -> str:
     with pytest.raises(MaterialRejected) as refused:
-        imported_material(algorithm, outside, secrets.token_bytes)
+        decode_material(algorithm, outside, secrets.token_bytes)
     assert refused.value.__cause__ is None
     assert refused.value.__suppress_context__
     return str(refused.value)
@@ -91,8 +91,8 @@ def test_every_algorithm_has_an_encoding() -> None:
 def test_exported_material_can_be_imported_again(algorithm: str) -> None:
     scheme = ALGORITHMS[algorithm]
     with scheme.draw(secrets.token_bytes) as drawn:
-        outside = exported_material(algorithm, drawn)
-        with imported_material(algorithm, outside, secrets.token_bytes) as again:
+        outside = encode_material(algorithm, drawn)
+        with decode_material(algorithm, outside, secrets.token_bytes) as again:
             assert again.reveal() == drawn.reveal()
         if algorithm in WITH_PUBLIC_KEY:
             assert taken(algorithm, outside) == (scheme.public_key(drawn), outside)
@@ -293,11 +293,11 @@ def test_imported_hmac_secrets_of_any_length_give_the_same_macs(algorithm: str) 
     scheme, name = MACS[algorithm], algorithm.removeprefix("HMAC_")
     for size in (16, 20, 31, 32, 33, 64, 65, 128, 129, 512):
         secret = bytes(n * 7 % 256 for n in range(size))
-        with imported_material(algorithm, secret, secrets.token_bytes) as material:
+        with decode_material(algorithm, secret, secrets.token_bytes) as material:
             assert scheme.mac(material, b"data") == hmac.digest(secret, b"data", name)
-            given = exported_material(algorithm, material)
+            given = encode_material(algorithm, material)
         assert given == secret.ljust(32, b"\0")
-        with imported_material(algorithm, given, secrets.token_bytes) as again:
+        with decode_material(algorithm, given, secrets.token_bytes) as again:
             assert scheme.mac(again, b"data") == hmac.digest(secret, b"data", name)
     for size in (0, 15, 513):
         secret = bytes(n % 251 for n in range(size))

@@ -4,7 +4,7 @@ import pytest
 
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.importing import ImportBinding, open_import_key, seal_import_key
+from qkms_node.keys.importing import ImportBinding, unwrap_import_key, wrap_import_key
 from qkms_node.keys.secret import KeyEncryptionKey
 
 KEK = KeyEncryptionKey(bytes(range(32)))
@@ -13,7 +13,7 @@ PRIVATE = WrappingPrivateKey.generate(BOUND.method)
 
 
 def test_an_import_key_round_trip() -> None:
-    assert open_import_key(KEK, seal_import_key(KEK, PRIVATE, BOUND), BOUND).public == PRIVATE.public
+    assert unwrap_import_key(KEK, wrap_import_key(KEK, PRIVATE, BOUND), BOUND).public == PRIVATE.public
     assert BOUND.purpose == "keys/payments/imports/i1"
 
 
@@ -28,12 +28,12 @@ def test_an_import_key_round_trip() -> None:
 )
 def test_an_import_key_is_bound_to_its_key_and_import(other: ImportBinding) -> None:
     with pytest.raises(WrapRejected):
-        open_import_key(KEK, seal_import_key(KEK, PRIVATE, BOUND), other)
+        unwrap_import_key(KEK, wrap_import_key(KEK, PRIVATE, BOUND), other)
 
 
 def test_another_root_or_altered_bytes_are_rejected() -> None:
-    sealed = seal_import_key(KEK, PRIVATE, BOUND)
+    sealed = wrap_import_key(KEK, PRIVATE, BOUND)
     with pytest.raises(WrapRejected):
-        open_import_key(KeyEncryptionKey(bytes(32)), sealed, BOUND)
+        unwrap_import_key(KeyEncryptionKey(bytes(32)), sealed, BOUND)
     with pytest.raises(WrapRejected):
-        open_import_key(KEK, sealed[:-1] + bytes([sealed[-1] ^ 1]), BOUND)
+        unwrap_import_key(KEK, sealed[:-1] + bytes([sealed[-1] ^ 1]), BOUND)

@@ -13,9 +13,9 @@ from qkms.crypto.hybrid import hybrid_decapsulate, hybrid_encapsulate, hybrid_pu
 from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey
 from qkms.errors import CiphertextRejected, CryptoError
 from qkms_node.keys import data
-from qkms_node.keys.local import open_local, seal_local
+from qkms_node.keys.local import seal_local, unseal_local
 from qkms_node.keys.root import Seed, check_commitment, commitment, derive_kek, mix_root, session_psk
-from qkms_node.keys.root_envelope import Binding, RootEnvelope, open_envelope
+from qkms_node.keys.root_envelope import Binding, RootEnvelope, unwrap_root
 from qkms_node.keys.secret import (
     KeyEncryptionKey,
     LocalSealKey,
@@ -63,7 +63,7 @@ def open_the_share(case: Case) -> RootSecret:
     ciphertext = HybridCiphertext(hexed(case["mlkem_ciphertext"]), hexed(case["x25519_public"]))
     psk = QkdSecret(hexed(case["psk"])) if case["psk"] else None
     private = HybridPrivateKey.from_bytes(hexed(case["private"]))
-    return open_envelope(RootEnvelope(ciphertext, hexed(case["sealed"])), bound, private, psk)
+    return unwrap_root(RootEnvelope(ciphertext, hexed(case["sealed"])), bound, private, psk)
 
 
 def share_holds(case: Case) -> None:
@@ -112,8 +112,8 @@ def data_holds(case: Case) -> None:
     key = encryption_key(case)
     assert data.context_hash(case["context"]).hex() == case["context_hash"]
     assert key.hex() == case["encryption_key"]
-    assert data.derived_key(*key_inputs(case)).hex() == case["derived_key"]
-    lengths = [data.derived_key(*key_inputs(case), length).hex() for length in (16, 33, 1024)]
+    assert data.derive_key(*key_inputs(case)).hex() == case["derived_key"]
+    lengths = [data.derive_key(*key_inputs(case), length).hex() for length in (16, 33, 1024)]
     assert lengths == case["derived_keys"]
     plaintext, aad = hexed(case["plaintext"]), hexed(case["aad"])
     assert Cipher(key).encrypt(case["version"], plaintext, aad, hexed(case["r"])).hex() == case["ciphertext"]
@@ -122,7 +122,7 @@ def data_holds(case: Case) -> None:
 
 def open_store(case: Case) -> bytes:
     key = LocalSealKey(hexed(case["key"]))
-    return open_local(key, hexed(case["sealed"]), cluster_id=case["cluster_id"], node_id=case["node_id"])
+    return unseal_local(key, hexed(case["sealed"]), cluster_id=case["cluster_id"], node_id=case["node_id"])
 
 
 def local_holds(case: Case) -> None:

@@ -7,25 +7,25 @@ import pytest
 
 from qkms.crypto.kem import HybridPrivateKey, HybridPublicKey, KemRejected
 from qkms.errors import InvalidInput
-from qkms_node.keys.root_envelope import Binding, EnvelopeRejected, open_envelope, seal_envelope
+from qkms_node.keys.root_envelope import Binding, EnvelopeRejected, unwrap_root, wrap_root
 from qkms_node.keys.secret import QkdSecret, RootSecret
 
 ROOT = RootSecret(b"r" * 32)
 PRIVATE = HybridPrivateKey.from_bytes(bytes(range(96)))
 PSK = QkdSecret(b"q" * 32)
 SHARE_BOUND = Binding("dev", 7, "node-1", "node-2", "5c1d")
-SHARE = seal_envelope(ROOT, SHARE_BOUND, PRIVATE.public, PSK)
+SHARE = wrap_root(ROOT, SHARE_BOUND, PRIVATE.public, PSK)
 
 
 @pytest.mark.parametrize(("psk", "key_id"), [(PSK, "5c1d"), (None, "")], ids=["QKD", "PQC only"])
 def test_envelope_round_trip(psk: QkdSecret | None, key_id: str) -> None:
     bound = replace(SHARE_BOUND, qkd_key_id=key_id)
-    shares = [seal_envelope(ROOT, bound, PRIVATE.public, psk) for _ in range(2)]
+    shares = [wrap_root(ROOT, bound, PRIVATE.public, psk) for _ in range(2)]
     assert shares[0].ciphertext != shares[1].ciphertext
     assert shares[0].sealed != shares[1].sealed
     for share in shares:
         assert len(share.sealed) == 48
-        opened = open_envelope(share, bound, PRIVATE, psk)
+        opened = unwrap_root(share, bound, PRIVATE, psk)
         assert isinstance(opened, RootSecret)
         assert opened.reveal() == ROOT.reveal()
 
@@ -37,32 +37,32 @@ def test_envelope_round_trip(psk: QkdSecret | None, key_id: str) -> None:
 )
 def test_an_envelope_opens_only_with_its_binding(change: dict[str, Any]) -> None:
     with pytest.raises(EnvelopeRejected, match="cannot be unwrapped"):
-        open_envelope(SHARE, replace(SHARE_BOUND, **change), PRIVATE, PSK)
+        unwrap_root(SHARE, replace(SHARE_BOUND, **change), PRIVATE, PSK)
 
 
 def test_an_envelope_opens_only_with_its_private_key_and_qkd_key() -> None:
     with pytest.raises(EnvelopeRejected):
-        open_envelope(SHARE, SHARE_BOUND, HybridPrivateKey.generate(), PSK)
+        unwrap_root(SHARE, SHARE_BOUND, HybridPrivateKey.generate(), PSK)
     with pytest.raises(EnvelopeRejected) as caught:
-        open_envelope(SHARE, SHARE_BOUND, PRIVATE, QkdSecret(bytes(32)))
+        unwrap_root(SHARE, SHARE_BOUND, PRIVATE, QkdSecret(bytes(32)))
     assert caught.value.code == "SHARE_REJECTED"
 
 
 def test_an_envelope_without_a_qkd_key_differs_from_one_with_a_zero_key() -> None:
-    share = seal_envelope(ROOT, replace(SHARE_BOUND, qkd_key_id=""), PRIVATE.public, None)
+    share = wrap_root(ROOT, replace(SHARE_BOUND, qkd_key_id=""), PRIVATE.public, None)
     with pytest.raises(EnvelopeRejected):
-        open_envelope(share, SHARE_BOUND, PRIVATE, QkdSecret(bytes(32)))
+        unwrap_root(share, SHARE_BOUND, PRIVATE, QkdSecret(bytes(32)))
 
 
 @pytest.mark.parametrize(("psk", "key_id"), [(None, "5c1d"), (PSK, "")])
 def test_a_qkd_key_and_its_id_are_required_together(psk: QkdSecret | None, key_id: str) -> None:
     bound = replace(SHARE_BOUND, qkd_key_id=key_id)
     with pytest.raises(InvalidInput, match="exactly when"):
-        seal_envelope(ROOT, bound, PRIVATE.public, psk)
+        wrap_root(ROOT, bound, PRIVATE.public, psk)
     with pytest.raises(InvalidInput, match="exactly when"):
-        open_envelope(SHARE, bound, PRIVATE, psk)
+        unwrap_root(SHARE, bound, PRIVATE, psk)
 
 
 def test_an_invalid_public_key_is_refused() -> None:
     with pytest.raises(KemRejected):
-        seal_envelope(ROOT, SHARE_BOUND, HybridPublicKey(PRIVATE.public.mlkem, bytes(32)), PSK)
+        wrap_root(ROOT, SHARE_BOUND, HybridPublicKey(PRIVATE.public.mlkem, bytes(32)), PSK)

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from qkms_node.keys.errors import WrapRejected
-from qkms_node.keys.sae_key import OVERHEAD, SaeKeyBinding, open_sae_key, seal_sae_key
+from qkms_node.keys.sae_key import OVERHEAD, SaeKeyBinding, unwrap_sae_key, wrap_sae_key
 from qkms_node.keys.secret import KeyEncryptionKey
 
 KEK = KeyEncryptionKey(bytes(range(32)))
@@ -15,10 +15,10 @@ BOUND = SaeKeyBinding("0d782086-1a5f-4d1b-8d5a-0c3a4d1c5b11", "enc-a", ("enc-b",
 @pytest.mark.parametrize("size", [8, 32, 128])
 def test_sae_key_round_trip(size: int) -> None:
     key = bytes(range(size))
-    sealed = seal_sae_key(KEK, key, BOUND)
+    sealed = wrap_sae_key(KEK, key, BOUND)
     assert len(sealed) == size + OVERHEAD
     assert key not in sealed
-    assert open_sae_key(KEK, sealed, BOUND) == key
+    assert unwrap_sae_key(KEK, sealed, BOUND) == key
 
 
 @pytest.mark.parametrize(
@@ -34,13 +34,13 @@ def test_sae_key_round_trip(size: int) -> None:
 )
 def test_an_sae_key_is_bound_to_its_record(other: SaeKeyBinding) -> None:
     with pytest.raises(WrapRejected):
-        open_sae_key(KEK, seal_sae_key(KEK, bytes(32), BOUND), other)
+        unwrap_sae_key(KEK, wrap_sae_key(KEK, bytes(32), BOUND), other)
 
 
 def test_another_root_or_altered_bytes_are_rejected() -> None:
-    sealed = seal_sae_key(KEK, bytes(32), BOUND)
+    sealed = wrap_sae_key(KEK, bytes(32), BOUND)
     with pytest.raises(WrapRejected):
-        open_sae_key(KeyEncryptionKey(bytes(32)), sealed, BOUND)
+        unwrap_sae_key(KeyEncryptionKey(bytes(32)), sealed, BOUND)
     for place in (0, len(sealed) - 1):
         with pytest.raises(WrapRejected):
-            open_sae_key(KEK, sealed[:place] + bytes([sealed[place] ^ 1]) + sealed[place + 1 :], BOUND)
+            unwrap_sae_key(KEK, sealed[:place] + bytes([sealed[place] ^ 1]) + sealed[place + 1 :], BOUND)

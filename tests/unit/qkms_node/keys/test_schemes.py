@@ -14,7 +14,7 @@ from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.keys.algorithms import ALGORITHMS, KEMS, MACS, PUBLIC_KEY_ENCRYPTION, SIGNATURES, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import InputRefused, PlaintextTooLong
 from qkms_node.keys.rsa import RsaOaep, RsaPss
-from qkms_node.keys.scheme import Manner, Scheme
+from qkms_node.keys.scheme import Scheme, SignatureOptions
 from qkms_node.keys.secret import KeyEncryptionKey, VersionSecret
 from qkms_node.keys.version import CHECK_KEY_INPUT, VersionBinding, check_value, unwrap_version, wrap_version
 
@@ -69,9 +69,9 @@ def test_every_generated_key_is_different(algorithm: str) -> None:
 @given(signature=ANY, message=ANY)
 def test_arbitrary_bytes_are_no_valid_signature(algorithm: str, signature: bytes, message: bytes) -> None:
     public = SIGNATURES[algorithm].public_key(material_of(algorithm))
-    assert not SIGNATURES[algorithm].verify(public, message, signature, Manner())
+    assert not SIGNATURES[algorithm].verify(public, message, signature, SignatureOptions())
     if SIGNATURES[algorithm].has_raw:
-        assert not SIGNATURES[algorithm].verify(public, message, signature, Manner(raw=True))
+        assert not SIGNATURES[algorithm].verify(public, message, signature, SignatureOptions(raw=True))
 
 
 @pytest.mark.parametrize("algorithm", sorted(MACS))
@@ -123,14 +123,14 @@ def test_an_oversized_oaep_plaintext_is_refused_with_the_limit() -> None:
 @pytest.mark.parametrize("algorithm", sorted(SIGNATURES))
 def test_a_scheme_accepts_only_the_options_that_it_declares(algorithm: str) -> None:
     scheme = SIGNATURES[algorithm]
-    scheme.check(b"", Manner())
+    scheme.check(b"", SignatureOptions())
     for manner, message, field, taken in (
-        (Manner(digested=True), bytes(scheme.digest_bytes), "digest", scheme.digest_bytes > 0),
-        (Manner(digested=True), bytes(scheme.digest_bytes + 1), "digest", False),
-        (Manner(context=bytes(scheme.context_bytes)), b"", "context", True),
-        (Manner(context=bytes(scheme.context_bytes + 1)), b"", "context", False),
-        (Manner(raw=True), b"", "encoding", algorithm.startswith("ECDSA")),
-        (Manner(digested=True, context=b"c"), bytes(scheme.digest_bytes), "context", False),
+        (SignatureOptions(digested=True), bytes(scheme.digest_bytes), "digest", scheme.digest_bytes > 0),
+        (SignatureOptions(digested=True), bytes(scheme.digest_bytes + 1), "digest", False),
+        (SignatureOptions(context=bytes(scheme.context_bytes)), b"", "context", True),
+        (SignatureOptions(context=bytes(scheme.context_bytes + 1)), b"", "context", False),
+        (SignatureOptions(raw=True), b"", "encoding", algorithm.startswith("ECDSA")),
+        (SignatureOptions(digested=True, context=b"c"), bytes(scheme.digest_bytes), "context", False),
     ):
         if taken:
             scheme.check(message, manner)
@@ -161,8 +161,8 @@ def test_an_x25519_key_of_small_order_is_refused() -> None:
 @pytest.mark.parametrize("algorithm", sorted(name for name in SIGNATURES if name.startswith("ECDSA")))
 def test_an_ecdsa_signature_verifies_only_in_its_own_encoding(algorithm: str, raw: bool) -> None:
     scheme, material = SIGNATURES[algorithm], material_of(algorithm)
-    signature = scheme.sign(material, b"message", Manner(raw=raw))
+    signature = scheme.sign(material, b"message", SignatureOptions(raw=raw))
     public = scheme.public_key(material)
-    assert scheme.verify(public, b"message", signature, Manner(raw=raw))
-    assert not scheme.verify(public, b"message", signature, Manner(raw=not raw))
-    assert not scheme.verify(public, b"another", signature, Manner(raw=raw))
+    assert scheme.verify(public, b"message", signature, SignatureOptions(raw=raw))
+    assert not scheme.verify(public, b"message", signature, SignatureOptions(raw=not raw))
+    assert not scheme.verify(public, b"another", signature, SignatureOptions(raw=raw))

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from qkms.crypto.ciphertext import OVERHEAD, Cipher, ciphertext_version
 from qkms.crypto.kem import HybridCiphertext, HybridPrivateKey
 from qkms.errors import CiphertextMalformed, CiphertextRejected, CryptoError, InvalidInput
-from qkms_node.keys.data import ContextKeys, context_hash, derived_key
-from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
-from qkms_node.keys.root_envelope import Binding, EnvelopeRejected, RootEnvelope, open_envelope, seal_envelope
+from qkms_node.keys.data import ContextKeys, context_hash, derive_key
+from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
+from qkms_node.keys.root_envelope import Binding, EnvelopeRejected, RootEnvelope, unwrap_root, wrap_root
 from qkms_node.keys.secret import KeyEncryptionKey, LocalSealKey, QkdSecret, RootSecret, VersionSecret
 from qkms_node.keys.version import VersionBinding, WrapRejected, check_value, unwrap_version, wrap_version
 
@@ -32,7 +32,7 @@ SEAL_KEY = LocalSealKey(b"s" * 32)
 PRIVATE = HybridPrivateKey.from_bytes(bytes(range(96)))
 PSK = QkdSecret(b"q" * 32)
 SHARE_BOUND = Binding("dev", 7, "node-1", "node-2", "5c1d")
-SHARE = seal_envelope(ROOT, SHARE_BOUND, PRIVATE.public, PSK)
+SHARE = wrap_root(ROOT, SHARE_BOUND, PRIVATE.public, PSK)
 
 
 def flip(data: bytes, bit: int) -> bytes:
@@ -40,12 +40,12 @@ def flip(data: bytes, bit: int) -> bytes:
 
 
 def open_store(data: bytes) -> bytes:
-    return open_local(SEAL_KEY, data, cluster_id="dev", node_id="node-1")
+    return unseal_local(SEAL_KEY, data, cluster_id="dev", node_id="node-1")
 
 
 def open_share_bytes(data: bytes) -> object:
     share = RootEnvelope(HybridCiphertext(data[:1088], data[1088:1120]), data[1120:])
-    return open_envelope(share, SHARE_BOUND, PRIVATE, PSK)
+    return unwrap_root(share, SHARE_BOUND, PRIVATE, PSK)
 
 
 @dataclass(frozen=True)
@@ -143,7 +143,7 @@ def test_keys_depend_on_everything_and_a_derived_key_is_never_an_encryption_key(
         ("AES_256_GCM", "orders", 3, {}),
     ]
     keys = {encryption_key(MATERIAL, *args) for args in inputs}
-    keys |= {derived_key(MATERIAL, *args) for args in inputs}
+    keys |= {derive_key(MATERIAL, *args) for args in inputs}
     keys |= {encryption_key(VersionSecret(bytes(32)), *args) for args in inputs}
     assert len(keys) == 18
 
@@ -151,7 +151,7 @@ def test_keys_depend_on_everything_and_a_derived_key_is_never_an_encryption_key(
 @pytest.mark.parametrize("length", [0, 15, 1025])
 def test_derived_keys_have_16_to_1024_bytes(length: int) -> None:
     with pytest.raises(InvalidInput, match=f"is {length} bytes; it must be 16 to 1024"):
-        derived_key(MATERIAL, "AES_256_GCM", "orders", 3, {}, length)
+        derive_key(MATERIAL, "AES_256_GCM", "orders", 3, {}, length)
 
 
 def test_sealing_twice_gives_unrelated_ciphertexts() -> None:
@@ -219,9 +219,9 @@ def test_check_value_depends_on_material_name_and_number() -> None:
 def test_local_round_trip(payload: bytes, cluster: str, node: str, nonce: bytes) -> None:
     sealed = seal_local(SEAL_KEY, payload, cluster_id=cluster, node_id=node, nonce=nonce)
     assert len(sealed) == len(payload) + 41
-    assert open_local(SEAL_KEY, sealed, cluster_id=cluster, node_id=node) == payload
+    assert unseal_local(SEAL_KEY, sealed, cluster_id=cluster, node_id=node) == payload
     with pytest.raises(LocalSealRejected, match="another key file or node"):
-        open_local(SEAL_KEY, sealed, cluster_id=cluster, node_id=node + "x")
+        unseal_local(SEAL_KEY, sealed, cluster_id=cluster, node_id=node + "x")
 
 
 @pytest.mark.parametrize("size", [0, 23, 25])

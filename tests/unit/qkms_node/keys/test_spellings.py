@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from qkms.crypto import der
 from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.importing import exported_material, imported_material
+from qkms_node.keys.importing import decode_material, encode_material
 from qkms_node.keys.pkcs8 import PrivateKeyInfo
 
 PSS = ("-algorithm", "RSA-PSS", "-pkeyopt", "rsa_keygen_bits:3072")
@@ -35,8 +35,8 @@ def made(*options: str) -> bytes:
 
 
 def taken(algorithm: str, outside: bytes) -> bytes:
-    with imported_material(algorithm, outside, secrets.token_bytes) as material:
-        return exported_material(algorithm, material)
+    with decode_material(algorithm, outside, secrets.token_bytes) as material:
+        return encode_material(algorithm, material)
 
 
 def refusal(algorithm: str, outside: bytes) -> str:

@@ -14,7 +14,7 @@ from qkms_node.ledger.access import rules
 from qkms_node.ledger.access.patterns import matches
 from qkms_node.ledger.access.records import RuleRecord
 from qkms_node.ledger.sessions.records import OfferRecord
-from qkms_node.ledger.store.counted import Tally, tenant_of
+from qkms_node.ledger.store.counted import CountedTable, tenant_of
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 RULE = RuleRecord(("crypto.*",))
@@ -202,7 +202,7 @@ def test_counts_match_the_tables_even_after_a_snapshot() -> None:
 
 @given(st.lists(st.tuples(st.sampled_from("spd"), st.sampled_from("ab"), st.sampled_from(["x", "y", None]))))
 def test_a_tally_matches_its_records(steps: list[tuple[str, str, str | None]]) -> None:
-    table: Tally[str, str | None] = Tally(value=lambda _, value: value)
+    table: CountedTable[str, str | None] = CountedTable(value=lambda _, value: value)
     for step, key, value in steps:
         if step == "s":
             table[key] = value

@@ -7,7 +7,7 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.keys.usage import Use, version_for
-from qkms_node.ledger.members.cluster_version import needed
+from qkms_node.ledger.members.cluster_version import required_version
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.snapshot import restore, snapshot
@@ -71,4 +71,4 @@ def test_automatic_rotation_stops_until_a_manual_one() -> None:
 def test_older_nodes_see_nothing_of_it() -> None:
     world = seeded()
     assert b"deactivate_ms" not in c.encode_outcome(world.create())
-    assert needed(c.DeactivateVersion(request(), "payments", 1)) == 6
+    assert required_version(c.DeactivateVersion(request(), "payments", 1)) == 6

@@ -5,7 +5,7 @@ import pytest
 from ledger_world import NODES, World, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.members.cluster_version import needed
+from qkms_node.ledger.members.cluster_version import required_version
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.roots.records import EpochState
 from qkms_node.ledger.roots.rewrap import uses
@@ -198,7 +198,7 @@ def test_restore_needs_the_cluster_version_of_the_backup(of_backup: int, of_clus
     source.create()
     world.do(c.RaiseVersion(of_cluster))
     world.do(c.RestorePart("r", 0, tuple(snapshot(source.state)), {1: b"own"}))
-    assert needed(finish(1)) <= of_cluster
+    assert required_version(finish(1)) <= of_cluster
     assert world.do(finish(1)).code == code
     assert bool(world.state.keys) == (not code)
 
@@ -210,7 +210,7 @@ def test_a_restore_keeps_scheduled_actions_and_ended_epochs() -> None:
     rows = list(snapshot(source.state))
     world = seeded()
     founders = tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in NODES)
-    assert world.do(c.FoundMembers(founders)).changed
+    assert world.do(c.BootstrapMembers(founders)).changed
     assert world.do(c.AddMember(request(), "node-4", "r:4", "a:4", "node-4", b"t" * 32, 3_600_000)).changed
     scheduled = world.state.due.copy()
     assert scheduled

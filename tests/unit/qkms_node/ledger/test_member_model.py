@@ -34,7 +34,7 @@ class MembersInAnyOrder(LedgerMachine):
 
     COMMANDS = frozenset(
         {
-            *(c.FoundMembers, c.AddMember, c.PromoteMember, c.RemoveMember, c.TransferLeadership),
+            *(c.BootstrapMembers, c.AddMember, c.PromoteMember, c.RemoveMember, c.TransferLeadership),
             *(c.SettleHandover, c.RedeemToken, c.RegisterNode, c.ReportLinkAlarm, c.AdvanceTime, c.RaiseVersion),
         }
     )
@@ -57,7 +57,7 @@ class MembersInAnyOrder(LedgerMachine):
     def found(self) -> None:
         members = tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in FOUNDERS)
         changes = not self.members
-        self.do(c.FoundMembers(members), changes=changes)
+        self.do(c.BootstrapMembers(members), changes=changes)
         if changes:
             self.members = {name: (name, True) for name in FOUNDERS}
 
@@ -199,5 +199,5 @@ class MembersInAnyOrder(LedgerMachine):
 
 @FEW_AND_MANY
 def test_members_in_any_order(examples: int) -> None:
-    never_refused = frozenset({c.FoundMembers, c.SettleHandover, c.AdvanceTime, c.RaiseVersion})
+    never_refused = frozenset({c.BootstrapMembers, c.SettleHandover, c.AdvanceTime, c.RaiseVersion})
     run(MembersInAnyOrder, examples, only_ever=never_refused)

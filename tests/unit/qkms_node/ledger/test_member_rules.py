@@ -34,7 +34,7 @@ def redeeming(csr: bytes = CSR, token: bytes = TOKEN, node_id: str = "node-4", t
 def world() -> World:
     """A cluster of three founding members with an active root."""
     world = seeded()
-    world.do(c.FoundMembers(tuple(founder(n) for n in NODES)))
+    world.do(c.BootstrapMembers(tuple(founder(n) for n in NODES)))
     for node in NODES:
         world.do(c.RegisterNode(node, b"m", b"x"))
     return world
@@ -46,7 +46,7 @@ def joined(world: World, node_id: str = "node-4") -> None:
 
 
 def test_founding_members_are_recorded_only_once(world: World) -> None:
-    assert not world.do(c.FoundMembers((founder("other"),))).changed
+    assert not world.do(c.BootstrapMembers((founder("other"),))).changed
     assert set(world.state.members) == set(NODES)
 
 

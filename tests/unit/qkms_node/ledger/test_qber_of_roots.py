@@ -17,7 +17,7 @@ from qkms_node.ledger.roots.provenance import (
     provenance_of_root,
     would_worsen,
 )
-from qkms_node.ledger.roots.records import QBER_UNTOLD, EpochState
+from qkms_node.ledger.roots.records import QBER_UNREPORTED, EpochState
 
 LIMIT = 0.03
 
@@ -55,7 +55,7 @@ def test_an_epoch_keeps_the_highest_qber_of_all_its_envelopes() -> None:
     assert (world.state.roots[2].qber, told(world)) == (0.02, [])
     assert share_anew(world, 2, 0.05).changed
     assert (world.state.roots[2].qber, told(world)) == (0.05, [("rootEpochs/2", EpochState.ACTIVE)])
-    assert share_anew(world, 1, QBER_UNTOLD).changed
+    assert share_anew(world, 1, QBER_UNREPORTED).changed
     assert told(world)[1:] == [("rootEpochs/1", EpochState.RETIRED)]
     assert sum(b"root_qber_raised" in line for line in world.state.audit) == 2
     world.root(3, qber=0.01)
@@ -78,7 +78,7 @@ def test_a_qber_requires_a_qkd_key() -> None:
     assert world.do(c.StageRoot(2, 1, Grade.PQC, "node-1", b"c", (), NODES, shares)).code == "QBER_MALFORMED"
 
 
-@pytest.mark.parametrize(("qber", "said"), [(0.0301, "was 3.01%"), (QBER_UNTOLD, "was not reported by a KME")])
+@pytest.mark.parametrize(("qber", "said"), [(0.0301, "was 3.01%"), (QBER_UNREPORTED, "was not reported by a KME")])
 def test_a_key_gets_no_version_under_an_epoch_over_its_qber_limit(qber: float, said: str) -> None:
     world = seeded()
     world.root(2, qber=qber)
@@ -86,7 +86,7 @@ def test_a_key_gets_no_version_under_an_epoch_over_its_qber_limit(qber: float, s
     assert refused.code == "QBER_TOO_HIGH"
     assert refused.metadata == {
         "epoch": "2",
-        "qber": "" if qber == QBER_UNTOLD else str(qber),
+        "qber": "" if qber == QBER_UNREPORTED else str(qber),
         "max_qber": str(LIMIT),
     }
     assert f"keys/{KEY} allows a QBER of 3.00% at most" in refused.message
@@ -184,8 +184,8 @@ def test_a_higher_qber_is_detected_as_worse_for_keys_with_a_limit() -> None:
     assert loses(0.0, 0.04)
     assert not loses(0.0, LIMIT)
     assert not loses(0.04, 0.045), "the first key's limit is exceeded already, the second one's is still met"
-    assert loses(0.04, QBER_UNTOLD)
-    assert not loses(0.0, QBER_UNTOLD, epoch=2), "no version is under that epoch"
+    assert loses(0.04, QBER_UNREPORTED)
+    assert not loses(0.0, QBER_UNREPORTED, epoch=2), "no version is under that epoch"
     world.root(2, qber=0.04)
     demanding = names_demanding_more(world.state.keys.capture(), provenance_of_root(world.state.roots[2]))
     assert demanding == {KEY}

@@ -65,7 +65,7 @@ HISTORIES = {
 def run(version, commands) -> World:
     world = seeded()
     world.do(c.RaiseVersion(version))
-    world.do(c.FoundMembers(tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in NODES)))
+    world.do(c.BootstrapMembers(tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in NODES)))
     world.create()
     for command in commands:
         outcome = world.do(command)

@@ -6,7 +6,7 @@ from ledger_world import HOUR_MS, NODES, World, new, request, seeded
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import VersionState
-from qkms_node.ledger.members.cluster_version import needed
+from qkms_node.ledger.members.cluster_version import required_version
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
@@ -314,7 +314,7 @@ def test_staging_survives_a_snapshot() -> None:
 )
 def test_wait_ends_if_only_removed_voters_are_silent(confirmed: int, removed: str, settles: bool) -> None:
     world = staged()
-    world.do(c.FoundMembers(tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in NODES)))
+    world.do(c.BootstrapMembers(tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in NODES)))
     world.witness(2, *NODES[:confirmed])
     command = c.SettleVersion("payments", 2)
     assert not world.do(command).changed
@@ -322,4 +322,4 @@ def test_wait_ends_if_only_removed_voters_are_silent(confirmed: int, removed: st
     assert world.do(command).changed == settles
     assert bool(world.state.unconfirmed) != settles
     assert not world.do(command).changed
-    assert needed(command) == 6
+    assert required_version(command) == 6

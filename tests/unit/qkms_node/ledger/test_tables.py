@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from qkms_node.ledger.roots.records import NodeRecord
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store import tables
-from qkms_node.ledger.store.counted import Names
+from qkms_node.ledger.store.counted import NameTable
 from qkms_node.ledger.store.tables import Sum, Table, encode, prefix_of
 
 KEYS = st.one_of(st.integers(0, 5), st.sampled_from("abcdef"), st.tuples(st.sampled_from("ab"), st.integers(0, 3)))
@@ -96,7 +96,7 @@ NAMES = st.sampled_from(["a", "a.b", "a.c", "ab", "b", "c"])
 
 @given(st.lists(st.tuples(st.sampled_from(["set", "del", "look"]), NAMES)))
 def test_names_stay_sorted_and_counted(steps: list[tuple[str, str]]) -> None:
-    names: Names[int] = Names(tenant=lambda name, _: name[0], value=lambda _, value: value)
+    names: NameTable[int] = NameTable(tenant=lambda name, _: name[0], value=lambda _, value: value)
     attached(names)
     model: dict[str, int] = {}
     for number, (step, name) in enumerate(steps):
@@ -121,7 +121,7 @@ class _NeverSorted(list[str]):
 
 
 def test_a_few_new_names_are_inserted_without_sorting_all() -> None:
-    names: Names[int] = Names()
+    names: NameTable[int] = NameTable()
     attached(names)
     for number in range(0, 200, 2):
         names[f"{number:03d}"] = number

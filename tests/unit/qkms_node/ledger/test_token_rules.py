@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from ledger_world import HOUR_MS, World, request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import tokens
-from qkms_node.ledger.members.cluster_version import needed
+from qkms_node.ledger.members.cluster_version import required_version
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
 
@@ -105,10 +105,10 @@ def test_forgotten_request_is_audited_but_not_remembered() -> None:
     assert world.do(command).changed
     assert not world.state.requests
     assert b"once" in world.state.audit[-1]
-    assert needed(command) == 6
+    assert required_version(command) == 6
 
 
 @pytest.mark.parametrize("limit", [{"max_ttl_ms": 1}, {"not_after_ms": 1}, {"ca": "ab"}])
 def test_token_limits_need_version_6(limit: dict[str, object]) -> None:
     plain = c.CreateToken(request(), "t", "bob", 1_000)
-    assert (needed(plain), needed(replace(plain, **limit))) == (5, 6)
+    assert (required_version(plain), required_version(replace(plain, **limit))) == (5, 6)

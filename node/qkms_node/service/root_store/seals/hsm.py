@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from qkms.crypto import labels
-from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
+from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals import token_session
 from qkms_node.service.root_store.seals.seal import SealError
@@ -80,7 +80,7 @@ class TokenSeal:
             raise SealError("the root store was not sealed in mode pkcs11; restore the previous [seal] mode")
         try:
             with self._call(token_session.unwrap, data[1:_KEY_END]) as key:
-                return open_local(key, data[_KEY_END:], cluster_id=self._cluster_id, node_id=self._node_id)
+                return unseal_local(key, data[_KEY_END:], cluster_id=self._cluster_id, node_id=self._node_id)
         except LocalSealRejected as error:
             raise token_session.rejection(self._where, error) from error
 

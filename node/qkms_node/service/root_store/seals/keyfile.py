@@ -5,7 +5,7 @@ from pathlib import Path
 
 from qkms.fs.atomic import replace_durably
 from qkms.fs.permissions import describe_exposure
-from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
+from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
 
@@ -29,7 +29,7 @@ class KeyFileSeal:
     def open(self, data: bytes) -> bytes:
         """See Seal.open."""
         try:
-            return open_local(self._key, data, cluster_id=self._cluster_id, node_id=self._node_id)
+            return unseal_local(self._key, data, cluster_id=self._cluster_id, node_id=self._node_id)
         except LocalSealRejected as error:
             raise SealRejected(
                 f"the key file {self._path} does not open it ({error}); restore the right key file, or "

@@ -10,7 +10,7 @@ import secrets
 
 from qkms.crypto.passphrase import CHECK_BYTES, ENCODED_BYTES, SALT_BYTES, Argon2Parameters, passphrase_keys
 from qkms.errors import InvalidInput, PassphraseRejected
-from qkms_node.keys.local import LocalSealRejected, open_local, seal_local
+from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
 
@@ -63,7 +63,7 @@ class PassphraseSeal:
     def open(self, data: bytes) -> bytes:
         """See Seal.open."""
         try:
-            return open_local(self._key, data[_HEADER:], cluster_id=self._cluster_id, node_id=self._node_id)
+            return unseal_local(self._key, data[_HEADER:], cluster_id=self._cluster_id, node_id=self._node_id)
         except LocalSealRejected as error:
             raise SealRejected(f"the passphrase is correct, but the store cannot be opened: {error}") from error
 

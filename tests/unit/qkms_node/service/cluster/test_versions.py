@@ -55,7 +55,7 @@ async def test_one_older_or_absent_member_holds_the_version_back() -> None:
     world = World()
     await world.versions.step()
     assert world.now == 1, "a cluster without members has nothing to raise"
-    await world.proposer.execute(c.FoundMembers(FOUNDERS))
+    await world.proposer.execute(c.BootstrapMembers(FOUNDERS))
     for seen in ({}, {"node-2": SUPPORTED}, {"node-2": SUPPORTED, "node-3": 1}, {"node-2": 2, "node-3": 2}):
         world.replica.versions = seen
         await world.versions.step()

@@ -19,7 +19,7 @@ from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.records import EventType
-from qkms_node.service.keys.evidence import Witness
+from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import PERSISTENT_RETRY_MS, PRINCIPAL, RETRY_MS, Rotator
 from qkms_node.service.keys.version_factory import VersionFactory
@@ -53,7 +53,9 @@ class Site:
         )
         # An hour passes between readings, so that no search rests because garbage was collected during the last.
         now_s = count(0.0, 3_600.0).__next__
-        self.witness = Witness(node_id, cluster.store, self.roots, self.materials, cluster.proposer, now_s)
+        self.witness = VersionValidator(
+            node_id, cluster.store, self.roots, self.materials, cluster.proposer, now_s
+        )
         self.rotator = Rotator(
             cluster.replica, cluster.store, self.materials, cluster.proposer, lambda: cluster.now_ms, now_s
         )

@@ -15,10 +15,10 @@ from tests.unit.qkms_node.service.root_epochs.test_relayed_epochs import lose_st
 from tests.unit.qkms_node.service.root_epochs.test_seeding import NODES, Cluster
 
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.roots.records import QBER_UNTOLD, EpochState
+from qkms_node.ledger.roots.records import QBER_UNREPORTED, EpochState
 
 
-@pytest.mark.parametrize(("reported", "noted"), [(0.021, 0.021), (None, QBER_UNTOLD)])
+@pytest.mark.parametrize(("reported", "noted"), [(0.021, 0.021), (None, QBER_UNREPORTED)])
 async def test_an_epoch_records_the_qber_of_its_links(
     tmp_path: Path, reported: float | None, noted: float
 ) -> None:

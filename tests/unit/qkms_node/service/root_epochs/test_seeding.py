@@ -26,7 +26,7 @@ from qkms_node.config.sections import (
 from qkms_node.consensus.memory_replica import LocalReplica
 from qkms_node.errors import QkmsError
 from qkms_node.keys.grade import Grade
-from qkms_node.ledger.commands import FoundMembers, RegisterNode, RemoveMember, RequestRoot
+from qkms_node.ledger.commands import BootstrapMembers, RegisterNode, RemoveMember, RequestRoot
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.service.cluster.members import Members
@@ -505,7 +505,7 @@ async def test_a_lost_root_is_sent_again_whatever_the_kme_answers_about_its_spen
 async def test_a_leader_gets_a_root_that_a_removed_member_had_sealed_for_it(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     proposer = Proposer(cluster.replica, 1.0)
-    await proposer.execute(FoundMembers(Members(cluster.config("node-1")).initial))
+    await proposer.execute(BootstrapMembers(Members(cluster.config("node-1")).initial))
     await cluster.turn()
     cluster.fibre.down = {"node-3"}
     for _ in range(4):

@@ -20,8 +20,8 @@ from eventually import eventually
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS, MACS, SIGNATURES
 from qkms_node.keys.errors import MaterialRejected, SecretWiped
-from qkms_node.keys.importing import imported_material
-from qkms_node.keys.scheme import Manner
+from qkms_node.keys.importing import decode_material
+from qkms_node.keys.scheme import SignatureOptions
 from qkms_node.service.work.fair_queue import BUDGETS_IN_TOTAL, FairQueue
 from qkms_node.service.work.messages import decode_result
 from qkms_node.service.work.queue import LONG_BUDGET_MS, SHORT_BUDGET_MS, WorkQueue, usable_cores
@@ -77,7 +77,7 @@ def ended(pid):
 
 
 def sign_slowly(work, material):
-    return work.compute("alice", SLH_DSA.cost_ms("sign"), SLH_DSA.sign, material, b"text", Manner())
+    return work.compute("alice", SLH_DSA.cost_ms("sign"), SLH_DSA.sign, material, b"text", SignatureOptions())
 
 
 async def code_of(future):
@@ -169,7 +169,7 @@ async def test_long_jobs_of_one_principal_leave_room_for_everything_else(work, g
 async def test_key_wiped_before_or_during_a_job_gives_no_result(work, gate):
     material = ED25519.draw(secrets.token_bytes)
     running = work.compute("alice", 1, gate, material)
-    waiting = work.compute("alice", 1, ED25519.sign, material, b"text", Manner())
+    waiting = work.compute("alice", 1, ED25519.sign, material, b"text", SignatureOptions())
     await gate.reached()
     material.wipe()
     gate.opened.set()
@@ -182,7 +182,7 @@ def test_loaded_key_ends_with_its_material(algorithm):
     material = scheme.draw(secrets.token_bytes)
 
     def use():
-        return scheme.mac(material, b"") if algorithm in MACS else scheme.sign(material, b"", Manner())
+        return scheme.mac(material, b"") if algorithm in MACS else scheme.sign(material, b"", SignatureOptions())
 
     use()
     loaded = material._loaded
@@ -199,7 +199,7 @@ async def test_worker_process_signs_is_reused_and_is_replaced(work, monkeypatch)
     others = set(workers())
     for _ in range(2):
         signature = await sign_slowly(work, material)
-        assert SLH_DSA.verify(SLH_DSA.public_key(material), b"text", signature, Manner())
+        assert SLH_DSA.verify(SLH_DSA.public_key(material), b"text", signature, SignatureOptions())
     [pid] = set(workers()) - others
     assert os.getpriority(os.PRIO_PROCESS, pid) > os.nice(0) or os.nice(0) == 19
     assert "QKMS_PIN" not in proc(pid, "environ")
@@ -210,10 +210,10 @@ async def test_worker_process_signs_is_reused_and_is_replaced(work, monkeypatch)
 
 
 async def test_worker_process_returns_secrets_and_errors(work):
-    made = await work.compute("alice", 1, imported_material, "AES_256_GCM", bytes(range(32)), secrets.token_bytes)
+    made = await work.compute("alice", 1, decode_material, "AES_256_GCM", bytes(range(32)), secrets.token_bytes)
     assert made.reveal() == bytes(range(32))
     with pytest.raises(MaterialRejected, match="has 1 bytes"):
-        await work.compute("alice", 1, imported_material, "AES_256_GCM", b"x", secrets.token_bytes)
+        await work.compute("alice", 1, decode_material, "AES_256_GCM", b"x", secrets.token_bytes)
 
 
 @pytest.mark.parametrize(("end", "code"), [("crash", "RESOURCE_EXHAUSTED"), ("seal", "SEALED")])
