@@ -18,7 +18,7 @@ from qkms.errors import InvalidInput
 from qkms_node.keys.errors import LocalSealRejected
 from qkms_node.keys.secret import LocalSealKey
 
-__all__ = ["LocalSealRejected", "unseal_local", "seal_local"]
+__all__ = ["LocalSealRejected", "seal_local", "unseal_local"]
 
 FORMAT = b"\x01"
 NONCE_BYTES = 24

@@ -120,7 +120,7 @@ def require_root(name: str, root: RootRecord, demands: Requirements) -> None:
         raise _qber_too_high(
             name,
             demands,
-            f"that of the links which QKD keys of root epoch {root.epoch} came over {_describe_qber(root.qber)}; "
+            f"the QBER of the links behind root epoch {root.epoch} {_describe_qber(root.qber)}; "
             "rotate the root (qkms root rotate) once it is lower",
             qber=root.qber,
             epoch=root.epoch,
@@ -141,7 +141,7 @@ def require_version(state: State, name: str, version: VersionRecord, demands: Re
         raise _qber_too_high(
             name,
             demands,
-            f"its version {version.version} has been under a root epoch where it {_describe_qber(provenance.qber)}; "
+            f"its version {version.version} was under a root epoch where it {_describe_qber(provenance.qber)}; "
             "make a new version under one where it is lower",
             qber=provenance.qber,
             version=version.version,
