@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from qkms_chaos.workload.encryptors import Answer, encryptor_of
+from qkms_chaos.workload.encryptors import KeyDelivery, encryptor_of
 from qkms_client.errors import QkmsError
 from qkms_dev.cluster.waits import patient
 from qkms_dev.cluster.world import World
@@ -108,7 +108,7 @@ async def _of_encryptors(world: World) -> dict[str, bytes]:
     return keys | {f"{name} in base64": base64.b64encode(key) for name, key in keys.items()}
 
 
-async def _keys(ask: Callable[[], Awaitable[Answer]]) -> dict[str, bytes]:
+async def _keys(ask: Callable[[], Awaitable[KeyDelivery]]) -> dict[str, bytes]:
     """The keys in the answer. Asks again while the nodes elect a leader, since such a request had no effect."""
     gives_up = time.monotonic() + patient(GIVES_UP_S)
     answer = await ask()

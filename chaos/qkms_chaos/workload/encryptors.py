@@ -48,7 +48,7 @@ def encryptor_of(world: World, sae: str) -> "Encryptor":
 
 
 @dataclass(frozen=True, repr=False)
-class Answer:
+class KeyDelivery:
     """An answer: status, the stable code or message of a refusal, and keys by key_ID."""
 
     status: int
@@ -76,16 +76,16 @@ class Encryptor:
     async def __aexit__(self, *_: object) -> None:
         await self._http.aclose()
 
-    async def draw(self, node: str, slave: str, *, patience_s: float | None = None, **body: object) -> Answer:
+    async def draw(self, node: str, slave: str, *, patience_s: float | None = None, **body: object) -> KeyDelivery:
         """Requests keys (enc_keys) as master."""
         return await self.ask("POST", node, slave, "enc_keys", body, patience_s)
 
-    async def collect(self, node: str, master: str, *key_ids: str, patience_s: float | None = None) -> Answer:
+    async def collect(self, node: str, master: str, *key_ids: str, patience_s: float | None = None) -> KeyDelivery:
         """Requests keys by id (dec_keys) as slave."""
         asked = {"key_IDs": [{"key_ID": key_id} for key_id in key_ids]}
         return await self.ask("POST", node, master, "dec_keys", asked, patience_s)
 
-    async def status(self, node: str, slave: str) -> Answer:
+    async def status(self, node: str, slave: str) -> KeyDelivery:
         """Requests the status of the pair."""
         return await self.ask("GET", node, slave, "status")
 
@@ -97,7 +97,7 @@ class Encryptor:
         operation: str,
         body: object = None,
         patience_s: float | None = None,
-    ) -> Answer:
+    ) -> KeyDelivery:
         """Sends one request without retrying, and hangs up if the answer takes longer than `patience_s`.
 
         By default it waits as long as a busy node may take.
@@ -108,12 +108,12 @@ class Encryptor:
             timeout = httpx.Timeout(allowed, read=allowed if patience_s is None else patience_s)
             answer = await self._http.request(method, url, json=body, timeout=timeout)
         except httpx.HTTPError as error:
-            return Answer(0, type(error).__name__, {})
+            return KeyDelivery(0, type(error).__name__, {})
         if not answer.content:
-            return Answer(answer.status_code, "", {})
+            return KeyDelivery(answer.status_code, "", {})
         document = answer.json()
         if answer.status_code != 200:
             codes = [detail["code"] for detail in document["details"]]
-            return Answer(answer.status_code, codes[0] if codes else document["message"], {}, document)
+            return KeyDelivery(answer.status_code, codes[0] if codes else document["message"], {}, document)
         keys = {key["key_ID"]: base64.b64decode(key["key"]) for key in document.get("keys", [])}
-        return Answer(200, "", keys, document)
+        return KeyDelivery(200, "", keys, document)

@@ -14,7 +14,6 @@ from qkms_client.aio.keys import AsyncKeyCalls
 from qkms_client.aio.leasing import AsyncLeaseCalls
 from qkms_client.aio.lifecycle import AsyncLifecycleCalls
 from qkms_client.aio.members import AsyncMemberCalls
-from qkms_client.aio.retiring import AsyncRetiringCalls
 from qkms_client.aio.roots import AsyncRootCalls
 from qkms_client.aio.sessions import AsyncSessionCalls
 from qkms_client.aio.signing import AsyncSigningCalls
@@ -28,7 +27,6 @@ from qkms_client.types.arguments import checked_calls
 class AsyncClient(
     AsyncKeyCalls,
     AsyncLifecycleCalls,
-    AsyncRetiringCalls,
     AsyncLeaseCalls,
     AsyncFileCalls,
     AsyncCryptoCalls,

@@ -1,6 +1,7 @@
 """KeyService: disabling, staged versions, compromise, deletion, import and export."""
 
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 from qkms.crypto.wrapping import Method
@@ -8,9 +9,10 @@ from qkms.v1 import key_pb2 as pb
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.consistency import Consistency
 from qkms_client.errors import PermissionDenied, PrivateKeyInvalid
-from qkms_client.flows import import_export
+from qkms_client.flows import import_export, retirement
 from qkms_client.flows import keys as flows
 from qkms_client.formats.private_keys import is_der, to_pkcs8
+from qkms_client.retirement import QUIET, Retirement
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Activation, ImportParameters, Key, KeyVersion
 from qkms_client.types.arguments import Octets
@@ -225,3 +227,22 @@ class AsyncLifecycleCalls(AsyncRunner):
     ) -> ExportedMaterial:
         """Returns the material of a version of an exportable key, wrapped in transit. Raises NotExportable."""
         return await self._run(import_export.export_version(self._rules, key, version, consistency, timeout))
+
+    async def retire_version(
+        self,
+        key: str | Key | KeyVersion,
+        version: int | None = None,
+        *,
+        quiet: timedelta = QUIET,
+        timeout: float | None = None,
+    ) -> Retirement:
+        """Takes the next step towards destroying a version that is no longer needed. Call it again later.
+
+        Before the first call, rotate the key and rewrap all data under the version. The first call disables the
+        version; `enable_version` reverts that. After `quiet`, if no node in the profile has refused a call that
+        needed it, the next call schedules the destruction with the cluster's grace period; `restore_version`
+        reverts that. Requires `audit.query`. Raises VersionIsPrimary.
+        """
+        ids = (new_request_id(None), new_request_id(None))
+        flow = retirement.retire_version(self._rules, key, version, quiet, datetime.now(UTC), ids, timeout)
+        return await self._run(flow)

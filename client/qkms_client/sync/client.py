@@ -15,7 +15,6 @@ from qkms_client.sync.keys import KeyCalls
 from qkms_client.sync.leasing import LeaseCalls
 from qkms_client.sync.lifecycle import LifecycleCalls
 from qkms_client.sync.members import MemberCalls
-from qkms_client.sync.retiring import RetiringCalls
 from qkms_client.sync.roots import RootCalls
 from qkms_client.sync.sessions import SessionCalls
 from qkms_client.sync.signing import SigningCalls
@@ -28,7 +27,6 @@ from qkms_client.types.arguments import checked_calls
 class Client(
     KeyCalls,
     LifecycleCalls,
-    RetiringCalls,
     LeaseCalls,
     FileCalls,
     CryptoCalls,

@@ -25,7 +25,6 @@ from qkms_node.keys.secret import QkdSecret
 
 NONCE_BYTES = 32
 PROOF_BYTES = 32
-OVERHEAD_BYTES = 16
 # The limit of NIST SP 800-38D for blocks under one key is far higher; a record of 1.25 MiB has 2^16.3 blocks.
 MAX_RECORDS = 1 << 32
 

@@ -34,7 +34,6 @@ NODE_LINK = b"qkms/node-link/v1"
 NODE_LINK_PROOF = b"qkms/node-link-proof/v1"
 # A node's own store (qkms_node.keys.local)
 LOCAL_SEAL = b"qkms/local-seal/v1"
-PASSPHRASE_SEAL = b"qkms/passphrase-seal/v1"
 HSM_SEAL = b"qkms/hsm-seal/v1"
 # Passphrases (qkms.crypto.passphrase)
 PASSPHRASE_KEYS = b"qkms/passphrase-keys/v1"

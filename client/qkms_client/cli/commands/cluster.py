@@ -74,7 +74,7 @@ def cluster() -> None:
 
 
 @cluster.command()
-@click.option("--node", help="Node to ask. Default: the leader, which knows the most.")
+@click.option("--node", help="Node to ask. Default: the leader, which is the most up to date.")
 @options.common
 def members(settings: Settings, node: str | None) -> None:
     """List the members and how far they are behind the leader.

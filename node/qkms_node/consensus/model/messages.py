@@ -42,7 +42,7 @@ class Append(_Message, tag=1, frozen=True):
     entries: list[tuple[bytes, Count, Count]]
 
 
-class AppendAnswer(_Message, tag=2, frozen=True):
+class AppendResponse(_Message, tag=2, frozen=True):
     """`ok`: the log is verified and durable up to `index`. Otherwise the leader should retry after `index`."""
 
     term: Count
@@ -70,7 +70,7 @@ class SnapshotChunk(_Message, tag=4, frozen=True):
     data: bytes
 
 
-class SnapshotAnswer(_Message, tag=5, frozen=True):
+class SnapshotResponse(_Message, tag=5, frozen=True):
     """The receiver has the file up to `offset`; `installed`: its state covers `index`."""
 
     term: Count
@@ -87,7 +87,7 @@ class PreVote(_Message, tag=6, frozen=True):
     last_term: Count
 
 
-class PreVoteAnswer(_Message, tag=7, frozen=True):
+class PreVoteResponse(_Message, tag=7, frozen=True):
     """Answer for the term `proposed`; `term` is the sender's own."""
 
     term: Count
@@ -122,7 +122,7 @@ class Probe(_Message, tag=11, frozen=True):
     seq: Count
 
 
-class ProbeAnswer(_Message, tag=12, frozen=True):
+class ProbeResponse(_Message, tag=12, frozen=True):
     term: Count
     seq: Count
 
@@ -134,7 +134,7 @@ class Forward(_Message, tag=13, frozen=True):
     commands: list[bytes]
 
 
-class ForwardAnswer(_Message, tag=14, frozen=True):
+class ForwardResponse(_Message, tag=14, frozen=True):
     """If `refused` is empty, the group is in entry (`index`, `index_term`), starting at `position`."""
 
     seq: Count
@@ -154,7 +154,7 @@ class ReadIndex(_Message, tag=15, frozen=True):
     patient: bool
 
 
-class ReadIndexAnswer(_Message, tag=16, frozen=True):
+class ReadIndexResponse(_Message, tag=16, frozen=True):
     seq: Count
     ok: bool
     index: Count
@@ -167,7 +167,7 @@ class ChangeRequest(_Message, tag=17, frozen=True):
     change: Change
 
 
-class ChangeAnswer(_Message, tag=18, frozen=True):
+class ChangeResponse(_Message, tag=18, frozen=True):
     """If `problem` is empty, the change is entry (`index`, `index_term`). `refused`: retrying will not help."""
 
     seq: Count
@@ -195,7 +195,7 @@ class KeyOffer(_Message, tag=20, frozen=True):
     proof: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 
-class KeyAnswer(_Message, tag=21, frozen=True):
+class KeyResponse(_Message, tag=21, frozen=True):
     """Answers an offer with the accepting end's nonce (32 bytes), or with a `problem` in words."""
 
     key_id: str
@@ -224,26 +224,26 @@ class DiskStatus(_Message, tag=24, frozen=True):
 
 Termed = (
     Append
-    | AppendAnswer
+    | AppendResponse
     | Commit
     | SnapshotChunk
-    | SnapshotAnswer
+    | SnapshotResponse
     | PreVote
-    | PreVoteAnswer
+    | PreVoteResponse
     | RequestVote
     | Vote
     | TimeoutNow
     | Probe
-    | ProbeAnswer
+    | ProbeResponse
 )
 Message = (
     Termed
     | Forward
-    | ForwardAnswer
+    | ForwardResponse
     | ReadIndex
-    | ReadIndexAnswer
+    | ReadIndexResponse
     | ChangeRequest
-    | ChangeAnswer
+    | ChangeResponse
     | KnownMembers
     | Clock
     | Started
@@ -253,5 +253,5 @@ Message = (
 SINCE: dict[type, int] = {Clock: 2, Started: 2, DiskStatus: 2}
 """The version (`ledger.cluster_version`) that added a message, if not 1. Older nodes do not accept it."""
 
-LinkMessage = KeyOffer | KeyAnswer
+LinkMessage = KeyOffer | KeyResponse
 Received = Hello | Message | LinkMessage

@@ -27,12 +27,12 @@ from dataclasses import dataclass, field
 from hmac import compare_digest
 from typing import Protocol
 
-from qkms_node.consensus.model.messages import KeyAnswer, KeyOffer, LinkMessage
+from qkms_node.consensus.model.messages import KeyOffer, KeyResponse, LinkMessage
 from qkms_node.consensus.model.settings import LinkEncryption
 from qkms_node.consensus.net.connection import Connection
 from qkms_node.consensus.net.dialing import Backoff
 from qkms_node.consensus.net.identity import PeerRefused
-from qkms_node.consensus.net.peer_keys import Drawn, PeerKeys
+from qkms_node.consensus.net.peer_keys import PeerKey, PeerKeys
 from qkms_node.keys.node_link import NONCE_BYTES, LinkCipher, key_proof
 from qkms_node.keys.secret import QkdSecret
 
@@ -51,7 +51,7 @@ class Owner(Protocol):
 class _Held:
     """A key that this member drew. `taken_up`: the peer has accepted it before."""
 
-    drawn: Drawn
+    drawn: PeerKey
     since: float
     taken_up: bool = False
 
@@ -141,7 +141,7 @@ class LinkKeys:
         """Handles an offer or an answer. Raises PeerRefused if it does not belong on the connection."""
         if isinstance(message, KeyOffer) and connection.accepted:
             self._offered(connection, peer, message)
-        elif isinstance(message, KeyAnswer) and connection is self._of(peer).dialed:
+        elif isinstance(message, KeyResponse) and connection is self._of(peer).dialed:
             self._answered(connection, peer, message)
         else:
             raise PeerRefused("a key offer or answer that does not belong on this connection")
@@ -174,13 +174,13 @@ class LinkKeys:
             return state.backoff.due_at
         state.drawing = True
 
-        def done(found: Drawn | str) -> None:
+        def done(found: PeerKey | str) -> None:
             self._later(lambda: self._drawn(peer, state, found))
 
         self._keys.draw(peer, done)
         return float("inf")
 
-    def _drawn(self, peer: str, state: _Peer, found: Drawn | str) -> None:
+    def _drawn(self, peer: str, state: _Peer, found: PeerKey | str) -> None:
         state.drawing = False
         if isinstance(found, str):
             self._failed(peer, state, found)
@@ -193,7 +193,7 @@ class LinkKeys:
         proof = self._proof(held.drawn, self._id, peer, nonce)
         self._owner.send_key_message(connection, KeyOffer(held.drawn.key_id, nonce, proof))
 
-    def _answered(self, connection: Connection, peer: str, answer: KeyAnswer) -> None:
+    def _answered(self, connection: Connection, peer: str, answer: KeyResponse) -> None:
         state = self._of(peer)
         offer, state.offer = state.offer, None
         if offer is None or offer.held.drawn.key_id != answer.key_id:
@@ -236,7 +236,7 @@ class LinkKeys:
         if state.collecting is not None:
             if state.collecting[1].key_id != offer.key_id:
                 self._owner.send_key_message(
-                    connection, KeyAnswer(offer.key_id, b"", "it is still collecting another key")
+                    connection, KeyResponse(offer.key_id, b"", "it is still collecting another key")
                 )
                 return
             state.collecting = connection, offer
@@ -258,26 +258,30 @@ class LinkKeys:
         if connection.closed:
             return
         if isinstance(found, str):
-            self._owner.send_key_message(connection, KeyAnswer(offer.key_id, b"", found))
+            self._owner.send_key_message(connection, KeyResponse(offer.key_id, b"", found))
         else:
             self._accept(connection, peer, offer, found)
 
     def _accept(self, connection: Connection, peer: str, offer: KeyOffer, secret: QkdSecret) -> None:
         state = self._of(peer)
-        if not compare_digest(self._proof(Drawn(offer.key_id, secret), peer, self._id, offer.nonce), offer.proof):
+        if not compare_digest(
+            self._proof(PeerKey(offer.key_id, secret), peer, self._id, offer.nonce), offer.proof
+        ):
             state.known.pop(offer.key_id).wipe()
             problem = f"{self._id} holds a different key under key_ID {offer.key_id}; a KME is faulty"
-            self._owner.send_key_message(connection, KeyAnswer(offer.key_id, b"", problem))
+            self._owner.send_key_message(connection, KeyResponse(offer.key_id, b"", problem))
             return
         state.known.move_to_end(offer.key_id)
         nonce = os.urandom(NONCE_BYTES)
-        connection.decryptor.expect(self._cipher(Drawn(offer.key_id, secret), peer, self._id, offer.nonce, nonce))
+        connection.decryptor.expect(
+            self._cipher(PeerKey(offer.key_id, secret), peer, self._id, offer.nonce, nonce)
+        )
         state.accepted = connection
-        self._owner.send_key_message(connection, KeyAnswer(offer.key_id, nonce, ""))
+        self._owner.send_key_message(connection, KeyResponse(offer.key_id, nonce, ""))
         self._note()
 
     def _cipher(
-        self, drawn: Drawn, sender: str, receiver: str, sender_nonce: bytes, receiver_nonce: bytes
+        self, drawn: PeerKey, sender: str, receiver: str, sender_nonce: bytes, receiver_nonce: bytes
     ) -> LinkCipher:
         return LinkCipher(
             drawn.secret,
@@ -289,7 +293,7 @@ class LinkKeys:
             receiver_nonce=receiver_nonce,
         )
 
-    def _proof(self, drawn: Drawn, sender: str, receiver: str, sender_nonce: bytes) -> bytes:
+    def _proof(self, drawn: PeerKey, sender: str, receiver: str, sender_nonce: bytes) -> bytes:
         return key_proof(
             drawn.secret,
             cluster_id=self._cluster_id,

@@ -21,8 +21,8 @@ from qkms.tls import HYBRID_GROUP
 from qkms_node.consensus.model.messages import (
     SINCE,
     Hello,
-    KeyAnswer,
     KeyOffer,
+    KeyResponse,
     LinkMessage,
     Message,
     Received,
@@ -355,7 +355,7 @@ class Mesh:
                 self._events.on_message(peer, message)
 
     def _deliver(self, connection: Connection, message: Received) -> None:
-        if isinstance(message, KeyOffer | KeyAnswer):
+        if isinstance(message, KeyOffer | KeyResponse):
             self._agree(connection, message)
             return
         if isinstance(message, Hello) or not connection.accepted or connection.peer is None:
@@ -392,6 +392,6 @@ class Mesh:
         if self._keys is not None:
             self._keys.received(connection, connection.peer or "", message)
         elif isinstance(message, KeyOffer) and connection.accepted:
-            self.send_key_message(connection, KeyAnswer(message.key_id, b"", "it has no QKD link"))
+            self.send_key_message(connection, KeyResponse(message.key_id, b"", "it has no QKD link"))
         else:
             raise PeerRefused("an answer for a key that was not offered")

@@ -8,7 +8,7 @@ from qkms_node.keys.secret import QkdSecret
 
 
 @dataclass(frozen=True)
-class Drawn:
+class PeerKey:
     """A new key shared with a peer."""
 
     key_id: str
@@ -21,7 +21,7 @@ class PeerKeys(Protocol):
     `done` is called once, on any thread, with the key or with the problem in words.
     """
 
-    def draw(self, peer: str, done: Callable[[Drawn | str], None]) -> None:
+    def draw(self, peer: str, done: Callable[[PeerKey | str], None]) -> None:
         """Draws a new key, as master."""
         ...
 

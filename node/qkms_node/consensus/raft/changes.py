@@ -18,7 +18,7 @@ import msgspec
 from qkms_node.consensus.model.change_rules import Change, ChangeImpossible, changed
 from qkms_node.consensus.model.configuration import NOBODY, Configuration, LoggedConfiguration
 from qkms_node.consensus.model.entries import encode_configuration
-from qkms_node.consensus.model.messages import ChangeAnswer, ChangeRequest, KnownMembers
+from qkms_node.consensus.model.messages import ChangeRequest, ChangeResponse, KnownMembers
 from qkms_node.consensus.model.replica import ChangeRefused, NotCommitted, OutcomeUnknown, Role
 from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.raft.leading import Leading
@@ -127,12 +127,12 @@ class Changes:
         try:
             index = self._enter(message.change)
         except NotCommitted as refusal:
-            answer = ChangeAnswer(message.seq, str(refusal), isinstance(refusal, ChangeRefused), 0, 0)
+            answer = ChangeResponse(message.seq, str(refusal), isinstance(refusal, ChangeRefused), 0, 0)
         else:
-            answer = ChangeAnswer(message.seq, "", False, index, self._core.term)
+            answer = ChangeResponse(message.seq, "", False, index, self._core.term)
         self._core.send(peer, answer)
 
-    def on_change_answer(self, message: ChangeAnswer) -> None:
+    def on_change_answer(self, message: ChangeResponse) -> None:
         _, proposal = self._asked.pop(message.seq, ("", None))
         if proposal is None:
             return

@@ -9,25 +9,25 @@ from typing import TYPE_CHECKING
 
 from qkms_node.consensus.model.messages import (
     Append,
-    AppendAnswer,
-    ChangeAnswer,
+    AppendResponse,
     ChangeRequest,
+    ChangeResponse,
     Clock,
     Commit,
     DiskStatus,
     Forward,
-    ForwardAnswer,
+    ForwardResponse,
     KnownMembers,
     Message,
     PreVote,
-    PreVoteAnswer,
+    PreVoteResponse,
     Probe,
-    ProbeAnswer,
+    ProbeResponse,
     ReadIndex,
-    ReadIndexAnswer,
+    ReadIndexResponse,
     RequestVote,
-    SnapshotAnswer,
     SnapshotChunk,
+    SnapshotResponse,
     Started,
     TimeoutNow,
     Vote,
@@ -56,15 +56,15 @@ class Dispatch:
         match message:
             case Forward():
                 engine.proposals.on_forward(peer, message)
-            case ForwardAnswer():
+            case ForwardResponse():
                 engine.proposals.on_forward_answer(message)
             case ReadIndex():
                 engine.reads.on_read_index(peer, message)
-            case ReadIndexAnswer():
+            case ReadIndexResponse():
                 engine.reads.on_read_index_answer(message)
             case ChangeRequest():
                 engine.changes.on_change_request(peer, message)
-            case ChangeAnswer():
+            case ChangeResponse():
                 engine.changes.on_change_answer(message)
             case Clock():
                 engine.clocks.heard(peer, message)
@@ -85,23 +85,23 @@ class Dispatch:
         self,
         peer: str,
         message: Append
-        | AppendAnswer
+        | AppendResponse
         | Commit
         | SnapshotChunk
-        | SnapshotAnswer
-        | PreVoteAnswer
+        | SnapshotResponse
+        | PreVoteResponse
         | Vote
         | TimeoutNow
         | Probe
-        | ProbeAnswer,
+        | ProbeResponse,
     ) -> None:
         core, engine = self._core, self._engine
         if message.term > core.term:
             core.set_term(message.term, None)
             core.follow(None)
-        if message.term < core.term and not isinstance(message, PreVoteAnswer):
+        if message.term < core.term and not isinstance(message, PreVoteResponse):
             if isinstance(message, Append | SnapshotChunk | Probe):
-                core.send(peer, AppendAnswer(core.term, 0, False, core.last_index))
+                core.send(peer, AppendResponse(core.term, 0, False, core.last_index))
             return
         leads = core.role is Role.LEADER
         match message:
@@ -116,13 +116,13 @@ class Dispatch:
                 engine.snapshots.on_chunk(peer, message)
             case TimeoutNow():
                 engine.elections.on_timeout_now(peer, message)
-            case PreVoteAnswer():
+            case PreVoteResponse():
                 engine.elections.on_pre_vote_answer(peer, message)
             case Vote():
                 engine.elections.on_vote(peer, message)
-            case AppendAnswer() if leads:
+            case AppendResponse() if leads:
                 engine.leading.on_append_answer(peer, message)
-            case SnapshotAnswer() if leads:
+            case SnapshotResponse() if leads:
                 engine.leading.on_snapshot_answer(peer, message)
-            case ProbeAnswer() if leads:
+            case ProbeResponse() if leads:
                 engine.reads.on_probe_answer(peer, message)

@@ -12,7 +12,7 @@ configuration, which may be newer.
 from typing import Any
 
 from qkms_node.consensus.journal.newcomer import Newcomer
-from qkms_node.consensus.model.messages import PreVote, PreVoteAnswer, RequestVote, Started, TimeoutNow, Vote
+from qkms_node.consensus.model.messages import PreVote, PreVoteResponse, RequestVote, Started, TimeoutNow, Vote
 from qkms_node.consensus.model.replica import Role
 from qkms_node.consensus.raft.bootstrap import Bootstrap
 from qkms_node.consensus.raft.core import Core
@@ -90,9 +90,9 @@ class Elections:
         core = self._core
         proposed = message.term + 1
         granted = proposed > core.term and self._is_current(message) and not self._leader_lives()
-        core.send(peer, PreVoteAnswer(core.term, proposed, granted))
+        core.send(peer, PreVoteResponse(core.term, proposed, granted))
 
-    def on_pre_vote_answer(self, peer: str, message: PreVoteAnswer) -> None:
+    def on_pre_vote_answer(self, peer: str, message: PreVoteResponse) -> None:
         core = self._core
         if not message.granted or message.proposed != self._proposed or core.role is Role.LEADER:
             return

@@ -7,7 +7,7 @@ conflict: same index, different term, above the commit index.
 """
 
 from qkms_node.consensus.journal.newcomer import Newcomer
-from qkms_node.consensus.model.messages import Append, AppendAnswer, Commit, Probe, ProbeAnswer
+from qkms_node.consensus.model.messages import Append, AppendResponse, Commit, Probe, ProbeResponse
 from qkms_node.consensus.model.replica import Role
 from qkms_node.consensus.raft.core import Core, ProtocolBroken
 from qkms_node.consensus.raft.elections import Elections
@@ -42,7 +42,7 @@ class Following:
         self.heard(peer)
         hint = self._disagreement(message)
         if hint is not None:
-            core.send(peer, AppendAnswer(core.term, message.seq, False, hint))
+            core.send(peer, AppendResponse(core.term, message.seq, False, hint))
             return
         self._take(message.entries)
         verified = message.prev_index + len(message.entries)
@@ -50,7 +50,7 @@ class Following:
         core.commit_to(min(message.commit_index, verified))
         if message.commit_index <= verified and core.term_at(message.commit_index) == message.term:
             self._newcomer.caught_up()
-        core.send(peer, AppendAnswer(core.term, message.seq, True, verified))
+        core.send(peer, AppendResponse(core.term, message.seq, True, verified))
 
     def on_commit(self, peer: str, message: Commit) -> None:
         self.heard(peer)
@@ -60,7 +60,7 @@ class Following:
 
     def on_probe(self, peer: str, message: Probe) -> None:
         self.heard(peer)
-        self._core.send(peer, ProbeAnswer(self._core.term, message.seq))
+        self._core.send(peer, ProbeResponse(self._core.term, message.seq))
 
     def verify(self, index: int) -> None:
         """Records that the log matches the leader's up to `index`."""

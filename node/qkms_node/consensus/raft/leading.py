@@ -5,7 +5,7 @@ are dropped before they reach this module. The library's tick decides when a hea
 are committed; this module decides what to send.
 """
 
-from qkms_node.consensus.model.messages import Append, AppendAnswer, Commit, SnapshotAnswer, TimeoutNow
+from qkms_node.consensus.model.messages import Append, AppendResponse, Commit, SnapshotResponse, TimeoutNow
 from qkms_node.consensus.model.replica import Role
 from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.raft.progress import Mode, Progress
@@ -102,7 +102,7 @@ class Leading:
             else:
                 self.next_announcement = min(due, self.next_announcement)
 
-    def on_append_answer(self, peer: str, message: AppendAnswer) -> None:
+    def on_append_answer(self, peer: str, message: AppendResponse) -> None:
         progress = self._progress.get(peer)
         if progress is None:
             return
@@ -118,7 +118,7 @@ class Leading:
                 core.acknowledged(peer, 0)
         self._send(peer, progress, heartbeat=False)
 
-    def on_snapshot_answer(self, peer: str, message: SnapshotAnswer) -> None:
+    def on_snapshot_answer(self, peer: str, message: SnapshotResponse) -> None:
         progress = self._progress.get(peer)
         if progress is None:
             return

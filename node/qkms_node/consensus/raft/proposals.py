@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from itertools import count
 
 from qkms_node.consensus.model.change_rules import Change
-from qkms_node.consensus.model.messages import Forward, ForwardAnswer
+from qkms_node.consensus.model.messages import Forward, ForwardResponse
 from qkms_node.consensus.model.replica import ConsensusError, NoQuorum, NotCommitted, OutcomeUnknown, Role
 from qkms_node.consensus.raft.core import Core
 
@@ -154,21 +154,21 @@ class Proposals:
             else:
                 peer, number = group.origin
                 self.awaited[peer] = index
-                self._core.send(peer, ForwardAnswer(number, "", index, term, position))
+                self._core.send(peer, ForwardResponse(number, "", index, term, position))
             position += len(group.commands)
 
     def on_forward(self, peer: str, message: Forward) -> None:
         core, book = self._core, self._book
         if core.role is not Role.LEADER:
-            core.send(peer, ForwardAnswer(message.seq, NOT_LEADER, 0, 0, 0))
+            core.send(peer, ForwardResponse(message.seq, NOT_LEADER, 0, 0, 0))
         elif self.disk_full:
-            core.send(peer, ForwardAnswer(message.seq, DISK_FULL, 0, 0, 0))
+            core.send(peer, ForwardResponse(message.seq, DISK_FULL, 0, 0, 0))
         elif sum(len(g.commands) for g in book.received) >= core.limits.queued_commands:
-            core.send(peer, ForwardAnswer(message.seq, QUEUE_FULL, 0, 0, 0))
+            core.send(peer, ForwardResponse(message.seq, QUEUE_FULL, 0, 0, 0))
         else:
             book.received.append(Group(message.commands, [], (peer, message.seq)))
 
-    def on_forward_answer(self, message: ForwardAnswer) -> None:
+    def on_forward_answer(self, message: ForwardResponse) -> None:
         _, own = self._book.forwarded.pop(message.seq, ("", []))
         if message.refused == NOT_LEADER:
             self._requeue(own)
@@ -202,7 +202,7 @@ class Proposals:
         while self._book.received:
             origin = self._book.received.popleft().origin
             assert origin is not None
-            self._core.send(origin[0], ForwardAnswer(origin[1], NOT_LEADER, 0, 0, 0))
+            self._core.send(origin[0], ForwardResponse(origin[1], NOT_LEADER, 0, 0, 0))
 
     def lost(self, peer: str) -> None:
         """Ends the proposals forwarded to `peer`, whose connection is lost: they may or may not be in its log."""

@@ -7,7 +7,7 @@ written.
 
 from collections import deque
 
-from qkms_node.consensus.model.messages import Probe, ProbeAnswer
+from qkms_node.consensus.model.messages import Probe, ProbeResponse
 from qkms_node.consensus.model.replica import Role
 from qkms_node.consensus.raft.core import Core
 
@@ -48,7 +48,7 @@ class Rounds:
             self._probe()
         self._finish()
 
-    def on_answer(self, peer: str, message: ProbeAnswer) -> None:
+    def on_answer(self, peer: str, message: ProbeResponse) -> None:
         self._answered[peer] = max(message.seq, self._answered.get(peer, 0))
 
     def end(self) -> list[tuple[str, int]]:

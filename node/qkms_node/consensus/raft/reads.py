@@ -11,7 +11,7 @@ The start of a completed barrier limits how stale this node's state can be, meas
 from dataclasses import dataclass, field
 from itertools import count
 
-from qkms_node.consensus.model.messages import ProbeAnswer, ReadIndex, ReadIndexAnswer
+from qkms_node.consensus.model.messages import ProbeResponse, ReadIndex, ReadIndexResponse
 from qkms_node.consensus.model.replica import NoQuorum, Role
 from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.raft.read_rounds import Rounds
@@ -27,7 +27,7 @@ class Waiter:
 
 
 @dataclass(slots=True)
-class _Asked:
+class _PendingRead:
     """Callers that share one request to `leader`; none for a patient one. `started`: time of the request."""
 
     leader: str
@@ -41,8 +41,8 @@ class _Local:
     """Callers of this node: before the request, by request number, and confirmed but not yet applied."""
 
     arrived: list[Waiter] = field(default_factory=list)
-    asked: dict[int, _Asked] = field(default_factory=dict)
-    confirmed: list[tuple[int, _Asked]] = field(default_factory=list)
+    asked: dict[int, _PendingRead] = field(default_factory=dict)
+    confirmed: list[tuple[int, _PendingRead]] = field(default_factory=list)
 
 
 class Reads:
@@ -82,7 +82,7 @@ class Reads:
             if asker == self._core.id:
                 self._confirm(number, index)
             else:
-                self._core.send(asker, ReadIndexAnswer(number, True, index))
+                self._core.send(asker, ReadIndexResponse(number, True, index))
         self._rounds.confirmed.clear()
 
     def next_deadline(self) -> float:
@@ -99,22 +99,22 @@ class Reads:
         if self._core.role is Role.LEADER:
             self._rounds.ask(peer, message.seq, patient=message.patient)
         else:
-            self._core.send(peer, ReadIndexAnswer(message.seq, False, 0))
+            self._core.send(peer, ReadIndexResponse(message.seq, False, 0))
 
-    def on_read_index_answer(self, message: ReadIndexAnswer) -> None:
+    def on_read_index_answer(self, message: ReadIndexResponse) -> None:
         if message.ok:
             self._confirm(message.seq, message.index)
         elif message.seq in self._local.asked:
             self._local.arrived += self._local.asked.pop(message.seq).waiters
 
-    def on_probe_answer(self, peer: str, message: ProbeAnswer) -> None:
+    def on_probe_answer(self, peer: str, message: ProbeResponse) -> None:
         self._rounds.on_answer(peer, message)
 
     def stopped_leading(self) -> None:
         """Tells followers to ask another leader, and requeues the callers of this node."""
         for asker, number in self._rounds.end():
             if asker != self._core.id:
-                self._core.send(asker, ReadIndexAnswer(number, False, 0))
+                self._core.send(asker, ReadIndexResponse(number, False, 0))
             elif number in self._local.asked:
                 self._local.arrived += self._local.asked.pop(number).waiters
 
@@ -159,7 +159,7 @@ class Reads:
             return False
         number, patient = next(self._numbers), not local.arrived
         self._asked_at = core.now()
-        local.asked[number] = _Asked(leader, self._asked_at, local.arrived, patient)
+        local.asked[number] = _PendingRead(leader, self._asked_at, local.arrived, patient)
         local.arrived = []
         if leader == core.id:
             self._rounds.ask(core.id, number, patient=patient)
@@ -174,7 +174,7 @@ class Reads:
 
     def _complete(self) -> None:
         applied = self._core.applied_index
-        waiting: list[tuple[int, _Asked]] = []
+        waiting: list[tuple[int, _PendingRead]] = []
         for index, asked in self._local.confirmed:
             if index > applied:
                 waiting.append((index, asked))

@@ -9,7 +9,7 @@ so a newer snapshot that replaces it does no harm.
 import os
 from dataclasses import dataclass
 
-from qkms_node.consensus.model.messages import SnapshotAnswer, SnapshotChunk
+from qkms_node.consensus.model.messages import SnapshotChunk, SnapshotResponse
 from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.snapshot.snapshot_file import SnapshotFile
 from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
@@ -57,7 +57,7 @@ class SnapshotSending:
             SnapshotChunk(self._core.term, meta.index, meta.term, file.size, file.digest, transfer.offset, data),
         )
 
-    def answered(self, peer: str, answer: SnapshotAnswer) -> bool:
+    def answered(self, peer: str, answer: SnapshotResponse) -> bool:
         """Continues from the follower's offset. False if the follower rejected the complete file."""
         transfer = self._transfers.get(peer)
         if transfer is None or answer.index != transfer.file.meta.index:

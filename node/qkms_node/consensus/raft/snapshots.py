@@ -16,7 +16,7 @@ from typing import Protocol, TypeVar
 
 from qkms_node.consensus.journal.segments import JournalDamaged
 from qkms_node.consensus.model.files import DiskFault
-from qkms_node.consensus.model.messages import SnapshotAnswer, SnapshotChunk
+from qkms_node.consensus.model.messages import SnapshotChunk, SnapshotResponse
 from qkms_node.consensus.model.replica import Install, StateMachine
 from qkms_node.consensus.raft.application import Application
 from qkms_node.consensus.raft.core import Core
@@ -197,7 +197,7 @@ class Snapshots:
         return replaced
 
     def _answer(self, peer: str, index: int, offset: int, *, installed: bool) -> None:
-        self._core.send(peer, SnapshotAnswer(self._core.term, index, offset, installed))
+        self._core.send(peer, SnapshotResponse(self._core.term, index, offset, installed))
 
     def _written(self, result: SnapshotFile | BaseException) -> None:
         core = self._core

@@ -122,7 +122,7 @@ class SetRecovery(Mutation, frozen=True, tag="set_recovery"):
     x25519_public: bytes
 
 
-class SealToRecovery(Command, frozen=True, tag="seal_to_recovery"):
+class WrapToRecovery(Command, frozen=True, tag="seal_to_recovery"):
     """Stores the root of an epoch, wrapped to the recovery key of `set_id`."""
 
     epoch: int

@@ -7,7 +7,7 @@ current ledger. They still open backups and old copies of the journal.
 
 from msgspec.structs import replace
 
-from qkms_node.ledger.commands import Outcome, SealToRecovery, SetRecovery
+from qkms_node.ledger.commands import Outcome, SetRecovery, WrapToRecovery
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.records import EpochState, RecoveryRecord
 from qkms_node.ledger.state import Refusal, State
@@ -49,8 +49,8 @@ def set_recovery(state: State, command: SetRecovery) -> Outcome:
     return Outcome(state.revision + 1, changed=True)
 
 
-@applies(SealToRecovery)
-def seal_to_recovery(state: State, command: SealToRecovery) -> Outcome:
+@applies(WrapToRecovery)
+def seal_to_recovery(state: State, command: WrapToRecovery) -> Outcome:
     """Stores a root wrapped to the current recovery key, unless there is one already."""
     root = state.roots.get(command.epoch)
     if root is None or root.state not in NEEDED or command.set_id != present_set(state):

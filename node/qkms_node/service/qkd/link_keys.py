@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from qkms_node.consensus.net.peer_keys import Drawn
+from qkms_node.consensus.net.peer_keys import PeerKey
 from qkms_node.keys.secret import QkdSecret
 from qkms_node.service.qkd.links import Links
 from qkms_qkd.errors import LinkError
@@ -22,7 +22,7 @@ class LinkKeySource:
         self._links = links
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def draw(self, peer: str, done: Callable[[Drawn | str], None]) -> None:
+    def draw(self, peer: str, done: Callable[[PeerKey | str], None]) -> None:
         """Passes `done` a fresh key shared with `peer`, drawn as master, or an error message."""
         self._begin(self._draw(peer, done))
 
@@ -41,13 +41,13 @@ class LinkKeySource:
         except RuntimeError:  # the loop is closed: nobody needs keys any more
             work.close()
 
-    async def _draw(self, peer: str, done: Callable[[Drawn | str], None]) -> None:
+    async def _draw(self, peer: str, done: Callable[[PeerKey | str], None]) -> None:
         try:
             drawn = await self._links.draw(peer)
         except LinkError as error:
             done(str(error))
             return
-        done(Drawn(drawn.key_id, drawn.secret))
+        done(PeerKey(drawn.key_id, drawn.secret))
 
     async def _collect(self, peer: str, key_id: str, done: Callable[[QkdSecret | str], None]) -> None:
         try:

@@ -19,7 +19,7 @@ from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.root import check_commitment
 from qkms_node.keys.secret import RootSecret
-from qkms_node.ledger.commands import Outcome, SealToRecovery, SetRecovery
+from qkms_node.ledger.commands import Outcome, SetRecovery, WrapToRecovery
 from qkms_node.ledger.roots.records import RecoveryRecord, RootRecord
 from qkms_node.ledger.roots.recovery import NEEDED
 from qkms_node.service.ledger.proposer import Proposer
@@ -72,7 +72,7 @@ class Recovery:
                 continue
             purpose = root_purpose(self._cluster_id, recovery.set_id, root.epoch)
             sealed = encrypt_to(public, self._roots.root(root).reveal(), purpose)
-            outcome = await self._proposer.execute(SealToRecovery(root.epoch, recovery.set_id, sealed))
+            outcome = await self._proposer.execute(WrapToRecovery(root.epoch, recovery.set_id, sealed))
             log.info("root.sealed_to_recovery", epoch=root.epoch, set=recovery.set_id, note=outcome.note)
 
     def get(self, principal: str) -> RecoveryView:

@@ -31,9 +31,7 @@ def test_records_are_opened_in_the_order_of_sealing(plain: list[bytes]) -> None:
     seals, opens = cipher(), cipher()
     records = [seals.seal(one) for one in plain]
     assert [opens.open(record) for record in records] == plain
-    assert [len(r) - len(p) for r, p in zip(records, plain, strict=True)] == [node_link.OVERHEAD_BYTES] * len(
-        plain
-    )
+    assert [len(r) - len(p) for r, p in zip(records, plain, strict=True)] == [16] * len(plain)
 
 
 @pytest.mark.parametrize(

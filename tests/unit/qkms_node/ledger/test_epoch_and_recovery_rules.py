@@ -123,13 +123,13 @@ def test_replacing_a_recovery_key_requires_its_set_id() -> None:
     assert set_recovery(world).changed
     assert set_recovery(world).note == "already set"
     refused(world, c.SetRecovery(request(), "f" * 16, "", 2, 3, b"m", b"x"), "RECOVERY_CONFLICT")
-    world.do(c.SealToRecovery(1, SET, b"sealed"))
-    assert world.do(c.SealToRecovery(1, SET, b"sealed again")).note == "already sealed"
+    world.do(c.WrapToRecovery(1, SET, b"sealed"))
+    assert world.do(c.WrapToRecovery(1, SET, b"sealed again")).note == "already sealed"
     assert world.state.roots[1].recovery_sealed == b"sealed"
     assert set_recovery(world, "f" * 16, expected=SET).changed
     assert world.state.roots[1].recovery_sealed == b"", "old shares open nothing in the current ledger"
     for epoch, set_id in ((1, SET), (9, "f" * 16)):
-        assert world.do(c.SealToRecovery(epoch, set_id, b"late")).note == "not wanted any more"
+        assert world.do(c.WrapToRecovery(epoch, set_id, b"late")).note == "not wanted any more"
 
 
 def test_an_epoch_must_be_sealed_to_the_recovery_key_before_activation() -> None:
@@ -138,7 +138,7 @@ def test_an_epoch_must_be_sealed_to_the_recovery_key_before_activation() -> None
     world.stage(2)
     world.confirm(2, "node-1", "node-2")
     refused(world, c.ActivateRoot(2), "NOT_RECOVERABLE")
-    world.do(c.SealToRecovery(2, SET, b"sealed"))
+    world.do(c.WrapToRecovery(2, SET, b"sealed"))
     assert world.do(c.ActivateRoot(2)).changed
 
 
@@ -146,7 +146,7 @@ def backed_up() -> tuple[State, list[bytes]]:
     """A ledger with a key, a session, a staged epoch and a recovery key, and its rows."""
     world = two_epochs()
     set_recovery(world)
-    world.do(c.SealToRecovery(2, SET, b"sealed"))
+    world.do(c.WrapToRecovery(2, SET, b"sealed"))
     world.do(c.OpenSession(request(), "s", "bob", 1, OFFER, 0, 60_000))
     world.stage(3)
     return world.state, list(snapshot(world.state))

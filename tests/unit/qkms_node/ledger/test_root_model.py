@@ -61,7 +61,7 @@ class RootsInAnyOrder(LedgerMachine):
                 c.RewrapVersions,
                 c.DestroyRoot,
                 c.SetRecovery,
-                c.SealToRecovery,
+                c.WrapToRecovery,
             ),
             *(c.CreateKey, c.UpdateKey, c.AdvanceTime),
         }
@@ -377,7 +377,7 @@ class RootsInAnyOrder(LedgerMachine):
         changes = (
             epoch is not None and epoch.state not in ENDED and set_id == self.recovery and epoch.recovery != set_id
         )
-        self.do(c.SealToRecovery(number, set_id, b"sealed"), changes=changes)
+        self.do(c.WrapToRecovery(number, set_id, b"sealed"), changes=changes)
         if epoch is not None and changes:
             epoch.recovery = set_id
 
@@ -412,5 +412,5 @@ class RootsInAnyOrder(LedgerMachine):
 
 @FEW_AND_MANY
 def test_roots_in_any_order(examples: int) -> None:
-    never_refused = frozenset({c.RegisterNode, c.RefuseRoot, c.ForgetEpochs, c.SealToRecovery, c.AdvanceTime})
+    never_refused = frozenset({c.RegisterNode, c.RefuseRoot, c.ForgetEpochs, c.WrapToRecovery, c.AdvanceTime})
     run(RootsInAnyOrder, examples, only_ever=never_refused)

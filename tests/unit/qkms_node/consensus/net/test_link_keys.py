@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 from tests.unit.qkms_node.consensus.net.test_mesh import Recorder, run
 
 from qkms_dev.cluster.waits import patient
-from qkms_node.consensus.model.messages import Forward, Hello, KeyAnswer, KeyOffer, Message, Probe
+from qkms_node.consensus.model.messages import Forward, Hello, KeyOffer, KeyResponse, Message, Probe
 from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing
 from qkms_node.consensus.net.encrypted_frames import FrameDecryptor, FrameEncryptor
 from qkms_node.consensus.net.frames import ENCRYPTED, FrameReader, FrameRejected, frame, framed
 from qkms_node.consensus.net.mesh import Mesh
-from qkms_node.consensus.net.peer_keys import Drawn
+from qkms_node.consensus.net.peer_keys import PeerKey
 from qkms_node.keys.node_link import LinkCipher
 from qkms_node.keys.secret import QkdSecret
 
@@ -42,7 +42,7 @@ class Ends:
     def __init__(self, quantum: Quantum, me: str) -> None:
         self._quantum, self._me = quantum, me
 
-    def draw(self, peer: str, done: Callable[[Drawn | str], None]) -> None:
+    def draw(self, peer: str, done: Callable[[PeerKey | str], None]) -> None:
         if self._quantum.problem:
             done(self._quantum.problem)
             return
@@ -50,7 +50,7 @@ class Ends:
         self._quantum.drawn.append(f"{self._me}>{peer}")
         secret = key_id.encode().ljust(32)
         self._quantum.stored[self._me, peer, key_id] = secret
-        done(Drawn(key_id, QkdSecret(secret)))
+        done(PeerKey(key_id, QkdSecret(secret)))
 
     def collect(self, peer: str, key_id: str, done: Callable[[QkdSecret | str], None]) -> None:
         found = self._quantum.stored.pop((peer, self._me, key_id), None)
@@ -322,7 +322,7 @@ def test_a_plain_frame_after_an_encrypted_one_is_refused() -> None:
 
 def test_with_encrypted_only_only_the_key_agreement_is_accepted_in_plain() -> None:
     with reading(encrypted_only=True) as (reader, _):
-        offer, answer = KeyOffer("k", bytes(32), bytes(32)), KeyAnswer("k", bytes(32), "")
+        offer, answer = KeyOffer("k", bytes(32), bytes(32)), KeyResponse("k", bytes(32), "")
         assert reader.feed(frame(offer) + frame(answer)) == [offer, answer]
         with pytest.raises(FrameRejected, match="plain frame"):
             reader.feed(PROBE)

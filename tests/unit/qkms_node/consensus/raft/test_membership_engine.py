@@ -8,7 +8,14 @@ from tests.unit.qkms_node.consensus.raft.test_raft_rules import Member, entry
 from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.configuration import Configuration
 from qkms_node.consensus.model.entries import Entry, encode_configuration
-from qkms_node.consensus.model.messages import Append, AppendAnswer, ChangeAnswer, ChangeRequest, TimeoutNow, Vote
+from qkms_node.consensus.model.messages import (
+    Append,
+    AppendResponse,
+    ChangeRequest,
+    ChangeResponse,
+    TimeoutNow,
+    Vote,
+)
 from qkms_node.consensus.model.replica import ChangeRefused, NotCommitted, Role
 from qkms_node.consensus.raft.proposals import Proposal
 
@@ -47,7 +54,7 @@ def acknowledge(member: Member, peer: str) -> None:
     core = member.raft.core
     member.raft.tick()
     seq = max(m.seq for to, m in member.sent if to == peer and isinstance(m, Append))
-    member.raft.receive(peer, AppendAnswer(core.term, seq, True, core.last_index))
+    member.raft.receive(peer, AppendResponse(core.term, seq, True, core.last_index))
     member.raft.tick()
 
 
@@ -194,8 +201,8 @@ def test_a_follower_refuses_a_forwarded_change(tmp_path: Path) -> None:
     member = follower(tmp_path, entry(2, 1))
     member.raft.receive("n3", ChangeRequest(4, Change("remove", "n2")))
     member.raft.tick()
-    answer = member.last(ChangeAnswer)
-    assert isinstance(answer, ChangeAnswer)
+    answer = member.last(ChangeResponse)
+    assert isinstance(answer, ChangeResponse)
     assert "no longer the leader" in answer.problem
 
 

@@ -8,13 +8,13 @@ from tests.unit.qkms_node.consensus.raft.test_raft_rules import Member, entry
 
 from qkms_node.consensus.model.messages import (
     Append,
-    AppendAnswer,
+    AppendResponse,
     Commit,
     Forward,
     Probe,
-    ProbeAnswer,
+    ProbeResponse,
     ReadIndex,
-    ReadIndexAnswer,
+    ReadIndexResponse,
     Vote,
 )
 from qkms_node.consensus.model.replica import OutcomeUnknown, Role
@@ -30,13 +30,13 @@ def acknowledge(member: Member, peer: str) -> None:
     """Acknowledges everything sent to `peer`."""
     append = next(m for to, m in reversed(member.sent) if to == peer and isinstance(m, Append))
     last = append.prev_index + len(append.entries)
-    member.raft.receive(peer, AppendAnswer(append.term, append.seq, True, last))
+    member.raft.receive(peer, AppendResponse(append.term, append.seq, True, last))
 
 
 def confirm(member: Member) -> None:
     """Confirms, for n2, that it still follows the leader, as of the last probe."""
     probe = next(m for to, m in reversed(member.sent) if to == "n2" and isinstance(m, Probe))
-    member.raft.receive("n2", ProbeAnswer(probe.term, probe.seq))
+    member.raft.receive("n2", ProbeResponse(probe.term, probe.seq))
 
 
 def leader(folder: Path) -> Member:
@@ -109,8 +109,8 @@ def test_the_commit_index_arrives_before_the_read_index(tmp_path: Path, clock: C
     confirm(member)
     member.raft.tick()
     core = member.raft.core
-    told = [m for to, m in member.sent if to == "n3" and isinstance(m, Commit | ReadIndexAnswer)]
-    assert told == [Commit(core.term, core.commit_index), ReadIndexAnswer(7, True, core.commit_index)]
+    told = [m for to, m in member.sent if to == "n3" and isinstance(m, Commit | ReadIndexResponse)]
+    assert told == [Commit(core.term, core.commit_index), ReadIndexResponse(7, True, core.commit_index)]
 
 
 def test_a_follower_acknowledges_before_it_applies(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -118,7 +118,7 @@ def test_a_follower_acknowledges_before_it_applies(tmp_path: Path, monkeypatch: 
     answered: list[bool] = []
 
     def apply(index: int, time_ms: int, command: bytes) -> bytes:
-        answered.append(any(isinstance(message, AppendAnswer) for _, message in member.sent))
+        answered.append(any(isinstance(message, AppendResponse) for _, message in member.sent))
         return b""
 
     monkeypatch.setattr(member.machine, "apply", apply)
@@ -135,7 +135,7 @@ def test_acknowledged_entries_are_durable(tmp_path: Path, monkeypatch: pytest.Mo
     member.raft.receive("n2", Append(3, 1, 1, 0, 1, [entry(2, 3)]))
     member.raft.tick()
     assert not any(pending)
-    assert isinstance(member.sent[0][1], AppendAnswer)
+    assert isinstance(member.sent[0][1], AppendResponse)
 
 
 def test_proposals_unanswered_by_a_deposed_leader_end_soon(tmp_path: Path, clock: Clock) -> None:

@@ -13,7 +13,7 @@ from qkms_node.consensus.model.entries import encode_batch
 from qkms_node.consensus.model.messages import (
     SINCE,
     Append,
-    AppendAnswer,
+    AppendResponse,
     Commit,
     Forward,
     Message,
@@ -232,7 +232,7 @@ def test_a_log_that_is_too_short_answers_with_its_last_index(tmp_path: Path) -> 
     member = Member(tmp_path, entries=2)
     member.raft.receive("n2", Append(3, 7, 9, 2, 1, [entry(10, 3)]))
     member.raft.tick()
-    assert member.last(AppendAnswer) == AppendAnswer(3, 7, False, 3)
+    assert member.last(AppendResponse) == AppendResponse(3, 7, False, 3)
 
 
 def test_a_deposed_leader_is_told_the_term(tmp_path: Path) -> None:
@@ -240,8 +240,8 @@ def test_a_deposed_leader_is_told_the_term(tmp_path: Path) -> None:
     member.raft.receive("n2", Append(5, 1, 1, 0, 1, []))
     member.raft.receive("n3", Append(4, 1, 1, 0, 1, []))
     member.raft.tick()
-    answer = member.last(AppendAnswer)
-    assert isinstance(answer, AppendAnswer)
+    answer = member.last(AppendResponse)
+    assert isinstance(answer, AppendResponse)
     assert (answer.term, answer.ok) == (5, False)
 
 
@@ -259,7 +259,7 @@ def test_peers_outside_the_configuration_do_not_count(tmp_path: Path) -> None:
     assert member.role() is Role.CANDIDATE
     member.raft.receive("n2", Vote(member.raft.core.term, True))
     assert member.role() is Role.LEADER
-    member.raft.receive("n9", AppendAnswer(member.raft.core.term, 1, True, member.raft.core.last_index))
+    member.raft.receive("n9", AppendResponse(member.raft.core.term, 1, True, member.raft.core.last_index))
     member.raft.tick()
     assert member.raft.core.commit_index == 1
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from qkms_node.consensus.model.configuration import Configuration
-from qkms_node.consensus.model.messages import Message, Probe, ProbeAnswer, ReadIndex, ReadIndexAnswer
+from qkms_node.consensus.model.messages import Message, Probe, ProbeResponse, ReadIndex, ReadIndexResponse
 from qkms_node.consensus.model.replica import NoQuorum, Role
 from qkms_node.consensus.model.settings import Timing
 from qkms_node.consensus.raft.core import Core
@@ -79,10 +79,10 @@ def test_a_round_needs_a_majority_of_answers_to_its_own_probes() -> None:
     reads.add(waiter)
     reads.step()
     probe = take(core, Probe)[0]
-    reads.on_probe_answer("node-2", ProbeAnswer(3, probe.seq - 1))
+    reads.on_probe_answer("node-2", ProbeResponse(3, probe.seq - 1))
     reads.step()
     assert not reads.ended
-    reads.on_probe_answer("node-2", ProbeAnswer(3, probe.seq))
+    reads.on_probe_answer("node-2", ProbeResponse(3, probe.seq))
     reads.step()
     assert waiter.result == 10
 
@@ -106,7 +106,7 @@ def test_a_follower_waits_until_it_has_applied_the_index() -> None:
     reads.add(waiter)
     reads.step()
     asked = take(core, ReadIndex)[0]
-    reads.on_read_index_answer(ReadIndexAnswer(asked.seq, True, 8))
+    reads.on_read_index_answer(ReadIndexResponse(asked.seq, True, 8))
     reads.step()
     assert not reads.ended
     assert reads.fresh_since is None
@@ -134,9 +134,9 @@ def test_an_answer_to_a_previous_run_of_this_node_is_ignored() -> None:
     waiter = Waiter(FAR, None)
     second_run.add(waiter)
     second_run.step()
-    leader.on_probe_answer("node-3", ProbeAnswer(3, probe.seq))
+    leader.on_probe_answer("node-3", ProbeResponse(3, probe.seq))
     leader.step()
-    for answer in take(lead, ReadIndexAnswer):
+    for answer in take(lead, ReadIndexResponse):
         second_run.on_read_index_answer(answer)
     second_run.step()
     assert waiter.result is None
@@ -166,7 +166,7 @@ def test_a_leader_that_steps_down_rejects_pending_read_requests() -> None:
     reads.step()
     core.role = Role.FOLLOWER
     reads.stopped_leading()
-    assert take(core, ReadIndexAnswer) == [ReadIndexAnswer(asked.seq, False, 0)]
+    assert take(core, ReadIndexResponse) == [ReadIndexResponse(asked.seq, False, 0)]
 
 
 def member_fresh(reads: Reads) -> float | None:
@@ -178,10 +178,10 @@ def test_background_probes_travel_with_other_messages() -> None:
     reads = member(core)
     reads.step()
     assert not take(core, Probe)
-    core.send("node-2", ProbeAnswer(3, 1))  # stands for a heartbeat
+    core.send("node-2", ProbeResponse(3, 1))  # stands for a heartbeat
     reads.step()
     probe = take(core, Probe)[0]
-    reads.on_probe_answer("node-2", ProbeAnswer(3, probe.seq))
+    reads.on_probe_answer("node-2", ProbeResponse(3, probe.seq))
     reads.step()
     assert reads.fresh_since == core.clock
 
@@ -192,7 +192,7 @@ def test_an_idle_follower_renews_its_freshness() -> None:
     core.clock += 1
     reads.step()
     first = take(core, ReadIndex)[0]
-    reads.on_read_index_answer(ReadIndexAnswer(first.seq, True, 10))
+    reads.on_read_index_answer(ReadIndexResponse(first.seq, True, 10))
     reads.step()
     core.clock += core.timing.background_barrier_s + core.timing.heartbeat_s
     reads.step()

@@ -10,7 +10,7 @@ from tests.unit.qkms_node.consensus.raft_world import MakeWorld, World, leader_o
 from tests.unit.qkms_node.consensus.test_simulated_faults import others, term_of, write
 from tests.unit.qkms_node.consensus.world_parts import History, Machine
 
-from qkms_node.consensus.model.messages import Append, AppendAnswer, SnapshotAnswer, SnapshotChunk
+from qkms_node.consensus.model.messages import Append, AppendResponse, SnapshotChunk, SnapshotResponse
 from qkms_node.consensus.model.replica import Role
 from qkms_node.consensus.snapshot import snapshot_store
 from qkms_node.consensus.snapshot.snapshot_file import Meta, SnapshotFile
@@ -45,8 +45,8 @@ def receive(member: Member, messages: Iterable[object]) -> None:
         member.raft.tick()
 
 
-def answers(member: Member) -> list[SnapshotAnswer]:
-    return [message for _, message in member.sent if isinstance(message, SnapshotAnswer)]
+def answers(member: Member) -> list[SnapshotResponse]:
+    return [message for _, message in member.sent if isinstance(message, SnapshotResponse)]
 
 
 def arriving(folder: Path, last: int = 20) -> tuple[Member, list[Callable[[], None]]]:
@@ -65,7 +65,7 @@ def test_a_member_answers_its_leader_during_installation(tmp_path: Path) -> None
     member, jobs = arriving(tmp_path)
     member.sent.clear()
     receive(member, [Append(1, 7, 20, 1, 20, [])])
-    assert member.last(AppendAnswer) == AppendAnswer(1, 7, False, 1)
+    assert member.last(AppendResponse) == AppendResponse(1, 7, False, 1)
     assert not any(answer.installed for answer in answers(member))
     jobs.pop(0)()
     member.raft.tick()

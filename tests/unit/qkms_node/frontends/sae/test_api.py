@@ -22,7 +22,7 @@ from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls import Session
 from qkms.tls.adapter import handshake_over
 from qkms.v1 import audit_pb2, audit_pb2_grpc
-from qkms_chaos.workload.encryptors import Answer, Encryptor
+from qkms_chaos.workload.encryptors import Encryptor, KeyDelivery
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.qkd import NorthboundSection
@@ -166,7 +166,7 @@ async def test_a_key_is_withheld_without_its_audit_record_and_further_draws_are_
             assert (refused.status, refused.said) == (503, "AUDIT_UNAVAILABLE")
             assert served.node.replica.status().applied_index == applied
 
-        async def answered() -> Answer | None:
+        async def answered() -> KeyDelivery | None:
             answer = await served.b.collect(NODE, A, *first.keys)
             return answer if answer.status != 503 else None
 

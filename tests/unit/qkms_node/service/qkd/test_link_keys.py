@@ -10,7 +10,7 @@ import pytest
 from ledger_world import World, seeded
 from qkms_node.config.qkd import AlarmsSection
 from qkms_node.consensus.memory_replica import LocalReplica
-from qkms_node.consensus.net.peer_keys import Drawn
+from qkms_node.consensus.net.peer_keys import PeerKey
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.records import EventType
@@ -134,7 +134,7 @@ async def test_a_key_drawn_for_one_purpose_is_refused_for_another() -> None:
     source = LinkKeySource(site.links)
     drawn: asyncio.Queue[object] = asyncio.Queue()
     source.draw("peer", drawn.put_nowait)
-    assert isinstance(await drawn.get(), Drawn)
+    assert isinstance(await drawn.get(), PeerKey)
     with pytest.raises(LinkError, match="delivered before") as caught:
         await site.draw()
     assert caught.value.code == "KEY_REPLAYED"
