@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
-from tests.integration.test_founding import first_port
+from tests.integration.test_bootstrap import first_port
 from tests.integration.test_member_runbooks import Site
 
 from qkms_client import Client, load_profile

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import pytest
-from tests.integration.test_founding import first_port
+from tests.integration.test_bootstrap import first_port
 
 import unhurried
 from qkms_client import Client, load_profile

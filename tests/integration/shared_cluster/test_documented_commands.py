@@ -61,7 +61,7 @@ ONLY_PARSED = {
     "qkms-kme conformance": "needs a purchased KME: test_conformance.py",
     "qkms-kme serve": "runs until Ctrl-C",
     "qkms-kme simulate": "computes for some seconds",
-    "qkms-node init": "bootstraps another cluster: test_founding.py",
+    "qkms-node init": "bootstraps another cluster: test_bootstrap.py",
     "qkms-node join": "is for another machine, with a token: test_members_join_and_leave.py",
     "qkms-node serve": "runs until Ctrl-C",
 }

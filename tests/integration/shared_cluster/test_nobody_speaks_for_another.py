@@ -1,6 +1,6 @@
 """A certificate of the cluster's CA is accepted only by the listeners meant for its owner.
 
-test_strangers_get_nothing.py covers callers without such a certificate, and the Raft listener. Here every caller
+test_unauthenticated_peers.py covers callers without such a certificate, and the Raft listener. Here every caller
 has a valid certificate, but uses someone else's listener.
 """
 

@@ -1,11 +1,11 @@
 """Every command of the ledger is covered by a randomised test against a model."""
 
-from tests.unit.qkms_node.ledger.test_access_model import AccessInAnyOrder
-from tests.unit.qkms_node.ledger.test_key_model import KeysInAnyOrder
-from tests.unit.qkms_node.ledger.test_member_model import MembersInAnyOrder
-from tests.unit.qkms_node.ledger.test_restore_model import RestoresInAnyOrder
-from tests.unit.qkms_node.ledger.test_root_model import RootsInAnyOrder
-from tests.unit.qkms_node.ledger.test_sae_model import SaeKeysInAnyOrder
+from tests.unit.qkms_node.ledger.access.test_model import AccessInAnyOrder
+from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
+from tests.unit.qkms_node.ledger.members.test_model import MembersInAnyOrder
+from tests.unit.qkms_node.ledger.roots.test_model import RootsInAnyOrder
+from tests.unit.qkms_node.ledger.roots.test_restore_model import RestoresInAnyOrder
+from tests.unit.qkms_node.ledger.sessions.test_sae_model import SaeKeysInAnyOrder
 
 from qkms_node.ledger.commands import COMMANDS
 

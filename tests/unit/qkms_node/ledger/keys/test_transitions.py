@@ -11,7 +11,7 @@ from qkms_node.ledger.keys.records import VersionState as S
 from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS, VERSION_TRANSITIONS, Step, next_state
 from qkms_node.ledger.store.snapshot import digest
 
-ARCHITECTURE = Path(__file__).parents[4] / "ARCHITECTURE.md"
+ARCHITECTURE = Path(__file__).parents[5] / "ARCHITECTURE.md"
 STATES = list(S)
 
 # The client commands that are allowed or refused by the table alone, for a version that is not primary.

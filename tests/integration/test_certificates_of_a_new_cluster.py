@@ -10,7 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from tests.integration.test_founding import BIN, first_port, run
+from tests.integration.test_bootstrap import BIN, first_port, run
 
 import unhurried
 from qkms.pki.authority import Authority

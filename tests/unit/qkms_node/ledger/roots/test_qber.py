@@ -4,7 +4,7 @@ from math import nan
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.qkms_node.ledger.test_provenance_rules import KEY, rewrap, version
+from tests.unit.qkms_node.ledger.roots.test_provenance import KEY, rewrap, version
 
 from ledger_world import NODES, World, new, request, seeded, share
 from qkms_node.keys.grade import Grade

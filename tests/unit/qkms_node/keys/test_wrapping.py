@@ -1,4 +1,4 @@
-"""Everything sealed can be opened again, but not after changing any bit or its binding."""
+"""Everything that is wrapped or encrypted comes back, but not after changing any bit or its binding."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
