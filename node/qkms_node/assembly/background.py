@@ -68,8 +68,8 @@ class Background:
         rewrapper = Rewrapper(store, roots, proposer, now_ms)
         self._root_steps = self.voter, seeder, redistribution, rewrapper
         self.seeder = seeder
-        witness = VersionValidator(config.node.id, store, roots, self.materials, proposer)
-        keys = KeyMaintenance(roots, self.versions, witness)
+        validator = VersionValidator(config.node.id, store, roots, self.materials, proposer)
+        keys = KeyMaintenance(roots, self.versions, validator)
         reporter = AlarmReporter(config.node.id, links.monitor, store, proposer, time.monotonic)
         members = MemberMaintenance(self.membership, base.versions, now_ms)
         epochs = EpochMaintenance(roots, seeder, rewrapper, EpochPruner(store, proposer))

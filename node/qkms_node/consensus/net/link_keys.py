@@ -2,7 +2,7 @@
 
     dialing end                           accepting end
     KeyOffer(key_ID, nonce, proof)  ---->  collects the key, checks the proof
-                                    <----  KeyAnswer(key_ID, nonce)
+                                    <----  KeyResponse(key_ID, nonce)
     encrypted frames                   ---->
 
 If the KMEs gave the two ends different keys under one key_ID, the proof reveals it, and the key is not used.

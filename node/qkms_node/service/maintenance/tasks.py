@@ -27,10 +27,10 @@ from qkms_node.service.root_store.roots import RootStore
 class KeyMaintenance:
     """Wipes cached versions that must no longer be used, and validates staged ones."""
 
-    def __init__(self, roots: RootStore, versions: Versions, witness: VersionValidator) -> None:
+    def __init__(self, roots: RootStore, versions: Versions, validator: VersionValidator) -> None:
         self._roots = roots
         self._versions = versions
-        self._witness = witness
+        self._validator = validator
 
     async def sweep(self, _: Pass) -> None:
         """Needs no leader. Run it first, so that no failing task holds it up."""
@@ -39,7 +39,7 @@ class KeyMaintenance:
     async def validate(self, current: Pass) -> None:
         """Supplies this node's evidence on staged versions."""
         if current.has_leader and current.is_member and not self._roots.sealed:
-            await current.attempt("checking staged versions", self._witness.step())
+            await current.attempt("checking staged versions", self._validator.step())
 
 
 class LinkMaintenance:

@@ -5,7 +5,7 @@ Each pass reads the ledger and takes the next step that is due:
     no epoch, or one is requested or due        ->  seed and StageRoot
     below the policy, and all links work        ->  seed and StageRoot
     staged, rejected by a node                  ->  AbortRoot with the reason
-    staged, not wrapped for the recovery key    ->  SealToRecovery (root_epochs.recovery)
+    staged, not wrapped for the recovery key    ->  WrapToRecovery (root_epochs.recovery)
     staged, quorum confirmed                    ->  ActivateRoot
     staged too long                             ->  AbortRoot
     no keys, and the policy is to refuse        ->  RefuseRoot (root_epochs.seed_keys)

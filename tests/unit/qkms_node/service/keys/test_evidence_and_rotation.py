@@ -18,6 +18,7 @@ from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.records import EventType
 from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.key_material import Materials
@@ -35,7 +36,7 @@ PERIOD_MS = 60_000
 
 
 class Site:
-    """One node's roots, witness and rotator."""
+    """One node's roots, validator and rotator."""
 
     def __init__(self, cluster: "Cluster", folder: Path, node_id: str) -> None:
         self.roots = RootStore(
@@ -53,7 +54,7 @@ class Site:
         )
         # An hour passes between readings, so that no search rests because garbage was collected during the last.
         now_s = count(0.0, 3_600.0).__next__
-        self.witness = VersionValidator(
+        self.validator = VersionValidator(
             node_id, cluster.store, self.roots, self.materials, cluster.proposer, now_s
         )
         self.rotator = Rotator(
@@ -131,18 +132,39 @@ async def test_each_voter_with_the_root_supplies_its_evidence_once(cluster: Clus
     await cluster.stage()
     for _ in range(2):
         for site in cluster.sites.values():
-            await site.witness.step()
+            await site.validator.step()
     staging = cluster.version(2).staging
     assert staging is not None
     assert set(staging.confirmed) == {"node-1", "node-2"}, "node-3 waits for its root"
     before = cluster.proposals
-    await cluster.sites["node-3"].witness.step()
+    await cluster.sites["node-3"].validator.step()
     assert cluster.proposals == before, "waiting writes nothing"
     await cluster.sites["node-3"].roots.store(1, commitment(ROOT, "test", 1), RootSecret(ROOT.reveal()))
-    await cluster.sites["node-3"].witness.step()
+    await cluster.sites["node-3"].validator.step()
     staging = cluster.version(2).staging
     assert staging is not None
     assert set(staging.confirmed) == set(NODES)
+
+
+@pytest.mark.parametrize(("version", "awaited"), [(5, 1), (6, 0)])
+async def test_removed_voter_is_not_awaited(cluster: Cluster, version: int, awaited: int) -> None:
+    await cluster.do(c.RaiseVersion(version))
+    await cluster.do(
+        c.BootstrapMembers(tuple(MemberRecord(n, f"{n}:1", f"{n}:2", n, MemberRole.VOTER) for n in NODES))
+    )
+    await cluster.create()
+    await cluster.stage()
+    for node in NODES[:2]:
+        await cluster.sites[node].validator.step()
+    with cluster.store.view() as state:
+        assert len(state.unconfirmed) == 1
+    await cluster.do(c.RemoveMember(request(), "node-3"))
+    before = cluster.proposals
+    for node in NODES[:2]:
+        await cluster.sites[node].validator.step()
+    with cluster.store.view() as state:
+        assert len(state.unconfirmed) == awaited
+    assert cluster.proposals == before + 1 - awaited
 
 
 @pytest.mark.parametrize(
@@ -154,7 +176,7 @@ async def test_a_version_with_wrong_material_is_aborted(
 ) -> None:
     await cluster.create()
     await cluster.stage(wrapped, check_value)
-    await cluster.sites["node-2"].witness.step()
+    await cluster.sites["node-2"].validator.step()
     version = cluster.version(2)
     assert (version.state, version.wrapped) == (VersionState.DESTROYED, b"")
     assert version.reason.startswith("node-2: ")
@@ -166,15 +188,15 @@ async def test_a_voter_rejects_an_active_version_it_cannot_open_once(cluster: Cl
     await cluster.create()
     await cluster.stage()
     for node in ("node-1", "node-2"):
-        await cluster.sites[node].witness.step()
+        await cluster.sites[node].validator.step()
     await cluster.do(c.ValidateVersion(request(), "payments", 2))
     await cluster.do(c.ActivateVersion(request(), "payments", 2, 1))
     # A root with the right epoch and wrong content, as after a disk error.
     third = cluster.sites["node-3"]
     await third.roots.store(1, commitment(ROOT, "test", 1), RootSecret(bytes(32)))
-    await third.witness.step()
+    await third.validator.step()
     before = cluster.proposals
-    await third.witness.step()
+    await third.validator.step()
     assert cluster.proposals == before
     staging = cluster.version(2).staging
     assert staging is not None

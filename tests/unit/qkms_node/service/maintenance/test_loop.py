@@ -17,7 +17,7 @@ from qkms_node.ledger.access.records import TokenRecord
 from qkms_node.ledger.commands import AdvanceTime, encode_command
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.queues import Queue
-from qkms_node.service.maintenance.loop import supervise
+from qkms_node.service.maintenance.loop import _mark, supervise
 
 HINTS = typing.get_type_hints(State) | {"tokens": dict[str, TokenRecord]}
 
@@ -76,6 +76,15 @@ async def test_a_node_survives_a_bad_record_of_every_kind(tmp_path: Path) -> Non
                 if key in table and not isinstance(table, Queue):  # a queue drops its oldest record first
                     del table[key]
         assert (await kms.decrypt("payments", sealed)).plaintext == b"attack at dawn"
+
+
+async def test_only_a_change_of_the_unconfirmed_versions_wakes_the_loop(tmp_path: Path) -> None:
+    async with local_node(tmp_path) as node:
+        needs_pass, state = node.node._background.maintenance._needs_pass, State()
+        before = _mark(state)
+        state.unconfirmed["payments", 2] = 1
+        assert needs_pass(-1, before, state)
+        assert not needs_pass(-1, _mark(state), state)
 
 
 async def test_a_failed_loop_restarts() -> None:
