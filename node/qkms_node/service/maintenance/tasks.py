@@ -130,11 +130,13 @@ class EpochMaintenance:
         self._pruner = pruner
 
     async def step(self, current: Pass) -> None:
-        """Runs on an unsealed leader."""
-        if current.leads and current.is_member and not self._roots.sealed:
+        """Runs on the leader. Deleting aborted epochs needs no root."""
+        if not current.leads:
+            return
+        if current.is_member and not self._roots.sealed:
             await current.attempt("seeding a root epoch", self._seeder.step())
             await current.attempt("rewrapping keys", self._rewrapper.step())
-            await current.attempt("deleting aborted epochs", self._pruner.step())
+        await current.attempt("deleting aborted epochs", self._pruner.step())
 
     async def reset(self, current: Pass) -> None:
         """Clears what this node reported as the leader."""
