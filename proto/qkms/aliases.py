@@ -35,12 +35,30 @@ ALIASES = {
     "qkms_client.renewal": "qkms_client.transport.renewal",
     "qkms_client.root_types": "qkms_client.types.roots",
     "qkms_client.secret": "qkms_client.types.secret",
+    "qkms_node.config_sections": "qkms_node.config.sections",
     "qkms_node.integrations": "qkms_node.frontends",
     "qkms_qkd.failover": "qkms_qkd.links.failover",
+    "qkms_qkd.identity": "qkms_qkd.http.identity",
     "qkms_qkd.link_factory": "qkms_qkd.links.factory",
     "qkms_qkd.opening": "qkms_qkd.links.factory",
     "qkms_qkd.serving.sae_face": "qkms_qkd.serving.sae_api",
+    "qkms_qkd.serving.skip_face": "qkms_qkd.serving.skip_api",
 }
+
+RENAMED = {
+    "qkms.backup": {
+        "ChunkOpener": "ChunkDecryptor",
+        "open_file_key": "unwrap_file_key",
+        "seal_chunks": "encrypt_chunks",
+        "seal_file_key": "wrap_file_key",
+    },
+    "qkms.carrying": {"Carried": "BatchableMethod"},
+    "qkms.kem": {"try_out": "validate_public_key"},
+    "qkms.recovery": {"sealed_root": "root_purpose"},
+    "qkms.sealed": {"seal_to": "encrypt_to", "open_sealed_to": "decrypt_with"},
+    "qkms_client.invitation": {"draw": "generate_token", "hashed": "hash_token", "text": "format_token"},
+}
+"""The names that a module had under its old path. Importing that path adds them."""
 
 
 class _Importer:
@@ -53,8 +71,11 @@ class _Importer:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        # The import system returns what `sys.modules` holds afterwards, so both names share one module.
-        sys.modules[module.__name__] = import_module(ALIASES[module.__name__])
+        target = import_module(ALIASES[module.__name__])
+        for old, new in RENAMED.get(module.__name__, {}).items():
+            setattr(target, old, getattr(target, new))
+        # The import system returns what `sys.modules` holds afterwards, so both paths share one module.
+        sys.modules[module.__name__] = target
 
 
 def install() -> None:

@@ -155,7 +155,7 @@ BUGS = {
     "unproven-link-key": Planted(
         "two nodes encrypt their traffic under different QKD keys",
         f"{NODE}/consensus/net/link_keys.py",
-        "compare_digest(self._proof(Drawn(offer.key_id, secret), peer, self._id, offer.nonce), offer.proof):",
+        "compare_digest(expected, offer.proof):",
         "len(offer.proof) == 32:",
         "kme-lies",
     ),

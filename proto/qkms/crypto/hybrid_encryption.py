@@ -52,11 +52,6 @@ def decrypt_with(private: HybridPrivateKey, sealed: bytes, purpose: Purpose) -> 
         raise SealedRejected("it cannot be decrypted: it is for another key or purpose, or was altered") from error
 
 
-# The names in `qkms.sealed`, to which the .proto files of 0.1.0 refer.
-seal_to = encrypt_to
-open_sealed_to = decrypt_with
-
-
 def _derive_key(
     secrets: SharedSecrets, public: HybridPublicKey, ciphertext: HybridCiphertext, purpose: Purpose
 ) -> bytes:

@@ -22,5 +22,13 @@ def test_alias_works_as_first_import(old):
     subprocess.run([sys.executable, "-c", f"import {old}"], check=True)
 
 
+def test_renamed_function_is_found_under_the_old_path():
+    from qkms.sealed import seal_to
+
+    from qkms.crypto.hybrid_encryption import encrypt_to
+
+    assert seal_to is encrypt_to
+
+
 def test_record_pickled_by_a_release_loads():
     assert pickle.loads(b"cqkms_client.enums\nGrade\n.") is Grade  # noqa: S301

@@ -264,9 +264,8 @@ class LinkKeys:
 
     def _accept(self, connection: Connection, peer: str, offer: KeyOffer, secret: QkdSecret) -> None:
         state = self._of(peer)
-        if not compare_digest(
-            self._proof(PeerKey(offer.key_id, secret), peer, self._id, offer.nonce), offer.proof
-        ):
+        expected = self._proof(PeerKey(offer.key_id, secret), peer, self._id, offer.nonce)
+        if not compare_digest(expected, offer.proof):
             state.known.pop(offer.key_id).wipe()
             problem = f"{self._id} holds a different key under key_ID {offer.key_id}; a KME is faulty"
             self._owner.send_key_message(connection, KeyResponse(offer.key_id, b"", problem))
