@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from qkms.fs.permissions import give_to_owner
+from qkms.fs.permissions import give_to_owner, open_folder
 
 _LOCK_FILE = "lock"
 
@@ -20,13 +20,9 @@ class FolderInUse(Exception):
 def lock_folder(folder: Path, in_use: type[FolderInUse] = FolderInUse) -> int:
     """Locks an existing folder until the returned descriptor is closed. Raises `in_use`, OSError."""
     path = folder / _LOCK_FILE
+    _create_for_owner(path)
+    descriptor = os.open(path, os.O_RDWR)
     try:
-        descriptor, is_new = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), True
-    except FileExistsError:
-        descriptor, is_new = os.open(path, os.O_RDWR | os.O_CREAT, 0o600), False
-    try:
-        if is_new:
-            give_to_owner(descriptor, folder)
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         os.close(descriptor)
@@ -35,6 +31,22 @@ def lock_folder(folder: Path, in_use: type[FolderInUse] = FolderInUse) -> int:
         os.close(descriptor)
         raise
     return descriptor
+
+
+def _create_for_owner(path: Path) -> None:
+    """Creates the lock file unless it exists. One that root creates must open for the folder's owner too."""
+    with open_folder(path.parent) as folder:
+        try:
+            descriptor = os.open(path.name, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder)
+        except FileExistsError:
+            return
+        except OSError as error:
+            error.filename = str(path)
+            raise
+        try:
+            give_to_owner(descriptor, folder)
+        finally:
+            os.close(descriptor)
 
 
 @contextmanager

@@ -9,9 +9,19 @@ from pathlib import Path
 _ROOT = 0
 
 
-def give_to_owner(descriptor: int, folder: Path) -> None:
-    """If this process is root, gives a file that it has created to the owner of `folder`. Raises OSError."""
-    owner = folder.stat()
+@contextmanager
+def open_folder(folder: Path) -> Iterator[int]:
+    """Yields a descriptor of the folder. Unlike its path, nobody can point it elsewhere. Raises OSError."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def give_to_owner(descriptor: int, folder: int) -> None:
+    """If this process is root, gives a file that it has created to the owner of an open folder. Raises OSError."""
+    owner = os.fstat(folder)
     if os.geteuid() == _ROOT and owner.st_uid != _ROOT:
         with suppress(PermissionError):  # root without CAP_CHOWN, or on a file system that has no owners
             os.fchown(descriptor, owner.st_uid, owner.st_gid)
@@ -21,32 +31,37 @@ def give_to_owner(descriptor: int, folder: Path) -> None:
 def keep_owner(folder: Path) -> Iterator[None]:
     """Gives the files that root creates below `folder` during the block to the folder's owner. Raises OSError.
 
-    Without this, a command run with sudo would leave files that the service's user cannot open.
+    Without this, a command run with sudo would leave files that the service's user cannot open. That user can
+    rename the folder and its files meanwhile, so neither is identified by its path.
     """
     if os.geteuid() != _ROOT or not folder.is_dir() or folder.stat().st_uid == _ROOT:
         yield
         return
-    before = {path for path, _ in _open_root_files(folder)}
-    try:
-        yield
-    finally:
-        for path, descriptor in _open_root_files(folder):
-            if path not in before:
-                give_to_owner(descriptor, folder)
+    with open_folder(folder) as top:
+        before = {inode for inode, _ in _open_root_files(top)}
+        try:
+            yield
+        finally:
+            for inode, descriptor in _open_root_files(top):
+                if inode not in before:
+                    give_to_owner(descriptor, top)
 
 
-def _open_root_files(folder: Path) -> Iterator[tuple[Path, int]]:
-    """Yields root's files and folders below `folder`. Skips links, which the owner could point anywhere."""
-    for parent, folders, files, parent_descriptor in os.fwalk(folder.resolve()):
+def _open_root_files(folder: int) -> Iterator[tuple[tuple[int, int], int]]:
+    """Yields the device and inode of root's files and folders, with a descriptor of each.
+
+    Skips links, which the owner of the folder could point anywhere.
+    """
+    for _, folders, files, parent in os.fwalk(dir_fd=folder):
         for name in (*folders, *files):
             try:
-                descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent_descriptor)
+                descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
             except OSError:  # a symbolic link, or removed meanwhile
                 continue
             try:
                 status = os.fstat(descriptor)
                 if status.st_uid == _ROOT and (stat.S_ISDIR(status.st_mode) or status.st_nlink == 1):
-                    yield Path(parent, name), descriptor
+                    yield (status.st_dev, status.st_ino), descriptor
             finally:
                 os.close(descriptor)
 

@@ -54,3 +54,25 @@ def test_only_new_files_go_to_the_folders_owner(tmp_path):
         raise LookupError
     given = {path.relative_to(tmp_path).as_posix() for path in tmp_path.rglob("*") if path.stat().st_uid == user}
     assert given == {"data", "data/inner", "data/inner/new", "data/replaced"}
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_owner_gains_nothing_by_renaming_meanwhile(tmp_path, monkeypatch):
+    folder, moved, outside, user = tmp_path / "data", tmp_path / "moved", tmp_path / "outside", 65532
+    for each in (folder, outside):
+        each.mkdir()
+        (each / "secret").touch()
+    os.chown(folder, user, user)
+    walk = os.fwalk
+
+    def restore_then_walk(*args, **options):
+        folder.unlink()
+        moved.rename(folder)
+        return walk(*args, **options)
+
+    with keep_owner(folder):
+        (folder / "secret").rename(folder / "renamed")
+        folder.rename(moved)
+        folder.symlink_to(outside)
+        monkeypatch.setattr(os, "fwalk", restore_then_walk)
+    assert [path.stat().st_uid for path in (outside / "secret", folder / "renamed")] == [0, 0]
