@@ -5,8 +5,8 @@ import pytest
 
 from data_loss import LosableServer
 from qkms.crypto.ciphertext import Cipher
+from qkms.v1 import crypto_pb2, crypto_pb2_grpc
 from qkms.v1 import crypto_pb2 as pb
-from qkms.v1 import crypto_pb2_grpc
 from qkms_client import Grade, lease_book
 from qkms_client.flows import crypto as flows
 from qkms_dev.cluster.waits import patient
@@ -32,6 +32,8 @@ def strip_check_values(monkeypatch):
     call = flows.call
 
     def call_old_node(rules, request, *args, **kwargs):
+        if not isinstance(request, crypto_pb2.LeaseKeyRequest):
+            return (yield from call(rules, request, *args, **kwargs))
         request.ClearField("check_value")
         response = yield from call(rules, request, *args, **kwargs)
         response.ClearField("check_value")

@@ -91,17 +91,17 @@ def pass_time(node: LocalNode, ms: int) -> None:
 async def test_an_unmet_grade_is_reported_and_expired_keys_make_room(tmp_path: Path) -> None:
     async with serving(tmp_path, max_waiting=2, max_uncollected_ms=HOUR_MS) as served:
         unmet = await served.a.draw(NODE, B, extension_mandatory=[{"qkms_grade": "QKD+PQC"}])
-        assert (unmet.status, unmet.said) == (400, "not all extension_mandatory request options could be met")
+        assert (unmet.status, unmet.reason) == (400, "not all extension_mandatory request options could be met")
         drawn = await served.a.draw(NODE, B, number=2)
         assert drawn.body["key_container_extension"] == {"grade": "PQC", "root_epoch": 1}
         full = await served.a.draw(NODE, B)
-        assert (full.status, full.said) == (503, "SAE_KEYS_WAITING")
+        assert (full.status, full.reason) == (503, "SAE_KEYS_WAITING")
         assert (await served.a.status(NODE, B)).body["stored_key_count"] == 0
         pass_time(served.node, HOUR_MS)
         again = await served.a.draw(NODE, B, number=2)
         assert again.status == 200
         late = await served.b.collect(NODE, A, *drawn.keys)
-        assert (late.status, late.said) == (400, NOT_FOUND)
+        assert (late.status, late.reason) == (400, NOT_FOUND)
         assert (await served.b.collect(NODE, A, *again.keys)).keys == again.keys
 
 
@@ -114,7 +114,7 @@ async def test_a_key_drawn_over_one_protocol_can_be_collected_once_over_the_othe
         collected = (await skip.get(url, params={"remoteSystemID": A})).json()
         assert bytes.fromhex(collected["key"]) == key
         assert (await skip.get(url, params={"remoteSystemID": A})).status_code == 400
-        assert (await served.b.collect(NODE, A, key_id)).said == NOT_FOUND
+        assert (await served.b.collect(NODE, A, key_id)).reason == NOT_FOUND
         reported = (await skip.get(f"{served.skip_url}/capabilities")).json()
         assert (reported["localSystemID"], reported["remoteSystemID"], reported["algorithm"]) == (B, [A], "QKMS")
 
@@ -160,10 +160,10 @@ async def test_a_key_is_withheld_without_its_audit_record_and_further_draws_are_
         with monkeypatch.context() as patch:
             patch.setattr(os, "fdatasync", full)
             withheld = await served.b.collect(NODE, A, *first.keys)
-            assert (withheld.status, withheld.said) == (503, "AUDIT_UNAVAILABLE")
+            assert (withheld.status, withheld.reason) == (503, "AUDIT_UNAVAILABLE")
             applied = served.node.replica.status().applied_index
             refused = await served.a.draw(NODE, B)
-            assert (refused.status, refused.said) == (503, "AUDIT_UNAVAILABLE")
+            assert (refused.status, refused.reason) == (503, "AUDIT_UNAVAILABLE")
             assert served.node.replica.status().applied_index == applied
 
         async def answered() -> KeyDelivery | None:
@@ -171,7 +171,7 @@ async def test_a_key_is_withheld_without_its_audit_record_and_further_draws_are_
             return answer if answer.status != 503 else None
 
         late = await eventually(answered)
-        assert (late.status, late.said) == (400, NOT_FOUND), "it was consumed and stays so"
+        assert (late.status, late.reason) == (400, NOT_FOUND), "it was consumed and stays so"
 
 
 async def test_every_request_has_its_audit_record_with_the_decision(tmp_path: Path) -> None:
@@ -253,7 +253,7 @@ async def test_without_a_quorum_no_key_is_returned_or_consumed(tmp_path: Path) -
         served.node.replica.cut()
         refused = [await served.a.draw(NODE, B), await served.b.collect(NODE, A, *drawn.keys)]
         refused += [await served.b.collect(NODE, A, "00000000-0000-4000-8000-000000000000")]
-        assert [(answer.status, answer.said) for answer in refused] == [(503, "NO_QUORUM")] * 3
+        assert [(answer.status, answer.reason) for answer in refused] == [(503, "NO_QUORUM")] * 3
         answer = await raw.get(f"{served.url}/api/v1/keys/{B}/enc_keys")
         assert (answer.headers["Retry-After"], answer.headers["Cache-Control"]) == ("1", "no-store")
         served.node.replica.heal()
