@@ -14,6 +14,7 @@ from scripts.reference.source import describe_attribute
 
 from qkms_client import Profile
 from qkms_node.config.node import Config
+from qkms_qkd.kme.config.network_file import NetworkFile
 from qkms_qkd.kme.config.settings import Settings
 
 INTRODUCTION = """\
@@ -27,6 +28,7 @@ PROFILE = """\
 The SDK and `qkms` read the profile from the given path, `$QKMS_PROFILE`, or `~/.config/qkms/profile.toml`. Paths
 are relative to the profile; PEM text may take the place of a path."""
 KME = "The settings of `qkms-kme`. [The simulator](../qkd/simulator.md) has an example."
+NETWORK = "The file of `qkms-kme serve --network` describes several KMEs and their links."
 HEADER = ("Field", "Type", "Default", "Description")
 _PROFILE_TYPES = {
     "endpoints": "table of name to host:port",
@@ -44,6 +46,14 @@ def render() -> Iterator[str]:
     yield from ("## Node", NODE, *_render_sections(mi.type_info(Config), "", "node"))
     yield from ("## Client profile", PROFILE, table(HEADER, map(_describe_profile, dataclasses.fields(Profile))))
     yield from ("## Simulated KME", KME, *_render_sections(mi.type_info(Settings), "", "KME"))
+    network = mi.type_info(NetworkFile)
+    assert isinstance(network, mi.StructType)
+    yield from (
+        "## Simulated network",
+        NETWORK,
+        _render_values(network),
+        *_render_sections(network, "", "network"),
+    )
 
 
 def _render_sections(parent: mi.Type, prefix: str, program: str) -> Iterator[str]:
@@ -57,9 +67,13 @@ def _render_sections(parent: mi.Type, prefix: str, program: str) -> Iterator[str
         # A docstring may begin with its section's name: "[raft] Raft listener and timing."
         text = f"{_strip_name(section.cls.__doc__ or '')} {describe_attribute(parent.cls, field.name)}"
         yield f"{'Required' if field.required else 'Optional'}. {prose(text)}"
-        values = [each for each in section.fields if _find_section(each.type) is None]
-        yield table(HEADER, [_describe(section, each) for each in sorted(values, key=lambda f: not f.required)])
+        yield _render_values(section)
         yield from _render_sections(section, f"{name}.", program)
+
+
+def _render_values(section: mi.StructType) -> str:
+    values = [each for each in section.fields if _find_section(each.type) is None]
+    return table(HEADER, [_describe(section, each) for each in sorted(values, key=lambda f: not f.required)])
 
 
 def _strip_name(docstring: str) -> str:

@@ -17,7 +17,9 @@ class ClientState:
 
     def __init__(self, profile: Profile, *, revision: int = 0) -> None:
         self.profile = profile
-        self.principal = profile.principal()
+        """The profile that the client was created from."""
+        self.principal: str = profile.principal()
+        """The identity in the profile's certificate."""
         self._rules = Rules(
             router=Router(profile.endpoints),
             token=RevisionToken(revision),
