@@ -168,7 +168,7 @@ def wait_complaint(world: World, kme: str, node: str, complaint: str = "") -> No
         ("redeliver", "KME"),
         ("html", "html"),
         ("error_500", "500"),
-        ("silence", "no answer"),
+        ("silence", "no response"),
         ("hang_up", "incomplete"),
     ],
 )
