@@ -90,7 +90,7 @@ def test_relayed_keys_seed_a_root_only_if_the_operator_allows_it(make_world: Mak
         [version] = world.payments.list_versions("later")
         assert version.relayed
         assert 0.005 < version.qber < 0.05, "every KME on the route reports the QBER of its links"
-        with pytest.raises(QberTooHigh, match=r"0.10% at most, and that of the links .* was \d\.\d\d%"):
+        with pytest.raises(QberTooHigh, match=r"0.10% at most, and the QBER of the links .* was \d\.\d\d%"):
             world.payments.create_key("strict", max_qber=0.001)
         assert world.payments.create_key("lenient", max_qber=0.05).max_qber == 0.05
         world.observer.wait_agreement()  # a node reports the mutations that it has applied itself
