@@ -1,23 +1,13 @@
-"""What the commands of `qkms-kme` share: option parsing, and the format of errors and help."""
+"""What the commands of `qkms-kme` share: the format of errors and help."""
 
 import sys
 from typing import NoReturn
 
 import click
 
-from qkms.cli.parameters import expand_prefixes
-
 PROGRAM = "qkms-kme"
 BAD_INPUT = 2
 """Exit status when the caller must correct an option or a file."""
-
-
-class KmeCommand(click.Command):
-    """A command that accepts unique prefixes of its long options, as every release has."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parses the arguments."""
-        return super().parse_args(ctx, expand_prefixes(ctx, args))
 
 
 def report(message: object) -> None:

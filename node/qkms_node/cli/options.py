@@ -1,4 +1,4 @@
-"""What the commands of `qkms-node` share: --config, abbreviated options, and the form of usage errors."""
+"""What the commands of `qkms-node` share: --config, and the form of usage errors."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -6,7 +6,8 @@ from pathlib import Path
 
 import click
 
-from qkms.cli.parameters import DiskPath, expand_prefixes
+from qkms.cli.parameters import DiskPath
+from qkms.cli.program import ServerCommand
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config, load
 
@@ -21,8 +22,8 @@ _HIDDEN = "unrecognized argument, not shown because it may be a secret; see --he
 config_option = click.option("--config", "config_file", type=PATH, metavar="FILE", help="The node's TOML file.")
 
 
-class NodeCommand(click.Command):
-    """Accepts unique prefixes of long options, and never repeats a stray argument that may be a secret."""
+class NodeCommand(ServerCommand):
+    """Never repeats a stray argument that may be a secret."""
 
     allow_extra_args = True  # refused in `parse_args`
 
@@ -32,7 +33,7 @@ class NodeCommand(click.Command):
         takes_secret = not _TAKE_SECRETS.isdisjoint(args if is_group else [self.name])
         with usage_errors(ctx):
             try:
-                extra = super().parse_args(ctx, expand_prefixes(ctx, args))
+                extra = super().parse_args(ctx, args)
             except click.NoSuchOption:
                 if takes_secret:
                     ctx.fail(_HIDDEN)

@@ -10,6 +10,7 @@ import click
 from qkms.cli import exits
 from qkms.cli.escaping import escape_streams
 from qkms.cli.exits import INTERRUPTED
+from qkms.cli.parameters import expand_prefixes
 
 
 class Program(click.Group):
@@ -48,7 +49,15 @@ class Program(click.Group):
         return f"{ctx.info_name}: {reason}" if reason else "", status_of(error)
 
 
-class ServerProgram(Program):
+class ServerCommand(click.Command):
+    """A command of `qkms-node` or `qkms-kme`. It accepts unique prefixes of long options, as every release has."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parses the arguments."""
+        return super().parse_args(ctx, expand_prefixes(ctx, args))
+
+
+class ServerProgram(ServerCommand, Program):
     """A program that runs a server: `qkms-node` and `qkms-kme`."""
 
     def main(self, *args: Any, **extra: Any) -> Any:

@@ -11,7 +11,8 @@ import msgspec
 
 from qkms.cli.exits import FAILED
 from qkms.cli.parameters import DiskPath, Duration
-from qkms_qkd.cli import KmeCommand, fail
+from qkms.cli.program import ServerCommand
+from qkms_qkd.cli import fail
 from qkms_qkd.conformance.etsi014_table import ETSI014_CASES
 from qkms_qkd.conformance.runner import Case, Harness, Outcome, Party, Verdict, run
 from qkms_qkd.conformance.skip_table import SKIP_CASES
@@ -32,7 +33,7 @@ def _identity_option(name: str, kme: str) -> _Decorator:
     return click.option(name, type=normal_identity, metavar="NAME", help=text)
 
 
-@click.command("conformance", cls=KmeCommand, short_help="Test whether a KME conforms to its protocol.")
+@click.command("conformance", cls=ServerCommand, short_help="Test whether a KME conforms to its protocol.")
 @click.argument("url")
 @click.option("--protocol", required=True, type=click.Choice(sorted(TABLES)), help="Protocol to test.")
 @_pem_option("--ca", "the CA of the KMEs", required=True)

@@ -4,20 +4,16 @@ import click
 
 from qkms.cli.program import ServerProgram
 from qkms_qkd.bb84.simulate.command import simulate_command
-from qkms_qkd.cli import PROGRAM, KmeCommand
+from qkms_qkd.cli import PROGRAM
 from qkms_qkd.conformance.command import conformance_command
 from qkms_qkd.kme.command import DESCRIPTION, serve_command
 from qkms_qkd.kme.network.command import map_command
 from qkms_qkd.plan.command import plan_command
 
 
-class KmeProgram(KmeCommand, ServerProgram):
-    """The command group of `qkms-kme`."""
-
-
 @click.group(
     PROGRAM,
-    cls=KmeProgram,
+    cls=ServerProgram,
     help=DESCRIPTION,
     commands=[serve_command, map_command, plan_command, conformance_command, simulate_command],
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 115},

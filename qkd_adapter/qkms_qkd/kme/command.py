@@ -13,9 +13,10 @@ import structlog
 
 from qkms.cli.exits import FAILED
 from qkms.cli.parameters import describe_input
+from qkms.cli.program import ServerCommand
 from qkms.fs.atomic import stamp
 from qkms.fs.lock import locked_folder
-from qkms_qkd.cli import KmeCommand, fail, verbatim
+from qkms_qkd.cli import fail, verbatim
 from qkms_qkd.kme.config.network_loader import read_network
 from qkms_qkd.kme.config.resolution import resolve_settings, resolve_trust_domain
 from qkms_qkd.kme.config.settings import DATABASE_NAME, Settings, read_settings
@@ -100,7 +101,7 @@ The log goes to stderr, one JSON object per line; event "kme.ready" means that a
 SIGTERM or Ctrl-C stops the KME. It reloads its certificates when the files change, and on SIGHUP."""
 
 
-@click.command("serve", cls=KmeCommand, short_help="Run a KME.", help=DESCRIPTION, epilog=verbatim(_EXAMPLE))
+@click.command("serve", cls=ServerCommand, short_help="Run a KME.", help=DESCRIPTION, epilog=verbatim(_EXAMPLE))
 @click.option("--config", metavar="FILE", help="TOML file of one KME, see below.")
 @click.option("--network", metavar="FILE", help="TOML file of a network (qkms-kme map --help).")
 @click.option(

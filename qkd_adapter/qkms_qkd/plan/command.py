@@ -6,7 +6,8 @@ import click
 
 from qkms.cli.exits import FAILED
 from qkms.cli.parameters import STREAM, describe_input
-from qkms_qkd.cli import KmeCommand, fail, report, verbatim
+from qkms.cli.program import ServerCommand
+from qkms_qkd.cli import fail, report, verbatim
 from qkms_qkd.kme.config.toml_files import SettingsError
 
 _DESCRIPTION = """\
@@ -41,7 +42,7 @@ docs/qkd/planning.md has all fields, and the models behind the rates."""
 
 @click.command(
     "plan",
-    cls=KmeCommand,
+    cls=ServerCommand,
     short_help="Plan a network: key rates, relays, failures.",
     help=_DESCRIPTION,
     epilog=verbatim(_EXAMPLE),

@@ -8,7 +8,8 @@ import click
 
 from qkms.cli.escaping import bypass_escaping
 from qkms.cli.parameters import STREAM
-from qkms_qkd.cli import KmeCommand, fail
+from qkms.cli.program import ServerCommand
+from qkms_qkd.cli import fail
 
 if TYPE_CHECKING:
     from qkms_qkd.bb84.physics.attacks import Attack
@@ -41,7 +42,7 @@ class _PulseCount(click.ParamType[int]):
 
 @click.command(
     "simulate",
-    cls=KmeCommand,
+    cls=ServerCommand,
     short_help="Simulate a BB84 link pulse by pulse.",
     help=_DESCRIPTION,
     context_settings={"show_default": True},

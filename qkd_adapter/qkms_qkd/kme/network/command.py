@@ -6,8 +6,9 @@ import click
 import msgspec
 
 from qkms.cli.parameters import describe_input
+from qkms.cli.program import ServerCommand
 from qkms_qkd.bb84.decoy import GYS, figures
-from qkms_qkd.cli import KmeCommand, fail, report, verbatim
+from qkms_qkd.cli import fail, report, verbatim
 from qkms_qkd.kme.config.network_file import NetworkFile, SiteLinkSection
 from qkms_qkd.kme.config.network_loader import read_network
 from qkms_qkd.kme.config.toml_files import SettingsError
@@ -51,7 +52,7 @@ A network file (serve it with: qkms-kme serve --network FILE). Paths are relativ
 
 @click.command(
     "map",
-    cls=KmeCommand,
+    cls=ServerCommand,
     short_help="Check a network file and show its routes.",
     help=_DESCRIPTION,
     epilog=verbatim(_EXAMPLE),

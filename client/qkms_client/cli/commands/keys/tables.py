@@ -86,8 +86,8 @@ def _note(version: KeyVersion) -> str:
     """Details beyond the state: how many nodes have unwrapped a staged version, why one was aborted."""
     staging = version.staging
     if staging is not None and version.state is VersionState.PRE_ACTIVATION:
-        opened = f"opened by {len(staging.confirmed)} of {len(staging.voters)}"
-        return f"{opened}, validated" if staging.validate_time is not None else opened
+        confirmed = f"confirmed by {len(staging.confirmed)} of {len(staging.voters)}"
+        return f"{confirmed}, validated" if staging.validate_time is not None else confirmed
     if staging is not None and staging.rejected:
         return "; ".join(f"{node}: {why}" for node, why in staging.rejected.items())
     return version.reason

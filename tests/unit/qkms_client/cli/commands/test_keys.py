@@ -59,8 +59,8 @@ def test_a_staged_version_is_activated_or_aborted(qkms: Run, key: str) -> None:
     assert shown(qkms("create", key, "--max-staleness", "0", "--json"))["max_staleness"] == 0
     table = qkms("stage", key)
     assert "PRE_ACTIVATION" in table.output
-    assert "opened by" in table.output
-    assert "opened by 1 of 1, validated" in qkms("validate", key, "2").output
+    assert "confirmed by" in table.output
+    assert "confirmed by 1 of 1, validated" in qkms("validate", key, "2").output
     assert f"version 2 of keys/{key} is the primary version" in qkms("activate", key, "2").output
     assert "was already the primary version" in qkms("activate", key, "2").output
     assert shown(qkms("activate", key, "2", "--json"))["already_active"] is True
