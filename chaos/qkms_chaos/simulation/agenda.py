@@ -21,9 +21,18 @@ class Agenda:
         """Schedules `action` in `delay` seconds."""
         self.at(self.now + delay, action)
 
+    def __len__(self) -> int:
+        return len(self._events)
+
+    @property
+    def has_due(self) -> bool:
+        """True if the time of an event has come."""
+        return bool(self._events) and self._events[0][0] <= self.now
+
     def run_next(self) -> None:
         """Advances to the next event and runs it."""
-        self.now, _, action = heapq.heappop(self._events)
+        time, _, action = heapq.heappop(self._events)
+        self.now = max(self.now, time)
         action()
 
 

@@ -17,6 +17,7 @@ from typing import Any
 from qkms_chaos.simulation.disk import Disk, Inode
 
 ROOT = "/simulated"
+FIRST_DESCRIPTOR = 10_000_000
 
 
 @dataclass(frozen=True)
@@ -35,7 +36,7 @@ class SystemCalls:
     def __init__(self, disks: dict[str, Disk]) -> None:
         self._disks = disks
         self._opened: dict[int, _Opened] = {}
-        self._next = 100_000
+        self._next = FIRST_DESCRIPTOR
         self.path = SimpleNamespace(exists=self.exists, isfile=self.exists)
 
     def disk(self, name: str) -> Disk:
@@ -122,12 +123,13 @@ class SystemCalls:
 class OpenFile(io.RawIOBase):
     """Replaces the result of the built-in `open` in binary modes, unbuffered."""
 
-    def __init__(self, calls: SystemCalls, path: str | Path, mode: str) -> None:
+    def __init__(self, calls: SystemCalls, file: int | str | Path, mode: str) -> None:
         super().__init__()
+        self._descriptor = -1  # `close` is also called if `open` fails
         flags = {"rb": 0, "r+b": os.O_RDWR, "wb": os.O_CREAT | os.O_TRUNC, "ab": os.O_CREAT}[mode]
         self._calls = calls
         self._writes = mode != "rb"
-        self._descriptor = calls.open(path, flags)
+        self._descriptor = file if isinstance(file, int) else calls.open(file, flags)
         self._position = self._size() if mode == "ab" else 0
 
     def fileno(self) -> int:
