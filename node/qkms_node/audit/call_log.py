@@ -20,6 +20,7 @@ import structlog
 from qkms.audit import AuditBroken, append
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.audit.refusals import Refusals
+from qkms_node.audit.writer_thread import WriterThread
 from qkms_node.errors import QkmsError
 
 log = structlog.get_logger(__name__)
@@ -46,7 +47,7 @@ class CallLog:
         self._waiting: list[Record] = []
         self._waiters: list[asyncio.Future[None]] = []
         self._refusals = Refusals()
-        self._wake = threading.Condition()
+        self._lock = threading.Lock()  # of the queue
         self._closing = False
         self._disk = threading.Lock()  # held while writing
         self._sync_s = 0.0
@@ -57,7 +58,7 @@ class CallLog:
         """Why records cannot be written; empty if they can."""
         self.head = files.head
         """Head of the chain on disk."""
-        self._thread = threading.Thread(target=self._run, name="qkms-audit", daemon=True)
+        self._thread = WriterThread(self._write_waiting, PROBE_S)
 
     def start(self) -> None:
         """Opens the file and starts the thread."""
@@ -66,11 +67,9 @@ class CallLog:
 
     def close(self) -> None:
         """Writes the waiting records, ends the thread and closes the file."""
-        with self._wake:
+        with self._lock:
             self._closing = True
-            self._wake.notify()
-        if self._thread.is_alive():
-            self._thread.join()
+        self._thread.close()
         self._files.close()
 
     def require(self) -> None:
@@ -84,13 +83,13 @@ class CallLog:
         The future fails with QkmsError AUDIT_UNAVAILABLE. Without `wait`, any thread may call this.
         """
         wait = wait and self._refuse
-        with self._wake:
+        with self._lock:
             self._report_refusals()
             records = [record for record in records if not self._refusals.counts(record)]
         if not records or (wait and self._at_once(records)):
             return None
         written = self._loop.create_future() if wait else None
-        with self._wake:
+        with self._lock:
             if written is not None and self._closing:
                 written.set_exception(unavailable("the node is stopping"))
             elif written is None and len(self._waiting) >= MAX_WAITING:
@@ -98,7 +97,7 @@ class CallLog:
             else:
                 self._waiting += records
                 self._waiters += [written] if written is not None else []
-                self._wake.notify()
+                self._thread.wake()
         return written
 
     def _at_once(self, records: Sequence[Record]) -> bool:
@@ -126,26 +125,19 @@ class CallLog:
         """Queues the counts of refused calls, once their period has ended."""
         self._waiting += self._refusals.due(self._now_ms(), at_once)
 
-    def _run(self) -> None:
-        while True:
-            with self._wake:
-                while not self._waiting and not self._closing:
-                    if not self._wake.wait(PROBE_S) and self.failure:
-                        break
-                    self._report_refusals()
-                self._report_refusals(at_once=self._closing)
-                # While nothing waits any more, `_at_once` must not write a later record before these.
-                self._disk.acquire()
-                batch, self._waiting = self._waiting, []
-                waiters, self._waiters = self._waiters, []
-                closing = self._closing
-            try:
-                if batch or (self.failure and not closing):
-                    self._write(batch, waiters)
-            finally:
-                self._disk.release()
-            if closing and not batch:
-                return
+    def _write_waiting(self) -> None:
+        """Writes the queue; after a failure, also tries the file again if the queue is empty."""
+        with self._lock:
+            self._report_refusals(at_once=self._closing)
+            # While nothing waits any more, `_at_once` must not write a later record before these.
+            self._disk.acquire()
+            batch, self._waiting = self._waiting, []
+            waiters, self._waiters = self._waiters, []
+        try:
+            if batch or (self.failure and not self._closing):
+                self._write(batch, waiters)
+        finally:
+            self._disk.release()
 
     def _write(self, batch: list[Record], waiters: "list[asyncio.Future[None]]") -> None:
         recovering = bool(self.failure)

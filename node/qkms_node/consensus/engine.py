@@ -29,7 +29,8 @@ from qkms_node.consensus.raft.core import Core
 from qkms_node.consensus.raft.proposals import Proposal
 from qkms_node.consensus.raft.raft import Raft
 from qkms_node.consensus.raft.reads import Waiter
-from qkms_node.consensus.tick_thread import Member, TickThread
+from qkms_node.consensus.tick_thread import TickThread
+from qkms_node.consensus.ticker import Member
 
 __all__ = ["Limits", "LinkEncryption", "SyncObjReplica", "Timing", "Tls"]
 
@@ -127,7 +128,7 @@ class SyncObjReplica:
         thread, loop = self._thread, self._loop
         if thread is None or loop is None:
             return
-        if self._running and thread.view.role is Role.LEADER and thread.view.connected:
+        if self._running and thread.ticker.view.role is Role.LEADER and thread.ticker.view.connected:
             await self.transfer_leadership(None, _HAND_OVER_S)
         self._running = False
         thread.request_stop()
@@ -195,15 +196,15 @@ class SyncObjReplica:
 
         thread.submit(begin)
         while thread.is_alive() and Core.now() < deadline:
-            if thread.view.role is not Role.LEADER:
+            if thread.ticker.view.role is not Role.LEADER:
                 return True
             await asyncio.sleep(0.01)
-        return thread.view.role is not Role.LEADER
+        return thread.ticker.view.role is not Role.LEADER
 
     def status(self) -> ReplicaStatus:
         """The state of consensus on this node after its last tick; never blocks."""
         assert self._thread is not None, "start the replica first"
-        view, now = self._thread.view, Core.now()
+        view, now = self._thread.ticker.view, Core.now()
         known_view, known_until, status = self._status
         if view is known_view and now <= known_until and status is not None:
             return status

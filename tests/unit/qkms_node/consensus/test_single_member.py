@@ -81,7 +81,7 @@ async def test_a_lone_member_commits_without_waiting_for_a_timer(
     await replica.propose(b"elected", LONG_S)
     raft_ticks = 0
     assert replica._thread is not None
-    publish = replica._thread._publish
+    publish = replica._thread.ticker._publish
 
     def count_ticks(raft: Any) -> None:
         nonlocal raft_ticks
@@ -91,7 +91,7 @@ async def test_a_lone_member_commits_without_waiting_for_a_timer(
         publish(raft)
 
     waits: list[tuple[bool, float]] = []
-    replica._thread._publish = count_ticks
+    replica._thread.ticker._publish = count_ticks
     await replica.propose(b"more", LONG_S)
     await replica.stop()
     assert [wait for waiting, wait in waits if waiting], "an entry was never seen uncommitted"

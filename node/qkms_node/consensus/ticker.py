@@ -1,0 +1,199 @@
+"""One member's engine, run in steps: it takes in calls, ticks, and returns finished calls to their callers.
+
+It has no thread and opens no socket. `tick_thread` runs it in a node, and simulations run it in virtual time.
+"""
+
+import random
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from qkms_node.consensus.journal.journal import DurableJournal
+from qkms_node.consensus.model.configuration import NOBODY, Configuration
+from qkms_node.consensus.model.files import DiskFault
+from qkms_node.consensus.model.messages import Message
+from qkms_node.consensus.model.replica import Role, StateMachine
+from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing, Tls
+from qkms_node.consensus.net.peer_keys import PeerKeys
+from qkms_node.consensus.raft.core import Report
+from qkms_node.consensus.raft.outbox import Network
+from qkms_node.consensus.raft.proposals import Proposal
+from qkms_node.consensus.raft.raft import Environment, Raft
+from qkms_node.consensus.raft.reads import Waiter
+from qkms_node.consensus.raft.snapshots import Background
+from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
+
+
+@dataclass(frozen=True)
+class Member:
+    """Everything needed to run a member. `members`: id -> host:port, see `SyncObjReplica`."""
+
+    node_id: str
+    cluster_id: str
+    members: dict[str, str]
+    listen: str
+    tls: Tls
+    data_dir: Path
+    machine: StateMachine
+    timing: Timing
+    limits: Limits
+    report: Report
+    joining: bool = False
+    dial: Mapping[str, str] = field(default_factory=dict)
+    keys: PeerKeys | None = None
+    encryption: LinkEncryption = field(default_factory=LinkEncryption)
+    remembered: Mapping[str, str] = field(default_factory=dict)
+
+
+class View(NamedTuple):
+    """State of the engine after its last tick. `fresh_since` is a time on the engine's clock."""
+
+    role: Role = Role.FOLLOWER
+    term: int = 0
+    leader_id: str | None = None
+    commit_index: int = 0
+    applied_index: int = 0
+    connected: frozenset[str] = frozenset()
+    fresh_since: float | None = None
+    configuration: Configuration = NOBODY
+    held: Mapping[str, int] = {}
+    encrypted: frozenset[str] = frozenset()
+    clock_problem: str = ""
+    versions: Mapping[str, int] = {}
+    may_vote: bool = True
+    disk_problem: str = ""
+    free_bytes: int = 0
+    clock_error_ms: int = 0
+    tls_groups: Mapping[str, str] = {}
+
+
+Ended = Callable[[list[Proposal | Waiter]], None]
+
+
+Submitted = Proposal | Waiter | Callable[[Raft], None]
+
+
+class Routes(Network, Protocol):
+    """The network, and what the view reports of it (`net.mesh.Mesh`)."""
+
+    @property
+    def encrypted_peers(self) -> frozenset[str]: ...
+    @property
+    def versions(self) -> Mapping[str, int]: ...
+    @property
+    def groups(self) -> Mapping[str, str]: ...
+
+
+class Ticker:
+    """Loads journal and snapshot when it is created. Other threads may read `view` and append to `inbox`."""
+
+    def __init__(self, member: Member, routes: Routes, background: Background, ended: Ended) -> None:
+        self._member = member
+        self._routes = routes
+        self._on_ended = ended
+        self.inbox: deque[Submitted] = deque()
+        self.view = View()
+        journal = DurableJournal(
+            member.data_dir / "journal", member.cluster_id, member.node_id, member.limits.segment_bytes
+        )
+        if journal.torn_bytes:
+            member.report("consensus.torn_tail_cut", bytes=journal.torn_bytes)
+        rng = random.Random()  # noqa: S311  # only spreads elections in time
+        self._raft = Raft(
+            member.node_id,
+            member.members,
+            member.cluster_id,
+            journal,
+            SnapshotStore(member.data_dir / "snapshots", member.cluster_id),
+            member.machine,
+            member.timing,
+            member.limits,
+            Environment(routes, background, member.report, rng, answered=self._answer),
+            joining=member.joining,
+            remembered=member.remembered,
+        )
+
+    def step(self) -> float:
+        """Runs one tick, which flushes before anything is sent. Returns the seconds until the next is due."""
+        self._take_calls()
+        wait = self._raft.tick()
+        self._answer(self._raft)
+        return wait
+
+    def report_fatal(self, error: Exception) -> None:
+        """Logs an exception of a step. Any is fatal: nothing is retried."""
+        code = getattr(error, "code", type(error).__name__)
+        self._member.report("consensus.fatal", code=code, problem=str(error), exc_info=error)
+
+    def end(self, fault: BaseException | None, stop_background: Callable[[], None]) -> None:
+        """Ends all calls and closes the files."""
+        raft = self._raft
+        self._take_calls()
+        raft.proposals.end_all()
+        raft.reads.end_all()
+        if fault is None:
+            with suppress(DiskFault):  # unflushed data was never acknowledged
+                raft.core.journal.flush()
+        stop_background()
+        raft.destroy()
+        self._give_back(raft)
+
+    # Called by the network.
+
+    def on_connected(self, peer: str) -> None:
+        self._raft.peer_connected(peer)
+
+    def on_disconnected(self, peer: str) -> None:
+        self._raft.peer_disconnected(peer)
+
+    def on_unknown(self, peer: str) -> None:
+        self._raft.bootstrap.note_unknown(peer)
+
+    def on_message(self, peer: str, message: Message) -> None:
+        self._raft.receive(peer, message)
+
+    def _take_calls(self) -> None:
+        for _ in range(len(self.inbox)):
+            item = self.inbox.popleft()
+            if isinstance(item, Proposal):
+                self._raft.propose(item)
+            elif isinstance(item, Waiter):
+                self._raft.reads.add(item)
+            else:
+                item(self._raft)
+
+    def _answer(self, raft: Raft) -> None:
+        self._publish(raft)  # first, so that callers see a status that includes their result
+        self._give_back(raft)
+
+    def _give_back(self, raft: Raft) -> None:
+        if raft.proposals.ended or raft.reads.ended:
+            ended: list[Proposal | Waiter] = [*raft.proposals.ended, *raft.reads.ended]
+            raft.proposals.ended.clear()
+            raft.reads.ended.clear()
+            self._on_ended(ended)
+
+    def _publish(self, raft: Raft) -> None:
+        core = raft.core
+        self.view = View(
+            core.role,
+            core.term,
+            core.leader,
+            core.commit_index,
+            core.applied_index,
+            core.connected,
+            raft.reads.fresh_since,
+            core.members.configuration,
+            raft.leading.held(),
+            self._routes.encrypted_peers,
+            raft.clocks.problem,
+            self._routes.versions,
+            not core.journal.newcomer.active,
+            raft.disk_space.problem,
+            raft.disk_space.free,
+            raft.clocks.error_ms,
+            self._routes.groups,
+        )
