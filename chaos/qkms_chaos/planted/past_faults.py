@@ -1,0 +1,260 @@
+"""Faults that the product once had, as edits that plant them again for the cluster simulation to find. Pure.
+
+Edits apply in order, and each replaced text must occur in its file exactly once. Where a later check would hide
+the fault, a further edit removes that check too.
+"""
+
+from dataclasses import dataclass
+
+from qkms_chaos.planted.bugs import NODE, Edit
+
+CLIENT = "client/qkms_client"
+KME = "qkd_adapter/qkms_qkd/kme"
+VOTER = f"{NODE}/service/root_epochs/voter.py"
+REFUSALS = f"{NODE}/service/ledger/refusals.py"
+
+
+@dataclass(frozen=True)
+class PastFault:
+    """`edits` undo the fix that commit `fixed_in` made."""
+
+    breaks: str
+    fixed_in: str
+    edits: tuple[Edit, ...]
+
+
+PAST_FAULTS: dict[str, PastFault] = {
+    # Consensus and membership.
+    "slow-round-trip": PastFault(
+        "nothing commits if a round trip takes longer than the time between two heartbeats",
+        "88ddc784",
+        (
+            Edit(f"{NODE}/consensus/raft/progress.py", "if self._probe is None:", "if True:"),
+            Edit(
+                f"{NODE}/consensus/raft/reads.py",
+                "2 * core.timing.election_timeout_max_s",
+                "4 * core.timing.heartbeat_s",
+            ),
+        ),
+    ),
+    "second-bootstrap": PastFault(
+        "founders that lost their disks bootstrap a second cluster",
+        "2c1444ca",
+        (Edit(f"{NODE}/consensus/raft/bootstrap.py", "not (blocked and self._core.members.is_voter)", "True"),),
+    ),
+    "lost-disk-votes": PastFault(
+        "a member that lost its disk votes before it has caught up",
+        "54d527d1",
+        (Edit(f"{NODE}/consensus/journal/newcomer.py", "not self.active or last_term == 0", "True"),),
+    ),
+    "reverted-disk-votes": PastFault(
+        "a member whose disk was reverted votes before it has caught up",
+        "3d591943",
+        (Edit(f"{NODE}/consensus/raft/elections.py", "self._newcomer.is_behind(message.yours)", "False"),),
+    ),
+    "leader-clock-decides": PastFault(
+        "a leader whose clock is ahead destroys versions before their grace period ends",
+        "ed5b18a2",
+        (Edit(f"{NODE}/consensus/raft/clocks.py", "self._agreed_ms(self._wall_ms())", "self._wall_ms()"),),
+    ),
+    "removed-voter-awaited": PastFault(
+        "a staged version waits for ever for the evidence of a removed voter",
+        "3ab1e4a8",
+        (Edit(f"{NODE}/service/keys/evidence.py", "awaits_only_removed_voters(state, key_id, number)", "False"),),
+    ),
+    # Root epochs and sealing.
+    "lost-root-spent-key": PastFault(
+        "a node that lost its root asks its KME for the spent QKD key for ever",
+        "fc417113",
+        (
+            Edit(VOTER, "if self._node_id in root.confirmed:\n            #", "if False:\n            #"),
+            Edit(
+                VOTER, "self._now_s() - since_s <", "self._node_id in root.confirmed or self._now_s() - since_s <"
+            ),
+        ),
+    ),
+    "envelope-of-removed-member": PastFault(
+        "a node waits for ever for the QKD key of a root envelope that a removed member made",
+        "fc417113",
+        (Edit(VOTER, "envelope.leader_id in self._members.of(state)", "True"),),
+    ),
+    "lost-dec-keys-response": PastFault(
+        "a node whose dec_keys response was lost asks its KME for the spent QKD key for ever",
+        "3c78bce4",
+        (Edit(VOTER, "self._now_s() - since_s < self._collect_timeout_s", "True"),),
+    ),
+    "root-stays-below-policy": PastFault(
+        "a root of grade PQC is not reseeded under require_qkd",
+        "3c78bce4",
+        (
+            Edit(
+                f"{NODE}/service/root_epochs/seeder.py",
+                "and self._are_links_stable(",
+                "and self._keys.preferred and self._are_links_stable(",
+            ),
+        ),
+    ),
+    "abandoned-unseal": PastFault(
+        "an abandoned call to unseal that waited for a call to seal opens the node afterwards",
+        "7285e5fb",
+        (
+            Edit(
+                f"{NODE}/service/root_epochs/node_seal.py",
+                "            async with self._sealing:  #",
+                "            async def unseal_in_turn() -> bool:\n"
+                "                async with self._sealing:\n"
+                "                    return await self._roots.unseal(secret, lambda: self._unsealed(principal))\n"
+                "            return await asyncio.shield(asyncio.create_task(unseal_in_turn()))\n"
+                "            async with self._sealing:  #",
+            ),
+        ),
+    ),
+    "unseal-outlives-seal": PastFault(
+        "the thread of an abandoned call to unseal opens a node that was sealed meanwhile",
+        "0c477ce7",
+        (
+            Edit(
+                f"{NODE}/service/root_store/roots.py",
+                "if not wiped.is_set():\n                    self._adopt(",
+                "if True:\n                    self._adopt(",
+            ),
+        ),
+    ),
+    # Caches and staleness.
+    "stale-after-snapshot": PastFault(
+        "a node that caught up by a snapshot uses cached keys that were disabled meanwhile",
+        "65c682af",
+        (Edit(f"{NODE}/service/ledger/store.py", "state\n                self._applied += 1\n", "state\n"),),
+    ),
+    "stale-export": PastFault(
+        "a partitioned node exports a key past its staleness bound",
+        "7f32baba",
+        (
+            Edit(
+                f"{NODE}/service/keys/import_export.py",
+                "self._versions.fresh(key_id, wanted)",
+                "self._versions._freshness.ensure(wanted)",
+            ),
+        ),
+    ),
+    "stale-session-psk": PastFault(
+        "a partitioned node releases a session's PSK past the staleness bound",
+        "7f32baba",
+        (Edit(f"{NODE}/service/sessions.py", "ensure_bounded", "ensure"),),
+    ),
+    "caller-lifts-staleness-bound": PastFault(
+        "a caller's weaker consistency overrides the staleness bound of a key",
+        "f5e1c458",
+        (
+            Edit(
+                f"{NODE}/service/keys/versions.py",
+                "        effective = await ",
+                "        if wanted and (wanted.level is not Level.BOUNDED or wanted.max_staleness_ms):\n"
+                "            return await self._freshness.ensure(wanted)\n"
+                "        effective = await ",
+            ),
+        ),
+    ),
+    "destroyed-version-in-memory": PastFault(
+        "the material of a destroyed version stays in a node's cache",
+        "0dc66005",
+        (Edit(f"{NODE}/service/maintenance/tasks.py", "self._versions.sweep()", "pass"),),
+    ),
+    "rotation-revives-stopped-key": PastFault(
+        "automatic rotation puts a key back into use whose primary version an operator has disabled",
+        "6a36c102",
+        (Edit(f"{NODE}/service/keys/rotation.py", ".state in STOPPED", ".state in ()"),),
+    ),
+    # Access decisions and refusals.
+    "denial-by-empty-node": PastFault(
+        "a node whose ledger is empty or lags denies a permitted call, and the denial is final",
+        "7f32baba",
+        (Edit(REFUSALS, '"PERMISSION_DENIED", ', ""),),
+    ),
+    "refusal-after-own-write": PastFault(
+        "a lagging node refuses a key that the same client has just enabled or activated",
+        "7f32baba",
+        (Edit(REFUSALS, ', "KEY_DISABLED", "NO_PRIMARY_VERSION"', ""), Edit(REFUSALS, ', "VERSION_DISABLED"', "")),
+    ),
+    "read-authorized-before-wait": PastFault(
+        "a linearizable read is authorized only on the ledger from before its barrier",
+        "531e7f49",
+        (Edit(f"{NODE}/service/access/authorization.py", "    still()\n", ""),),
+    ),
+    "write-authorized-on-stale-ledger": PastFault(
+        "after a long partition, a node proposes a mutation under a permission that was revoked meanwhile",
+        "f5f6575e",
+        (Edit(f"{NODE}/service/ledger/proposer.py", "await self._require_recent_state()", "pass"),),
+    ),
+    # Leases, watches and sessions.
+    "lease-encrypts-compromised": PastFault(
+        "a lease that may only decrypt encrypts with a compromised version",
+        "2e4c609c",
+        (
+            Edit(
+                f"{NODE}/service/crypto/leasing.py",
+                " if version.state in ENCRYPTS and not missing_pairs(key, context) else 0",
+                "",
+            ),
+        ),
+    ),
+    "lease-uses-unreported": PastFault(
+        "the uses of a lease that ends before its renewal never reach the audit",
+        "e6698228",
+        (
+            Edit(
+                f"{CLIENT}/lease_book.py",
+                "_collect_uses(held) if used",
+                "_collect_uses(lease for lease in held if lease.until > now) if used",
+            ),
+        ),
+    ),
+    "watch-dies-after-cancel": PastFault(
+        "after a cancelled wait for an event, a watch raises CancelledError in a task that nobody cancelled",
+        "44277ccd",
+        (
+            Edit(
+                f"{CLIENT}/aio/runner.py",
+                "        await asyncio.wait([reading], timeout=left)\n",
+                "        try:\n"
+                "            await asyncio.wait([reading], timeout=left)\n"
+                "        except asyncio.CancelledError:\n"
+                "            reading.cancel()\n"
+                "            raise\n",
+            ),
+            Edit(
+                f"{CLIENT}/aio/runner.py",
+                "        try:\n            message = reading.result()\n",
+                "        if reading.cancelled():\n"
+                "            raise asyncio.CancelledError\n"
+                "        try:\n            message = reading.result()\n",
+            ),
+        ),
+    ),
+    "watch-gives-up-after-pause": PastFault(
+        "a watch whose caller was busy for long ends at the first lost connection",
+        "4c11e2ba",
+        (Edit(f"{CLIENT}/flows/watch.py", "self._lost_at = None", "self._lost_at = event.time"),),
+    ),
+    "session-closed-by-faster-peer": PastFault(
+        "one end refuses a session that its peer has established and closed",
+        "2b2b7e44",
+        (
+            Edit(
+                f"{CLIENT}/flows/key_confirmation.py",
+                "if closed and pending.agreed",
+                "if False and pending.agreed",
+            ),
+        ),
+    ),
+    # The KME.
+    "pad-used-twice": PastFault(
+        "both ends of a link encrypt relayed keys with the same one-time pad",
+        "d1270299",
+        (
+            Edit(
+                f"{KME}/network/forwarder.py", "await self._claim(link, reserved, deadline_s)", "AssignResponse()"
+            ),
+        ),
+    ),
+}
