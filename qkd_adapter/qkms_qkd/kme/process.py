@@ -1,4 +1,4 @@
-"""Assembles a KME from its settings, runs it until it is stopped, and shuts it down in order.
+"""Runs a KME behind its TLS listeners until it is stopped, and shuts it down in order.
 
 Shutdown closes the listeners first, so that no new request comes in, then the links, then the database.
 """
@@ -8,7 +8,6 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING
 
 import structlog
 from aiohttp import web
@@ -19,35 +18,21 @@ from qkms.tls import server_context
 from qkms.tls.adapter import AdaptedContext
 from qkms.tls.reload import Reloader
 from qkms_qkd.http.tls import build_client_context, require_identity
-from qkms_qkd.kme.api.admin import AdminApi
-from qkms_qkd.kme.api.peer import LinkApi
+from qkms_qkd.kme.assembly import Kme
 from qkms_qkd.kme.config.settings import Settings
-from qkms_qkd.kme.delivery.direct_keys import DirectKeys
-from qkms_qkd.kme.delivery.faulty_supply import FaultSwitches, FaultySupply, delay_responses
-from qkms_qkd.kme.delivery.supply import Delivery
-from qkms_qkd.kme.delivery.uncollected_keys import UncollectedKeys
-from qkms_qkd.kme.link.channel import MAX_MESSAGE_BYTES, Channel
-from qkms_qkd.kme.link.quantum_link import QuantumLink
-from qkms_qkd.kme.network.forwarder import Forwarder
-from qkms_qkd.kme.network.pads import PadStore
-from qkms_qkd.kme.network.shares import ShareStore
+from qkms_qkd.kme.delivery.faulty_supply import delay_responses
+from qkms_qkd.kme.link.channel import MAX_MESSAGE_BYTES
+from qkms_qkd.kme.link.https import HttpsTransport
 from qkms_qkd.kme.store.database import Database
-from qkms_qkd.kme.store.link_store import LinkStore
-from qkms_qkd.kme.store.pool import Pool
-from qkms_qkd.kme.store.sharing import Sharing
 from qkms_qkd.kme.store.worker import Worker
 from qkms_qkd.serving.sae_api import ETSI014
 from qkms_qkd.serving.skip_api import SKIP
 from qkms_qkd.serving.web import add_routes, listen, plain_errors
 from qkms_qkd.storage import load_wrapping_key
 
-if TYPE_CHECKING:
-    from qkms_qkd.kme.network.relaying import Relaying
-
 log = structlog.get_logger(__name__)
 
 MAX_REQUEST_BYTES = 64 << 10
-_MAINTENANCE_S = 1.0
 
 
 class ListenError(Exception):
@@ -79,35 +64,27 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
         worker = Worker(database)
         stack.push_async_callback(worker.close)
 
-        switches = FaultSwitches(database, worker)
-        links = {
-            peer: await _build_link(settings, peer, tls, database, worker, stack) for peer, tls in outgoing.items()
-        }
-        pool = Pool(database)
-        sharing = Sharing(settings.quotas)
-        pads = PadStore(database, pool)
-        shares = ShareStore(database, pads)
-        forwarder = Forwarder(settings, pool, pads, shares, worker, links, sharing)
-        relaying = _build_relaying(settings, forwarder, shares, worker)
-        direct = DirectKeys(pool, worker, sharing, settings.keys.size_bits)
-        delivery = Delivery(settings, worker, links, direct, relaying, UncollectedKeys(database, pool, shares))
-        supply, slow = FaultySupply(delivery, switches), delay_responses(switches)
+        transports = {link.peer: HttpsTransport(link.peer_address, outgoing[link.peer]) for link in settings.links}
+        for transport in transports.values():
+            stack.push_async_callback(transport.close)
+        kme = Kme(settings, database, worker, transports)
+        slow = delay_responses(kme.switches)
         sae_app = _build_application(MAX_REQUEST_BYTES, slow)
-        add_routes(sae_app.router, ETSI014, supply, delivery.caller)
-        AdminApi(settings, direct, links, switches).add_routes(sae_app.router)
+        add_routes(sae_app.router, ETSI014, kme.supply, kme.delivery.caller)
+        kme.admin_api.add_routes(sae_app.router)
         link_app = _build_application(MAX_MESSAGE_BYTES)
-        LinkApi(settings, delivery, direct, forwarder, links).add_routes(link_app.router)
+        kme.link_api.add_routes(link_app.router)
 
-        for link in links.values():
+        for link in kme.links.values():
             await stack.enter_async_context(_background(link.run(), f"link to {link.peer}", stop))
-        await stack.enter_async_context(_background(_run_maintenance(delivery, worker), "maintenance", stop))
+        await stack.enter_async_context(_background(kme.maintain(), "maintenance", stop))
         reloading = _reload_certificates(contexts.reload, reload)
         await stack.enter_async_context(_background(reloading, "certificates", stop))
         await _listen(incoming, "kme.link_listen", settings.kme.link_listen, link_app, stack)
         await _listen(incoming, "kme.listen", settings.kme.listen, sae_app, stack)
         if settings.skip is not None:
             skip_app = _build_application(MAX_REQUEST_BYTES, slow)
-            add_routes(skip_app.router, SKIP, supply, delivery.caller)
+            add_routes(skip_app.router, SKIP, kme.supply, kme.delivery.caller)
             await _listen(incoming, "skip.listen", settings.skip.listen, skip_app, stack)
         log.info(
             "kme.ready",
@@ -115,7 +92,7 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
             listen=settings.kme.listen,
             link_listen=settings.kme.link_listen,
             skip_listen=settings.skip.listen if settings.skip else None,
-            links=sorted(links),
+            links=sorted(kme.links),
             hybrid_tls_group=True,
         )
         await stop.wait()
@@ -123,36 +100,11 @@ async def serve(settings: Settings, stop: asyncio.Event, reload: asyncio.Event) 
     log.info("kme.stopped", kme=settings.kme.id)
 
 
-def _build_relaying(
-    settings: Settings, forwarder: Forwarder, shares: ShareStore, worker: Worker
-) -> "Relaying | None":
-    if settings.network is None:
-        return None
-    # Imports networkx, which takes as long as all other imports together.
-    from qkms_qkd.kme.network.relaying import Relaying
-
-    return Relaying(settings, settings.network, forwarder, shares, worker)
-
-
 def _open_database(settings: Settings) -> Database:
     data_dir = settings.kme.folder()
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     wrapping_key = load_wrapping_key(data_dir / "store.key")
     return Database(data_dir, wrapping_key, [link.peer for link in settings.links], settings.keys.size_bits)
-
-
-async def _build_link(
-    settings: Settings,
-    peer: str,
-    context: ssl.SSLContext,
-    database: Database,
-    worker: Worker,
-    stack: AsyncExitStack,
-) -> QuantumLink:
-    section = next(section for section in settings.links if section.peer == peer)
-    channel = Channel(section.peer_address, context)
-    stack.push_async_callback(channel.close)
-    return QuantumLink(settings.kme.id, section, settings.keys, LinkStore(database, peer), worker, channel)
 
 
 def _build_application(max_bytes: int, *middlewares: Middleware) -> web.Application:
@@ -191,10 +143,3 @@ async def _reload_certificates(read_files: Callable[[], bool], reload: asyncio.E
         reload.clear()
         if read_files():
             log.info("kme.certificates_reloaded")
-
-
-async def _run_maintenance(delivery: Delivery, worker: Worker) -> None:
-    while True:
-        await delivery.expire()
-        await worker.scrub()
-        await asyncio.sleep(_MAINTENANCE_S)

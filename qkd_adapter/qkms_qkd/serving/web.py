@@ -32,12 +32,12 @@ _Respond = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 def json_response(value: object, status: int = 200) -> web.Response:
     """A JSON response."""
-    return _as_aiohttp(Response(status, msgspec.json.encode(value)))
+    return as_aiohttp(Response(status, msgspec.json.encode(value)))
 
 
 def refusal(status: int, message: str, details: list[dict[str, Any]] | None = None) -> web.Response:
     """The error format of ETSI GS QKD 014 clause 6.5."""
-    return _as_aiohttp(messages.refusal(status, message, details=details or ()))
+    return as_aiohttp(messages.refusal(status, message, details=details or ()))
 
 
 def no_body(status: int) -> web.Response:
@@ -54,17 +54,18 @@ def add_routes(
         certificate = peer_certificate(request)
         caller = identify(certificate)
         if caller is None:
-            return _as_aiohttp(api.refuse_unknown_sae(principal(certificate), request.path))
+            return as_aiohttp(api.refuse_unknown_sae(principal(certificate), request.path))
         name, query = request.match_info.get("name", ""), list(request.query.items())
         parsed = Request(request.method, request.path, name, query, await read_body(request))
-        return _as_aiohttp(await api.handle(route, supply, caller, parsed))
+        return as_aiohttp(await api.handle(route, supply, caller, parsed))
 
     for route in api.routes:
         for method in route.methods:
             router.add_route(method, route.path, partial(handle, route))
 
 
-def _as_aiohttp(response: Response) -> web.Response:
+def as_aiohttp(response: Response) -> web.Response:
+    """Converts a response for aiohttp."""
     if not response.body:
         return no_body(response.status)
     headers = {"Cache-Control": "no-store", **response.headers}  # it may hold a key

@@ -5,7 +5,8 @@ Anybody else gets 403, even with a certificate of the same CA.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
+from functools import partial
+from typing import Any
 
 import msgspec
 import structlog
@@ -21,13 +22,14 @@ from qkms_qkd.kme.link.quantum_link import QuantumLink
 from qkms_qkd.kme.messages.link import Assign, Discard, Hello, Offer
 from qkms_qkd.kme.messages.relay import Claim, Probe, Transfer
 from qkms_qkd.kme.network.forwarder import Forwarder
+from qkms_qkd.serving.messages import Response, encode_response, refusal
 from qkms_qkd.serving.parsing import MalformedBody, decode_body
 from qkms_qkd.serving.supply import RefusedError, UnauthorizedError
-from qkms_qkd.serving.web import json_response, no_body, peer_certificate, read_body, refusal
+from qkms_qkd.serving.web import as_aiohttp, no_body, peer_certificate, read_body
 
 log = structlog.get_logger(__name__)
 
-_Struct = TypeVar("_Struct", bound=msgspec.Struct)
+_Handler = Callable[[QuantumLink, Any], Awaitable[Response]]
 
 
 class LinkApi:
@@ -48,43 +50,47 @@ class LinkApi:
         self._links = {
             section.identity(settings.kme.trust_domain): links[section.peer] for section in settings.links
         }
+        self._operations: dict[str, tuple[type[msgspec.Struct], _Handler]] = {
+            "hello": (Hello, self._hello),
+            "offer": (Offer, self._offer),
+            "assign": (Assign, self._assign),
+            "claim": (Claim, self._claim),
+            "carry": (Transfer, self._transfer),
+            "probe": (Probe, self._probe),
+            "discard": (Discard, self._discard),
+            "faults": (Faults, self._faults),
+        }
 
     def add_routes(self, router: web.UrlDispatcher) -> None:
         """Registers the endpoints."""
-        router.add_post("/link/v1/hello", self._for_peer(Hello, self._hello))
-        router.add_post("/link/v1/offer", self._for_peer(Offer, self._offer))
-        router.add_post("/link/v1/assign", self._for_peer(Assign, self._assign))
-        router.add_post("/link/v1/claim", self._for_peer(Claim, self._claim))
-        router.add_post("/link/v1/carry", self._for_peer(Transfer, self._transfer))
-        router.add_post("/link/v1/probe", self._for_peer(Probe, self._probe))
-        router.add_post("/link/v1/discard", self._for_peer(Discard, self._discard))
-        router.add_post("/link/v1/faults", self._for_peer(Faults, self._faults))
+        for operation in self._operations:
+            router.add_post(f"/link/v1/{operation}", partial(self._serve, operation))
 
-    def _for_peer(
-        self, struct: type[_Struct], handler: Callable[[QuantumLink, _Struct], Awaitable[web.Response]]
-    ) -> Callable[[web.Request], Awaitable[web.Response]]:
-        async def for_peer(request: web.Request) -> web.Response:
-            identity = alternative_name(peer_certificate(request), "URI")
-            link = self._links.get(identity or "")
-            if link is None:
-                log.warning("link.stranger", caller=identity, path=request.path)
-                return no_body(403)
-            try:
-                message = decode_body(await read_body(request), struct)
-            except MalformedBody as error:
-                return refusal(400, f"the request {error}")
-            try:
-                return await handler(link, message)
-            except HelloRequiredError:
-                return refusal(HELLO_REQUIRED, "send hello first")
-            except RefusedError as error:
-                return refusal(400, str(error))
-            except UnauthorizedError:
-                return no_body(403)
+    async def handle(self, link: QuantumLink, operation: str, body: bytes) -> Response:
+        """Responds to a request from the authenticated peer of `link`."""
+        struct, handler = self._operations[operation]
+        try:
+            message = decode_body(body, struct)
+        except MalformedBody as error:
+            return refusal(400, f"the request {error}")
+        try:
+            return await handler(link, message)
+        except HelloRequiredError:
+            return refusal(HELLO_REQUIRED, "send hello first")
+        except RefusedError as error:
+            return refusal(400, str(error))
+        except UnauthorizedError:
+            return Response(403, code=UnauthorizedError.code)
 
-        return for_peer
+    async def _serve(self, operation: str, request: web.Request) -> web.Response:
+        identity = alternative_name(peer_certificate(request), "URI")
+        link = self._links.get(identity or "")
+        if link is None:
+            log.warning("link.stranger", caller=identity, path=request.path)
+            return no_body(403)
+        return as_aiohttp(await self.handle(link, operation, await read_body(request)))
 
-    async def _hello(self, link: QuantumLink, hello: Hello) -> web.Response:
+    async def _hello(self, link: QuantumLink, hello: Hello) -> Response:
         if link.runs_model:
             return refusal(400, f"KME {self._settings.kme.id} runs this link and sends hello itself")
         if hello.key_bits != self._settings.keys.size_bits:
@@ -93,36 +99,36 @@ class LinkApi:
                 f"keys.size_bits is {self._settings.keys.size_bits} at KME {self._settings.kme.id} and "
                 f"{hello.key_bits} at KME {link.peer}; make them equal",
             )
-        return json_response(await link.handle_hello(hello))
+        return encode_response(await link.handle_hello(hello))
 
-    async def _offer(self, link: QuantumLink, offer: Offer) -> web.Response:
+    async def _offer(self, link: QuantumLink, offer: Offer) -> Response:
         size = self._settings.keys.size_bits
         if any(len(key.key) * 8 != size for key in offer.keys):
             return refusal(400, f"each key shall have {size} bits")
         await link.handle_offer(offer)
-        return json_response(EmptyResponse())
+        return encode_response(EmptyResponse())
 
-    async def _assign(self, link: QuantumLink, demand: Assign) -> web.Response:
+    async def _assign(self, link: QuantumLink, demand: Assign) -> Response:
         self._delivery.check_parties(link, demand)
-        return json_response(await self._direct.handle_assign(link, demand))
+        return encode_response(await self._direct.handle_assign(link, demand))
 
-    async def _claim(self, link: QuantumLink, claim: Claim) -> web.Response:
-        return json_response(await self._forwarder.handle_claim(link, claim))
+    async def _claim(self, link: QuantumLink, claim: Claim) -> Response:
+        return encode_response(await self._forwarder.handle_claim(link, claim))
 
-    async def _transfer(self, link: QuantumLink, transfer: Transfer) -> web.Response:
-        return json_response(await self._forwarder.handle_transfer(link, transfer))
+    async def _transfer(self, link: QuantumLink, transfer: Transfer) -> Response:
+        return encode_response(await self._forwarder.handle_transfer(link, transfer))
 
-    async def _probe(self, link: QuantumLink, probe: Probe) -> web.Response:
-        return json_response(await self._forwarder.handle_probe(link, probe))
+    async def _probe(self, link: QuantumLink, probe: Probe) -> Response:
+        return encode_response(await self._forwarder.handle_probe(link, probe))
 
-    async def _discard(self, link: QuantumLink, message: Discard) -> web.Response:
+    async def _discard(self, link: QuantumLink, message: Discard) -> Response:
         await link.handle_discard(message.key_ids)
-        return json_response(EmptyResponse())
+        return encode_response(EmptyResponse())
 
-    async def _faults(self, link: QuantumLink, faults: Faults) -> web.Response:
+    async def _faults(self, link: QuantumLink, faults: Faults) -> Response:
         if not link.runs_model:
             return refusal(400, f"KME {link.peer} runs this link")
         try:
-            return json_response(await link.set_faults(faults))
+            return encode_response(await link.set_faults(faults))
         except ChannelError as error:
             return refusal(503, str(error))

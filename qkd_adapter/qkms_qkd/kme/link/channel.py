@@ -1,13 +1,11 @@
-"""Client for the channel to a peer KME: mutual TLS, pinned to the peer's identity, bounded in time and size.
+"""Client for the channel to a peer KME: encodes requests and decodes responses; a `Transport` carries them.
 
 Every failure is a ChannelError. If it is `definite`, the peer did not act on the message. Otherwise (a timeout, a
 broken connection) it may have done so, and the caller must allow for both.
 """
 
-import ssl
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
-import aiohttp
 import msgspec
 
 from qkms_qkd.kme.faults import Faults
@@ -49,15 +47,19 @@ class EmptyResponse(msgspec.Struct, frozen=True):
     """An empty response."""
 
 
+class Transport(Protocol):
+    """Carries requests to one peer."""
+
+    async def post(self, operation: str, body: bytes, timeout_s: float) -> tuple[int, bytes]:
+        """Returns the HTTP status and the body of the response. Raises ChannelError."""
+        ...
+
+
 class Channel:
     """Sends requests to one peer."""
 
-    def __init__(self, address: str, context: ssl.SSLContext) -> None:
-        self._base = f"https://{address}/link/v1"
-        self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=context),
-            trust_env=False,
-        )
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
 
     async def hello(self, message: Hello) -> HelloResponse:
         """Exchanges the ids of the keys that each end holds. Raises ChannelError."""
@@ -91,35 +93,15 @@ class Channel:
         """Sets the faults at the end that runs the link. Raises ChannelError."""
         return await self._request("faults", faults, LinkReport)
 
-    async def close(self) -> None:
-        """Closes the connections."""
-        await self._session.close()
-
     async def _request(
         self, operation: str, message: msgspec.Struct, struct: type[_Response], within_s: float | None = None
     ) -> _Response:
-        try:
-            async with self._session.post(
-                f"{self._base}/{operation}",
-                data=msgspec.json.encode(message),
-                allow_redirects=False,
-                timeout=aiohttp.ClientTimeout(total=within_s or _TIMEOUT_S),
-            ) as response:
-                body = await response.content.read(MAX_MESSAGE_BYTES)
-                while chunk := await response.content.read(MAX_MESSAGE_BYTES):
-                    body += chunk
-                    if len(body) > MAX_MESSAGE_BYTES:
-                        raise ChannelError(f"{operation}: the response is too long", definite=False)
-        except aiohttp.ClientConnectorError as error:
-            raise ChannelError(f"{operation}: {error}", definite=True) from error
-        except (TimeoutError, aiohttp.ClientError, OSError) as error:
-            reason = str(error) or type(error).__name__
-            raise ChannelError(f"{operation}: {reason}", definite=False) from error
-        if response.status == HELLO_REQUIRED:
+        status, body = await self._transport.post(operation, msgspec.json.encode(message), within_s or _TIMEOUT_S)
+        if status == HELLO_REQUIRED:
             raise HelloRequiredError
-        if response.status != 200:
-            kind = UnsupportedError if response.status == 404 else ChannelError
-            raise kind(f"{operation}: returned HTTP {response.status}", definite=response.status < 500)
+        if status != 200:
+            kind = UnsupportedError if status == 404 else ChannelError
+            raise kind(f"{operation}: returned HTTP {status}", definite=status < 500)
         try:
             return decode_body(body, struct)
         except MalformedBody as error:

@@ -5,6 +5,7 @@ are a minimum-cost flow over the network with every site split in two, so that o
 """
 
 from collections.abc import Collection, Iterable
+from functools import lru_cache
 
 import networkx as nx
 
@@ -27,8 +28,7 @@ class Topology:
         usable = self._links.difference(avoiding)
         if not {source, target} <= {site for link in usable for site in link}:
             return []
-        flow = nx.max_flow_min_cost(_split(usable, source, number), (source, "start"), (target, "in"))
-        found = sorted((_follow(flow, source, target, hop) for hop in _hops(flow, source)), key=_by_length)
+        found = _find_disjoint_routes(usable, source, target, number)
         short = [route for route in found if len(relays(route)) <= max_relays]
         if len(short) == len(found) or len(found) == 1:
             return short
@@ -40,6 +40,13 @@ class Topology:
         network: nx.Graph[str] = nx.Graph([(one, other) for one, other in map(sorted, self._links)])
         network.add_node(source)
         return frozenset(nx.single_source_shortest_path_length(network, source, cutoff=max_relays + 1))
+
+
+@lru_cache(maxsize=4096)
+def _find_disjoint_routes(links: frozenset[Edge], source: str, target: str, number: int) -> tuple[Route, ...]:
+    """Shortest first. Cached, because every status request needs the routes and a flow takes milliseconds."""
+    flow = nx.max_flow_min_cost(_split(links, source, number), (source, "start"), (target, "in"))
+    return tuple(sorted((_follow(flow, source, target, hop) for hop in _hops(flow, source)), key=_by_length))
 
 
 def _split(links: Collection[Edge], source: str, number: int) -> "nx.DiGraph[tuple[str, str]]":
