@@ -1,0 +1,94 @@
+"""Replaces a KME's listener for SAEs: routes requests to the real handlers, and records the keys that pass."""
+
+import asyncio
+import base64
+from collections.abc import Sequence
+from urllib.parse import unquote
+
+import msgspec
+
+from qkms_chaos.simulation.cluster.qkd.plan import QkdPlan
+from qkms_chaos.simulation.cluster.qkd.quirks import apply_quirks
+from qkms_chaos.simulation.cluster.qkd.site import Site
+from qkms_chaos.simulation.cluster.qkd.truth import Truth
+from qkms_chaos.simulation.cluster.qkd.wire import Wire
+from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
+from qkms_qkd.etsi014.messages import KeyContainer, KeyIds
+from qkms_qkd.serving.messages import Request, Response, Route
+from qkms_qkd.serving.sae_api import ETSI014
+from qkms_qkd.serving.skip_api import SKIP
+from qkms_qkd.skip import messages as skip
+
+_Keys = list[tuple[str, bytes]]
+
+
+class Frontend:
+    """The SAE APIs of all KMEs, in the protocol and with the quirks of `plan`."""
+
+    def __init__(self, runtime: Runtime, plan: QkdPlan, wire: Wire, truth: Truth) -> None:
+        self._runtime = runtime
+        self._plan = plan
+        self._wire = wire
+        self._truth = truth
+        self._api = SKIP if plan.protocol == "skip" else ETSI014
+        self._rng = runtime.make_rng("kme delays")
+
+    async def send(
+        self, site: Site, method: str, path: str, query: Sequence[tuple[str, str]], body: bytes
+    ) -> Response:
+        """Sends a request from the node of `site` to its KME. Hangs and raises like `Wire.exchange`."""
+        route, name = self._find_route(method, path)
+        operation = "status" if route.operation == "capabilities" else route.operation
+        request = Request(method, path, name, query, body)
+        response, keys = await self._wire.exchange(
+            site, site, operation, lambda: self._handle(site, route, request)
+        )
+        self._truth.record_arrival(site.node, keys, self._runtime.now)
+        return response
+
+    def _find_route(self, method: str, path: str) -> tuple[Route, str]:
+        for route in self._api.routes:
+            before, parameter, after = route.path.partition("{name}")
+            matches = path.startswith(before) and path.endswith(after) if parameter else path == before
+            if matches and method in route.methods:
+                return route, unquote(path.removeprefix(before).removesuffix(after))
+        raise AssertionError(f"no KME serves {method} {path}")
+
+    async def _handle(self, site: Site, route: Route, request: Request) -> tuple[Response, _Keys]:
+        kme = site.kme
+        caller = kme.delivery.caller({"subject": [[("commonName", site.node)]]})
+        assert caller is not None
+        may_repeat = kme.switches.faults.redeliver
+        response = await self._api.handle(route, kme.supply, caller, request)
+        keys: _Keys = []
+        if response.status == 200 and route.operation in ("draw", "collect"):
+            keys = self._read_keys(response)
+            other = dict(request.query).get("remoteSystemID", request.name)
+            if route.operation == "draw":
+                self._record_draw(site.node, other, keys, may_repeat)
+            else:
+                self._truth.record_collection(other, site.node, keys, may_repeat)
+        is_spent = route.operation == "collect" and not keys and self._names_spent_key(request)
+        if is_spent:
+            self._runtime.reach("kme-asked-for-spent-key")
+        if self._plan.delay_s:
+            await asyncio.sleep(self._rng.uniform(0, self._plan.delay_s))
+        return apply_quirks(self._plan, route.operation, response, is_spent), keys
+
+    def _record_draw(self, master: str, slave: str, keys: _Keys, may_repeat: bool) -> None:
+        if any(key_id in self._truth.deliveries for key_id, _ in keys):
+            self._runtime.reach("kme-repeated-key")
+        self._truth.record_draw(master, slave, keys, may_repeat)
+
+    def _read_keys(self, response: Response) -> _Keys:
+        if self._api is SKIP:
+            one = msgspec.json.decode(response.body, type=skip.Key)
+            return [(one.keyId, bytes.fromhex(one.key))]
+        container = msgspec.json.decode(response.body, type=KeyContainer)
+        return [(key.key_ID, base64.b64decode(key.key)) for key in container.keys]
+
+    def _names_spent_key(self, request: Request) -> bool:
+        if self._api is SKIP:
+            return self._truth.was_collected(request.name)
+        named = msgspec.json.decode(request.body, type=KeyIds).key_IDs
+        return any(self._truth.was_collected(each.key_ID) for each in named)

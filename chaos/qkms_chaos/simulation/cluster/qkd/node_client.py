@@ -1,0 +1,62 @@
+"""Replaces the HTTPS client with which a node's links reach its KME."""
+
+import asyncio
+from collections.abc import Mapping
+from urllib.parse import urlsplit
+
+from qkms_chaos.simulation.cluster.qkd.frontend import Frontend
+from qkms_chaos.simulation.cluster.qkd.site import Site
+from qkms_qkd.errors import LinkError, NoResponseError
+from qkms_qkd.http.responses import HttpResponse
+
+
+class NodeClient:
+    """Behaves like `KmeHttpClient`, whose arguments follow `frontend` and `sites`; ignores those about TLS."""
+
+    def __init__(
+        self,
+        frontend: Frontend,
+        sites: Mapping[str, Site],
+        kme_id: str,
+        base: str,
+        _files: object,
+        timeout_s: float,
+        _kme_identity: object,
+        **_options: object,
+    ) -> None:
+        url = urlsplit(base)
+        self.kme_id = kme_id
+        self._frontend = frontend
+        self._site = sites[url.netloc]
+        self._base = url.path.rstrip("/")
+        self._timeout_s = timeout_s
+        self._closed = False
+
+    async def request(
+        self,
+        method: str,
+        operation: str,
+        *,
+        path: str = "",
+        query: Mapping[str, str] | None = None,
+        body: bytes | None = None,
+    ) -> HttpResponse:
+        """Sends one request and returns the response, whatever its status. Raises LinkError."""
+        if self._closed:
+            raise LinkError(self.kme_id, "KME_UNREACHABLE", f"{operation} was cancelled: the link is closed")
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                response = await self._frontend.send(
+                    self._site, method, f"{self._base}/{path or operation}", [*(query or {}).items()], body or b""
+                )
+        except TimeoutError:
+            raise NoResponseError(
+                self.kme_id, f"no response to {operation} within {self._timeout_s:g} s"
+            ) from None
+        except ConnectionError as error:
+            raise LinkError(self.kme_id, "KME_UNREACHABLE", f"{operation} failed: {error}") from error
+        return HttpResponse(response.status, "application/json" if response.body else "", response.body)
+
+    async def close(self) -> None:
+        """Refuses further requests."""
+        self._closed = True

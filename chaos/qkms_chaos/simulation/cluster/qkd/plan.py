@@ -1,0 +1,127 @@
+"""What a seed draws for its QKD network, and the settings of KMEs and nodes that follow from it. Pure."""
+
+import random
+from collections.abc import Sequence
+from dataclasses import dataclass, fields
+from itertools import combinations, pairwise
+from pathlib import Path
+from typing import Literal
+
+from qkms_node.config.qkd import PrefetchSection, QkdSection
+from qkms_qkd.kme.config.network_file import NetworkFile, RelayingSection, SiteLinkSection, SiteSection
+from qkms_qkd.kme.config.settings import KeysSection, TlsSection
+
+KEY_BITS = 256
+BLOCK_S = 2.0
+"""One block fills an empty store."""
+_KEYS_PER_PAIR = 10
+"""More than `zero_count.FEW`, so that nodes believe a count of 0."""
+
+
+@dataclass(frozen=True)
+class QkdPlan:
+    """The shape of the network, and how its KMEs deviate from `qkms-kme`."""
+
+    topology: Literal["mesh", "chain", "ring"] = "mesh"
+    disjoint_routes: int = 1
+    protocol: Literal["etsi014", "skip"] = "etsi014"
+    prefetch: bool = False
+    take_turns: bool = False
+    spent_status: int = 400
+    """The HTTP status for a key that was collected before."""
+    key_count: Literal["true", "absent", "zero"] = "true"
+    """What the status says about the stored keys."""
+    reports_qber: bool = True
+    vendor_errors: bool = False
+    """Refusals have a vendor's words and lack our stable codes."""
+    delay_s: float = 0.0
+    """The longest time that a KME takes for a response to its node."""
+
+    def __post_init__(self) -> None:
+        if self.protocol == "skip" and self.topology != "mesh":
+            raise ValueError("SKIP delivers no relayed keys, so it needs a mesh")
+        if self.disjoint_routes > (2 if self.topology == "ring" else 1):
+            raise ValueError(f"a {self.topology} has no {self.disjoint_routes} disjoint routes")
+
+    def describe(self) -> str:
+        """Returns topology and protocol, and the other fields that differ from their defaults."""
+        changed = [
+            f"{field.name}={getattr(self, field.name)}"
+            for field in fields(self)
+            if field.name not in ("topology", "protocol") and getattr(self, field.name) != field.default
+        ]
+        return " ".join([self.topology, self.protocol, *changed])
+
+
+def draw_qkd_plan(rng: random.Random) -> QkdPlan:
+    """Draws a plan whose healthy network has keys for every pair of nodes."""
+    topologies: list[Literal["mesh", "chain", "ring"]] = ["mesh", "mesh", "chain", "ring"]
+    counts: list[Literal["true", "absent", "zero"]] = ["true", "true", "true", "absent", "zero"]
+    topology = rng.choice(topologies)
+    return QkdPlan(
+        topology=topology,
+        disjoint_routes=rng.choice([1, 2]) if topology == "ring" else 1,
+        protocol="skip" if topology == "mesh" and rng.random() < 0.3 else "etsi014",
+        prefetch=rng.random() < 0.3,
+        take_turns=rng.random() < 0.15,
+        spent_status=rng.choice([400, 400, 401, 500]),
+        key_count=rng.choice(counts),
+        reports_qber=rng.random() < 0.7,
+        vendor_errors=rng.random() < 0.3,
+        delay_s=rng.choice([0.0, 0.0, 0.05, 0.5]),
+    )
+
+
+def name_kme(node: str) -> str:
+    """Returns the id of this node's KME, which is also its host name and the name of its process."""
+    return f"kme-{node}"
+
+
+def build_network_file(plan: QkdPlan, nodes: Sequence[str]) -> NetworkFile:
+    """Returns the configuration of all KMEs. Nothing listens on its addresses or opens its paths."""
+    kmes = [name_kme(node) for node in nodes]
+    is_mesh = plan.topology == "mesh"
+    pairs = list(combinations(kmes, 2) if is_mesh else pairwise(kmes))
+    if plan.topology == "ring" and len(kmes) > 2:
+        pairs.append((kmes[-1], kmes[0]))
+    # The middle link of a chain serves a quarter of n * n pairs, but few of them at once.
+    stored = _KEYS_PER_PAIR * (1 if is_mesh else max(1, len(kmes) - 1))
+    rate_bps = (stored + 1) * KEY_BITS / BLOCK_S
+    return NetworkFile(
+        data_dir="{site}",
+        tls=TlsSection(ca="unused", certificate="unused", private_key="unused"),
+        sites=[
+            SiteSection(id=kme, listen=f"{kme}:1", link_listen=f"{kme}:2", saes=[node])
+            for node, kme in zip(nodes, kmes, strict=True)
+        ],
+        links=[
+            SiteLinkSection(
+                sites=pair,
+                length_km=25,
+                pulse_rate_hz=1,
+                block_s=BLOCK_S,
+                model="given",
+                secret_bps=rate_bps,
+                qber=0.02,
+            )
+            for pair in pairs
+        ],
+        keys=KeysSection(size_bits=KEY_BITS, max_stored=stored),
+        relaying=None
+        if is_mesh
+        else RelayingSection(disjoint_routes=plan.disjoint_routes, max_relays=max(1, len(kmes) - 2)),
+    )
+
+
+def build_section(plan: QkdPlan, node: str, size: int, ca: Path) -> QkdSection:
+    """Returns [qkd] of a node in a network of `size` sites. Larger networks poll less often, to save CPU time."""
+    return QkdSection(
+        kme_id=name_kme(node),
+        kme_url=f"https://{name_kme(node)}",
+        protocol=plan.protocol,
+        ca=ca,
+        take_turns=plan.take_turns,
+        allow_relays=plan.topology != "mesh",
+        poll_ms=max(2_000, 1_000 * size),
+        prefetch=PrefetchSection(low=1, high=2) if plan.prefetch else None,
+    )

@@ -1,0 +1,32 @@
+"""Rewrites the responses of `qkms-kme` into those of vendors' KMEs (docs/qkd/attach-kme.md). Pure."""
+
+import msgspec
+
+from qkms_chaos.simulation.cluster.qkd.plan import QkdPlan
+from qkms_qkd.serving.messages import Response, encode_response, refusal
+
+_UNKNOWN_COUNT = -1
+
+
+def apply_quirks(plan: QkdPlan, operation: str, response: Response, is_spent: bool) -> Response:
+    """Returns what the plan's KME sends. `is_spent`: the request names a key that was collected before."""
+    if response.status == 200:
+        return (
+            _rewrite_status(plan, response) if operation == "status" and plan.protocol == "etsi014" else response
+        )
+    if is_spent and plan.spent_status != response.status:
+        return Response(plan.spent_status)
+    if plan.vendor_errors and response.code == "STORE_EXHAUSTED":
+        return refusal(400, "Not enough keys in the buffer")
+    if plan.vendor_errors and response.status >= 500:
+        return refusal(500, "Internal Server Error")
+    return response
+
+
+def _rewrite_status(plan: QkdPlan, response: Response) -> Response:
+    status = msgspec.json.decode(response.body)
+    if plan.key_count != "true":
+        status["stored_key_count"] = 0 if plan.key_count == "zero" else _UNKNOWN_COUNT
+    if not plan.reports_qber:
+        status.pop("status_extension", None)
+    return encode_response(status)
