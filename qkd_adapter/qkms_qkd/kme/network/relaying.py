@@ -84,12 +84,18 @@ class Relaying:
     async def draw(self, master: str, demand: Demand, disjoint_routes: int) -> DeliveredKeys:
         """Draws fresh keys, held for every slave at its KME. Raises UnavailableError."""
         short: set[Edge] = set()
+        failures: list[Failure] = []
         for _ in range(_ATTEMPTS):
             try:
                 return await self._attempt(master, demand, disjoint_routes, short)
             except _AttemptFailed as error:
                 log.warning("relay.attempt_failed", link=error.failure.link, reason=error.failure.reason)
                 self._avoid(error.failure, short)
+                failures.append(error.failure)
+            except NoRouteError:
+                _raise_if_exhausted(failures)
+                raise
+        _raise_if_exhausted(failures)
         raise UnavailableError(
             "LINK_DOWN", f"relaying failed {_ATTEMPTS} times over different links; try again later"
         )
@@ -189,6 +195,15 @@ class Relaying:
 
     def _within_s(self, route: Sequence[str]) -> float:
         return _SITE_S + 2 * HOP_S * len(route)
+
+
+def _raise_if_exhausted(failures: Sequence[Failure]) -> None:
+    """Raises UnavailableError if the last attempt failed at a link that works but had no keys for the pair."""
+    if failures and failures[-1].code == "STORE_EXHAUSTED":
+        link, reason = " - ".join(failures[-1].link), failures[-1].reason
+        raise UnavailableError(
+            "STORE_EXHAUSTED", f"the link {link} has no keys for this pair: {reason}; try again later"
+        ) from None
 
 
 def _split(keys: Sequence[bytes], ways: int) -> list[list[bytes]]:

@@ -116,6 +116,10 @@ async def storm(nodes):
         assert user.cancel()
     await asyncio.sleep(RECOVERY_S)
     for master, slave in permutations(nodes.names, 2):
+        prefetch = nodes.network.section(master).prefetch
+        for _ in range(prefetch.high if prefetch else 0):
+            with suppress(LinkError):  # the stock may hold keys that the KME repeated
+                await nodes.links[master].draw(slave)
         await nodes.share(master, slave)
         await asyncio.sleep(0.5)
 
@@ -278,3 +282,17 @@ def test_check_finds_planted_fault(monkeypatch, plant, slaves, expected):
     breach = simulate(scenario, CHAIN).first_breach
     assert breach.invariant == "qkd-key-once"
     assert re.search(expected, breach.details)
+
+
+def test_relayed_pair_over_its_share_gets_store_exhausted():
+    async def scenario(nodes):
+        await nodes.share("n2", "n3")
+        with pytest.raises(LinkError, match="2 pairs share it") as caught:
+            await drain(nodes.links["n1"], "n3")
+        assert caught.value.code == "STORE_EXHAUSTED"
+
+    async def drain(links, peer):
+        while True:
+            await links.draw(peer)
+
+    passes(scenario, CHAIN)
