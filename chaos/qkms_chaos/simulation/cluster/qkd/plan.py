@@ -14,8 +14,11 @@ from qkms_qkd.kme.config.settings import KeysSection, TlsSection
 KEY_BITS = 256
 BLOCK_S = 2.0
 """One block fills an empty store."""
-_KEYS_PER_PAIR = 10
+_MIN_STORED = 10
 """More than `zero_count.FEW`, so that nodes believe a count of 0."""
+_MIN_STORED_SHARED = 40
+_KEYS_PER_PAIR = 4
+_PREFETCHED = 2
 
 
 @dataclass(frozen=True)
@@ -84,8 +87,10 @@ def build_network_file(plan: QkdPlan, nodes: Sequence[str]) -> NetworkFile:
     pairs = list(combinations(kmes, 2) if is_mesh else pairwise(kmes))
     if plan.topology == "ring" and len(kmes) > 2:
         pairs.append((kmes[-1], kmes[0]))
-    # The middle link of a chain serves a quarter of n * n pairs, but few of them at once.
-    stored = _KEYS_PER_PAIR * (1 if is_mesh else max(1, len(kmes) - 1))
+    keys_per_pair = _KEYS_PER_PAIR + (2 * _PREFETCHED if plan.prefetch else 0)
+    stored = max(
+        _MIN_STORED if is_mesh else _MIN_STORED_SHARED, keys_per_pair * _count_sharing_pairs(plan, len(kmes))
+    )
     rate_bps = (stored + 1) * KEY_BITS / BLOCK_S
     return NetworkFile(
         data_dir="{site}",
@@ -113,6 +118,13 @@ def build_network_file(plan: QkdPlan, nodes: Sequence[str]) -> NetworkFile:
     )
 
 
+def _count_sharing_pairs(plan: QkdPlan, size: int) -> int:
+    """The most pairs of nodes that use one link. Each gets only an equal part of its store."""
+    if plan.topology == "mesh":
+        return 1
+    return size * (size - 3) // 2 + 1 if plan.disjoint_routes > 1 else size * size // 4
+
+
 def build_section(plan: QkdPlan, node: str, size: int, ca: Path) -> QkdSection:
     """Returns [qkd] of a node in a network of `size` sites. Larger networks poll less often, to save CPU time."""
     return QkdSection(
@@ -123,5 +135,5 @@ def build_section(plan: QkdPlan, node: str, size: int, ca: Path) -> QkdSection:
         take_turns=plan.take_turns,
         allow_relays=plan.topology != "mesh",
         poll_ms=max(2_000, 1_000 * size),
-        prefetch=PrefetchSection(low=1, high=2) if plan.prefetch else None,
+        prefetch=PrefetchSection(low=1, high=_PREFETCHED) if plan.prefetch else None,
     )
