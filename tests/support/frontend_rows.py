@@ -202,7 +202,8 @@ def list_grpc_rows(api):
 
 
 def _read_code(text):
-    found = re.search(r'\(([A-Z_]{5,})\)"?|"code":"([A-Z_]+)"', text)
+    # TOO_STALE names the refusal that it could not confirm, followed by a semicolon.
+    found = re.search(r'\(([A-Z_]{5,})\)(?!;)|"code":"([A-Z_]+)"', text)
     return (found[1] or found[2]) if found else UNTOLD
 
 

@@ -5,6 +5,7 @@ from urllib.parse import urlsplit
 import httpx
 import pytest
 
+from qkms_client.console import server
 from qkms_client.console.gate import Gate
 
 HOST = "127.0.0.1:8123"
@@ -68,3 +69,12 @@ async def test_websockets_need_the_origin_and_the_cookie(gate, origin, opened):
 
         await gate({"type": "websocket", "path": "/socket", "headers": headers}, receive, send)
         assert ("websocket.close" not in answers) is accepted
+
+
+async def test_the_console_listens_on_loopback(monkeypatch):
+    def refuse(address):
+        raise OSError(f"asked for {address[0]}")
+
+    monkeypatch.setattr(server.socket, "create_server", refuse)
+    with pytest.raises(OSError, match=r"asked for 127\.0\.0\.1$"):
+        await server.serve(None, 0, False, print)

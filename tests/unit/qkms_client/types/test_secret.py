@@ -1,5 +1,6 @@
 """Results hide their secrets, and the session keys of both ends match."""
 
+import copy
 import pickle
 import secrets
 
@@ -67,3 +68,10 @@ def test_the_keys_of_both_ends_match() -> None:
 def test_another_session_has_another_fingerprint() -> None:
     one, two = (SessionKeys(*(secrets.token_bytes(32) for _ in range(4))) for _ in range(2))
     assert established(one, Party.INITIATOR).fingerprint() != established(two, Party.INITIATOR).fingerprint()
+
+
+@pytest.mark.parametrize("result", SECRETS, ids=lambda r: type(r).__name__)
+@pytest.mark.parametrize("duplicate", [copy.copy, copy.deepcopy])
+def test_a_secret_is_not_copied(result, duplicate):
+    with pytest.raises(TypeError, match="holds a secret"):
+        duplicate(result)

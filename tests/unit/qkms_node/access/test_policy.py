@@ -249,3 +249,8 @@ def test_clients_of_other_cas_get_nothing_by_default(action):
     assert not decide(Rules((Rule("everybody", ("*",), ("*",)),)), call).allowed
     limited = Rule("arrays", ("external:vault/*",), ("*",), rate=Rate(60, 1))
     assert decide(Rules((limited,)), call).limits == (limited,)
+
+
+@pytest.mark.parametrize("admin", ["*", "external:*", "external:vault/array-1"])
+def test_clients_of_other_cas_are_never_admins(admin):
+    assert not decide(Rules((), (), (admin,)), Call("external:vault/array-1", "policies.update")).allowed

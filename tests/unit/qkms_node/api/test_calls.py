@@ -378,3 +378,19 @@ async def test_a_stopping_node_ends_watches_at_once_and_drains(tmp_path: Path) -
         code, info, _ = await refusal(anext(stream))
         assert (code, info.reason) == (grpc.StatusCode.UNAVAILABLE, "SHUTTING_DOWN")
         await stopping
+
+
+async def test_a_rejected_ciphertext_does_not_say_what_was_wrong(node):
+    async with node.channel() as channel:
+        await create_key(channel, "foreign")
+        crypto = crypto_pb2_grpc.CryptoServiceStub(channel)
+        own, other_key, other_context = [
+            (await crypto.Encrypt(crypto_pb2.EncryptRequest(name=name, context=context))).ciphertext
+            for name, context in (("keys/payments", {}), ("keys/foreign", {}), ("keys/payments", {"a": "b"}))
+        ]
+        refusals = [
+            await refusal(crypto.Decrypt(crypto_pb2.DecryptRequest(name="keys/payments", ciphertext=wrong)))
+            for wrong in (own[:-1] + bytes([own[-1] ^ 1]), other_key, other_context)
+        ]
+    assert refusals[0][1].reason == "CIPHERTEXT_REJECTED"
+    assert refusals == [refusals[0]] * 3

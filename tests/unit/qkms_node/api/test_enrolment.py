@@ -1,14 +1,16 @@
 """Enrolment over real TLS: issuing and renewing certificates, and all reasons for refusal."""
 
 import asyncio
+import hashlib
 import socket
 import ssl
 import uuid
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack
-from dataclasses import dataclass
+from contextlib import ExitStack, asynccontextmanager
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -22,12 +24,15 @@ from eventually import eventually
 from local_node import LocalNode, local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2, cluster_pb2_grpc, enrol_pb2, enrol_pb2_grpc
-from qkms_client import AsyncClient, Invitation
+from qkms_client import AsyncClient, Invitation, errors
+from qkms_client.transport import renewal
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
+from qkms_node.assembly.signers import NodeSigners
 from qkms_node.config.node import load
 from qkms_node.config.qkd import RootSection
 from qkms_node.config.sections import AuditSection, CaSection, EnrolSection
+from qkms_node.errors import QkmsError
 from qkms_node.frontends.grpc.server import ENROL_CONNECTIONS
 from qkms_node.pki.csr import hosts_of, make_csr
 from qkms_node.setup import join as joining
@@ -302,3 +307,56 @@ async def test_join_warns_of_options_without_effect(cluster: Cluster) -> None:
     option, policy = review_config(path, JoinOptions(path.parent, rpc_listen="127.0.0.4:9201", kme_url=url))
     assert option.startswith(f"--kme-url {url} was not applied")
     assert "pqc_only ignores the KME" in policy
+
+
+async def test_a_join_token_has_256_bits_lasts_an_hour_and_is_stored_as_a_hash(cluster):
+    invitation = await cluster.operator.add_member("node-4", "127.0.0.4:9101", "127.0.0.4:9201")
+    _, secret = parse_token(invitation.token)
+    with cluster.node.node.base.store.view() as state:
+        record, now_ms = state.join_tokens["node-4"], state.time_ms
+    assert (len(secret), record.token_hash) == (32, hashlib.sha256(secret).digest())
+    assert 0 < record.expire_ms - now_ms <= 3_600_000
+    assert not any(form in b"".join(cluster.node.ledger()) for form in (secret, invitation.token.encode()))
+
+
+@asynccontextmanager
+async def recording_server(material):
+    """Yields the address of a server with this certificate, and the methods that were called there."""
+    called = []
+
+    class Recorder(grpc.GenericRpcHandler):
+        def service(self, details):
+            called.append(details.method)
+
+    server = grpc.aio.server(handlers=[Recorder()])
+    chain = material.certificate.read_bytes() + material.ca.read_bytes()
+    port = server.add_secure_port(
+        "127.0.0.1:0", grpc.ssl_server_credentials([(material.private_key.read_bytes(), chain)])
+    )
+    await server.start()
+    try:
+        yield f"127.0.0.1:{port}", called
+    finally:
+        await server.stop(None)
+
+
+@pytest.mark.parametrize(
+    ("kind", "host", "is_called"),
+    [("node", "127.0.0.1", True), ("node", "127.0.0.2", False), ("kme", "127.0.0.1", False)],
+)
+async def test_joining_and_renewing_call_only_a_node_with_the_right_host_name(
+    cluster, monkeypatch, kind, host, is_called
+):
+    monkeypatch.setitem(joining.RETRY_POLICY, "retryableStatusCodes", ["ABORTED"])
+    node, token = cluster.node, (await cluster.invite("node-4")).token
+    material = node.authority.issue(Identity(kind, "other"), addresses=(host,))
+    async with recording_server(material) as (address, called):
+        with pytest.raises(JoinFailed):
+            await replace(cluster, enrol=address).join(cluster.fingerprint, token)
+        members = SimpleNamespace(peers=lambda _: {"other": SimpleNamespace(rpc_address=address)})
+        with pytest.raises(QkmsError, match="no node signed"):
+            await NodeSigners(node.config, members, node.replica, node.node.base.store).renew(b"request")
+        with pytest.raises(errors.QkmsError):
+            await asyncio.to_thread(renewal.renew, replace(node.profile(), endpoints={"other": address}))
+    methods = [method.rpartition("/")[2] for method in called]
+    assert methods == (["Enrol", "RenewCertificate", "RenewCertificate"] if is_called else [])

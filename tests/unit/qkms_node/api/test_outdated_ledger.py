@@ -8,17 +8,20 @@ from uuid import uuid4
 import grpc
 import pytest
 from tests.unit.qkms_node.api.test_enrolment import cluster  # noqa: F401
+from tests.unit.qkms_node.service.root_epochs.test_recovery_and_backup import recoverable
 
 from ledger_world import request
 from local_node import ALICE, BOB, create_key, local_node
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms.v1 import common_pb2, crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc, session_pb2, session_pb2_grpc
-from qkms_client import AsyncClient, errors
+from qkms_client import AsyncClient, at_least, errors
 from qkms_client.transport import renewal
 from qkms_client.transport.status import error_of
+from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 from qkms_node.ledger import commands
 from qkms_node.service.keys.watch import token
+from qkms_node.service.ledger.freshness import Freshness
 
 ENCRYPT = crypto_pb2.EncryptRequest(name="keys/cards", plaintext=b"x")
 WEAK = [
@@ -143,3 +146,41 @@ async def test_certificate_renewal_obeys_the_bound(cluster):  # noqa: F811
     isolate(cluster.node, 31)
     with pytest.raises(errors.Unavailable, match="too old"):
         await asyncio.to_thread(renewal.renew, profile)
+
+
+async def test_node_that_never_caught_up_denies_nothing(node, monkeypatch):
+    node.replica.cut()
+    unknown = replace(node.replica.status(), staleness_s=None)
+    monkeypatch.setattr(node.replica, "status", lambda: unknown)
+    async with node.channel(BOB) as channel:
+        assert await reason(crypto_pb2_grpc.CryptoServiceStub(channel).Encrypt(ENCRYPT)) == "TOO_STALE"
+
+
+async def test_header_names_level_revision_and_age(node):
+    async with node.channel() as channel:
+        stub = key_pb2_grpc.KeyServiceStub(channel)
+        isolate(node, 60)
+        for wanted in WEAK:
+            header = (await stub.GetKey(key_pb2.GetKeyRequest(name="keys/cards", consistency=wanted))).header
+            assert (header.consistency, header.revision) == (wanted.level, node.node.base.store.revision)
+            assert header.staleness.ToSeconds() >= 60
+
+
+async def test_at_least_waits_for_its_revision(node, monkeypatch):
+    waiting, reach, revision = asyncio.Event(), Freshness._reach, node.node.base.store.revision + 5
+    monkeypatch.setattr(Freshness, "_reach", lambda *arguments: waiting.set() or reach(*arguments))
+    async with AsyncClient(node.profile()) as kms:
+        read = asyncio.create_task(kms.get_key("cards", consistency=at_least(revision)))
+        await asyncio.wait_for(waiting.wait(), patient(5))
+        for change in (kms.disable_key, kms.enable_key) * 3:
+            await change("cards")
+        assert (await read).revision >= revision
+
+
+async def test_random_bytes_and_wrapped_roots_have_no_bound(node):
+    async with AsyncClient(node.profile()) as kms:
+        await kms.init_recovery(3, 2)
+        epochs = await recoverable(kms)
+        isolate(node, 3_600)
+        assert len(await kms.random_bytes(8)) == 8
+        assert (await kms.get_recovery()).epochs == epochs

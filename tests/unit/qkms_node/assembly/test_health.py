@@ -9,6 +9,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from local_node import local_node
+from qkms_client import AsyncClient
 
 SERVING = health_pb2.HealthCheckResponse.SERVING
 NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
@@ -58,3 +59,9 @@ async def test_reflection_names_every_service(tmp_path: Path) -> None:
     names = {service.name for service in answers[0].list_services_response.service}
     assert {f"qkms.v1.{s}Service" for s in ("Key", "Crypto", "Session", "Cluster", "Qkd")} <= names
     assert "grpc.health.v1.Health" in names
+
+
+async def test_the_status_reports_a_wrong_clock(tmp_path):
+    async with local_node(tmp_path) as node, AsyncClient(node.profile()) as kms:
+        node.replica.clock_problem = "its clock is ahead"
+        assert "its clock is ahead" in (await kms.status("node-1")).warnings

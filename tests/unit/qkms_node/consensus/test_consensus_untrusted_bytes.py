@@ -11,6 +11,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+import qkms
+import qkms_client
 import qkms_node
 import qkms_qkd
 from qkms_node.consensus.journal.journal import DurableJournal, records
@@ -30,7 +32,7 @@ from qkms_node.consensus.snapshot.snapshot_file import Meta, SnapshotDamaged, Sn
 from qkms_node.consensus.snapshot.snapshot_store import SnapshotStore
 
 ARBITRARY_CODE = {"pickle", "cPickle", "_pickle", "marshal", "shelve", "dill", "cloudpickle", "jsonpickle"}
-PRODUCT = [Path(package.__path__[0]) for package in (qkms_node, qkms_qkd)]
+PRODUCT = [Path(package.__path__[0]) for package in (qkms, qkms_client, qkms_node, qkms_qkd)]
 MAGICS = [records.MAGIC, b"QKMSNAP1", b"\x80\x04", BATCH, CONFIGURATION]
 garbage = st.lists(st.binary(max_size=60) | st.sampled_from(MAGICS), max_size=8).map(b"".join)
 fuzzed = settings(max_examples=50, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
@@ -57,7 +59,7 @@ def trap(sprung: Path) -> bytes:
     return pickle.dumps(Trap(sprung))
 
 
-def test_no_server_module_imports_pickle_or_similar() -> None:
+def test_no_module_imports_pickle_or_similar() -> None:
     found = []
     for path in (path for folder in PRODUCT for path in folder.rglob("*.py")):
         text = path.read_text()

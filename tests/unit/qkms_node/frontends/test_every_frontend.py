@@ -6,15 +6,18 @@ so a frontend that reaches a key through another action than its own is caught.
 """
 
 import asyncio
+import ssl
 import time
 from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
+from tests.unit.qkms_node.api.test_outdated_ledger import isolate, lag
 
 from frontend_node import frontend_node
 from frontend_rows import ALGORITHMS, DATA, PROCESS, PROTECT, TEXT, UNTOLD, Subject, kmip_uid, list_rows
 from kmip_node import attribute
+from ledger_world import request
 from local_node import ALICE, BOB
 from qkms.access_patterns import ACTIONS
 from qkms.v1 import key_pb2, key_pb2_grpc
@@ -28,6 +31,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip.names import Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.frontends.vault.api import ROUTES
+from qkms_node.ledger import commands
 
 EVERYTHING = Rule(("*",))
 MAX_CALLS = 4
@@ -348,3 +352,30 @@ async def test_policies_that_sufficed_for_kmip_and_vault_still_do(node):
         own = {str(row) for row in rows if row.action == action and "export/" not in row.label}
         assert implied
         assert served == implied | own
+
+
+async def test_only_vault_accepts_a_token_in_place_of_a_certificate(node):
+    assert (await node.vault("transit/random", by_token=True)).status_code == 200
+    assert (await node.plain.post(node.url("vault", "v1/transit/random"))).status_code == 403
+    headers = {"X-Vault-Token": node.token, "Authorization": f"Bearer {node.token}"}
+    assert (await node.plain.post(node.url("xks", "kms/xks/v1/health"), headers=headers)).status_code == 401
+    addresses = [node.addresses[name] for name in ("kmip", "etsi014", "skip", "metrics")]
+    for address in (*addresses, node.node.config.rpc.crypto_listen):
+        with pytest.raises(ssl.SSLError, match="certificate required"):
+            await node.plain.post(f"https://{address}/", headers=headers)
+
+
+async def test_every_frontend_confirms_a_denial(node, monkeypatch):
+    subject, rows = await create_subject(node), list_rows(node.api)
+    rows = {row.frontend: row for row in rows if row.use == PROTECT or row.action == "northbound.draw"}.values()
+    assert {"rpc", "vault", "xks", "kmip", "etsi014", "skip"} <= {row.frontend for row in rows}
+    await node.admin.create_policy("nothing", [Rule(("*",), allow=False)])
+    for row in rows:
+        await node.admin.create_role("banned", principals=[BOB.uri], policies=["nothing"])
+        with monkeypatch.context() as patch:
+            lag(node.node, patch, commands.DeleteRole(request(), "banned", 0))
+            assert await row.send(node, subject) not in ("PERMISSION_DENIED", UNTOLD), row
+
+    await node.admin.create_role("banned", principals=[BOB.uri], policies=["nothing"])
+    isolate(node.node, 3_600)
+    assert {str(row): await row.send(node, subject) for row in rows} == {str(row): "TOO_STALE" for row in rows}

@@ -66,3 +66,11 @@ def test_a_qkd_key_and_its_id_are_required_together(psk: QkdSecret | None, key_i
 def test_an_invalid_public_key_is_refused() -> None:
     with pytest.raises(KemRejected):
         wrap_root(ROOT, SHARE_BOUND, HybridPublicKey(PRIVATE.public.mlkem, bytes(32)), PSK)
+
+
+@pytest.mark.parametrize("unbroken", ["mlkem", "x25519"])
+def test_one_unbroken_key_agreement_protects_the_root(unbroken, monkeypatch):
+    guessed = replace(PRIVATE.decapsulate(SHARE.ciphertext), **{unbroken: bytes(32)})
+    monkeypatch.setattr(HybridPrivateKey, "decapsulate", lambda *_: guessed)
+    with pytest.raises(EnvelopeRejected):
+        unwrap_root(SHARE, SHARE_BOUND, PRIVATE, PSK)

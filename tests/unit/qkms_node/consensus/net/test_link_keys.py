@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.unit.qkms_node.consensus.net.test_mesh import Recorder, run
 
+from qkms.tls import Session
 from qkms_dev.cluster.waits import patient
 from qkms_node.consensus.model.messages import Forward, Hello, KeyOffer, KeyResponse, Message, Probe
 from qkms_node.consensus.model.settings import Limits, LinkEncryption, Timing
@@ -350,3 +352,22 @@ def test_an_encrypted_frame_needs_a_hello_and_an_agreed_key() -> None:
     reader.feed(frame(Hello("dev", "node-1", "node-2")))
     with pytest.raises(FrameRejected, match="no key was agreed on"):
         reader.feed(encryptor.encrypt(PROBE))
+
+
+@pytest.mark.parametrize("required", [False, True])
+def test_tls_carries_plain_messages_only_until_there_is_a_key(world, monkeypatch, required):
+    inside_tls, send, message = bytearray(), Session.send, Probe(0x0123456789, 0x9876543210)
+    monkeypatch.setattr(Session, "send", lambda self, data: inside_tls.extend(data) or send(self, data))
+    world.quantum.problem = "the fibre is cut"
+    one = world.start("node-1", encryption=replace(ENCRYPTION, required=required))
+    two = world.start("node-2")
+    world.run(lambda: one.reported("consensus.link_key_missing") and (required or world.up()))
+    one.mesh.send("node-2", [message])
+    world.run(lambda: required or two.messages)
+
+    world.quantum.problem = ""
+    world.run(world.encrypted)
+    two.messages.clear()
+    one.mesh.send("node-2", [message])
+    world.run(lambda: two.messages)
+    assert inside_tls.count(frame(message)) == (0 if required else 1)

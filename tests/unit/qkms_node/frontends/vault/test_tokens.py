@@ -1,6 +1,7 @@
 """Access tokens at a real node, through Vault's API and the SDK."""
 
 import asyncio
+import hashlib
 import ssl
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
@@ -280,3 +281,11 @@ async def test_audit_follows_a_token_from_creation_to_use(vault):
     assert (use.listener, use.principal, use.credential) == ("vault", BOB.uri, issued.record.name)
     assert use.tls_group
     assert not any(issued.token.encode() in record.line for record in records)
+
+
+async def test_ledger_holds_no_token(vault):
+    issued, login = await vault.sdk.create_token(BOB.uri, ttl=HOUR), await vault.log_in()
+    ledger = b"".join(vault.node.ledger())
+    for token in (issued.token, login["client_token"]):
+        assert hashlib.sha256(token.encode()).hexdigest()[:16].encode() in ledger
+        assert token[-16:].encode() not in ledger

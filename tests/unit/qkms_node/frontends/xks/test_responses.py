@@ -129,3 +129,12 @@ def test_credentials_count_once_their_mode_is_corrected(file):
     time.sleep(0.02)  # file systems count time in steps
     file.chmod(0o600)
     assert credentials.find("B" * 20) is not None
+
+
+async def test_two_credentials_are_valid_while_one_replaces_the_other(file):
+    new = "B" * 20, "t" * 43
+    added = FILE.replace(KEY[0], new[0]).replace(KEY[1], new[1])
+    async with serving(file) as (_, send):
+        for content, statuses in ((FILE + added, [200, 200]), (added, [401, 200])):
+            file.write_text(content)
+            assert [(await send("encrypt", key))[0] for key in (KEY, new)] == statuses

@@ -113,3 +113,16 @@ def test_only_the_oldest_files_are_deleted(tmp_path: Path) -> None:
         os.utime(copy, (written_s, written_s))
     assert list(delete_archived(tmp_path, "calls", before_s=500)) == copies[:1]
     assert sorted(tmp_path.iterdir()) == copies[1:], "the rest has no gap"
+
+
+async def test_an_export_without_its_first_record_is_broken(tmp_path):
+    export = tmp_path / "export"
+    export.mkdir()
+    async with local_node(tmp_path) as node, AsyncClient(node.profile()) as kms:
+        for _ in range(3):
+            await kms.random_bytes(1)
+        await kms.anchor_audit("node-1")
+        calls = await exported(node, kms, export)
+    assert all(verdict.intact for verdict in audit_export.check(export))
+    calls.write_bytes(calls.read_bytes().partition(b"\n")[2])
+    assert [verdict.broken_record for verdict in audit_export.check(export) if not verdict.intact] == [1]

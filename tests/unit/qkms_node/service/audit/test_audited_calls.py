@@ -15,12 +15,13 @@ from eventually import eventually
 from local_node import ALICE, ANYTHING, LocalNode, local_node
 from qkms.audit import fields_of
 from qkms.pki.development import Identity
-from qkms.v1 import audit_pb2, audit_pb2_grpc
+from qkms.v1 import audit_pb2, audit_pb2_grpc, common_pb2, key_pb2, key_pb2_grpc
 from qkms_client import STALE_OK, AsyncClient, AuditChain
 from qkms_client import errors as e
 from qkms_dev.cluster.waits import patient
 from qkms_node.audit.refusals import ONE_BY_ONE
 from qkms_node.config.sections import AuditSection, Rule
+from qkms_node.service.ledger.freshness import Freshness
 
 CANARY = "canary-of-a-context-value"
 health_stub: Any = health_pb2_grpc.HealthStub
@@ -244,3 +245,17 @@ async def test_a_flood_of_refused_calls_is_counted_and_recorded_when_the_node_st
         refused = [record for record in records if record["code"] == "PERMISSION_DENIED"]
         assert [record.get("count", 1) for record in refused] == [1] * ONE_BY_ONE + [2 * ONE_BY_ONE]
         assert {record["principal"] for record in refused} == {Identity("service", "eve").uri}
+
+
+async def test_a_cancelled_call_is_recorded(tmp_path, monkeypatch):
+    waiting = asyncio.Event()
+    monkeypatch.setattr(Freshness, "_reach", lambda *_: waiting.set() or asyncio.Event().wait())
+    consistency = common_pb2.Consistency(level=common_pb2.AT_LEAST, revision=1_000)
+    async with local_node(tmp_path) as node, client_of(node) as kms, node.channel() as channel:
+        call = key_pb2_grpc.KeyServiceStub(channel).GetKey(
+            key_pb2.GetKeyRequest(name="keys/a", consistency=consistency)
+        )
+        await asyncio.wait_for(waiting.wait(), patient(5))
+        call.cancel()
+        [record] = await eventually(lambda: calls_of(kms, method="*/GetKey"))
+    assert (record.principal, record.code) == (ALICE.uri, "CANCELLED")

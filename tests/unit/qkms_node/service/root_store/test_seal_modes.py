@@ -2,6 +2,8 @@
 
 import asyncio
 import secrets
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,8 +24,9 @@ from qkms_client.types import NodeStatus
 from qkms_dev.cluster.waits import patient
 from qkms_node.cli.unseal import UnsealFailed, unseal
 from qkms_node.config.sections import SealSection
-from qkms_node.service.root_store.roots import RootStoreError
+from qkms_node.service.root_store.roots import RootStore, RootStoreError
 from qkms_node.service.root_store.seals.factory import SealFactory
+from qkms_node.service.root_store.seals.passphrase import read_header
 
 PASSPHRASE = b"correct horse battery staple"
 WITH_STORE = ("keyfile", "passphrase", "passphrase from a file", "pkcs11", "pkcs11 with a PIN file")
@@ -224,3 +227,38 @@ async def test_only_the_nodes_own_certificate_unseals_it(tmp_path: Path) -> None
         (tmp_path / "typed").write_bytes(b"mistyped\n")
         with pytest.raises(UnsealFailed, match="the passphrase is wrong"):
             await asyncio.to_thread(unseal, node.config, tmp_path / "typed", None)
+
+
+@pytest.mark.parametrize("ending", ["seal", "stop"])
+async def test_sealing_and_stopping_wipe_roots_and_keys(tmp_path, ending):
+    async with local_node(tmp_path) as node, AsyncClient(node.profile()) as kms:
+        await kms.create_key("payments")
+        await kms.encrypt("payments", b"data")
+        roots = node.roots()
+        buffers = [each.reveal() for each in (*roots._roots.values(), *roots._keks.values(), roots._seal._key)]
+        assert [any(buffer) for buffer in buffers] == [True] * 3
+        await (kms.seal("node-1") if ending == "seal" else node.stop())
+        assert [any(buffer) for buffer in buffers] == [False] * 3
+
+
+async def test_a_passphrase_costs_64_mib_and_3_passes_by_default(tmp_path):
+    store = RootStore(tmp_path, SealFactory(SealSection(mode="passphrase"), "test", "node-1"), "test", "node-1")
+    await store.unseal(PASSPHRASE)
+    parameters, _ = read_header((tmp_path / "roots.sealed").read_bytes())
+    assert (parameters.memory_kib, parameters.passes) == (64 * 1024, 3)
+
+
+READ_KEY_ATTRIBUTES = """
+import sys, pkcs11
+module, pin, label = sys.argv[1:]
+with pkcs11.lib(module).get_token(token_label="qkms").open(user_pin=pin) as session:
+    key = session.get_key(label=label)
+    print(key[pkcs11.Attribute.SENSITIVE], key[pkcs11.Attribute.EXTRACTABLE])
+"""
+
+
+@pytest.mark.parametrize("mode", ["pkcs11 with a PIN file"], indirect=True)
+def test_the_key_in_the_token_cannot_be_copied(tmp_path, mode):
+    RootStore(tmp_path, SealFactory(mode.section, "test", "node-1"), "test", "node-1").wipe()
+    arguments = [str(mode.section.module), softhsm.PIN.decode(), mode.section.key_label]
+    assert subprocess.check_output([sys.executable, "-c", READ_KEY_ATTRIBUTES, *arguments]) == b"True False\n"

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterator
+from functools import reduce
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from qkms_qkd.kme.delivery.uncollected_keys import UncollectedKeys, WrongPartyEr
 from qkms_qkd.kme.messages.link import Assign, OfferedKey
 from qkms_qkd.kme.messages.relay import EncryptedShare, Transfer
 from qkms_qkd.kme.network.pads import PadStore, xor
+from qkms_qkd.kme.network.relaying import _split
 from qkms_qkd.kme.network.shares import ShareStore
 from qkms_qkd.kme.store.database import Database
 from qkms_qkd.kme.store.link_store import LinkStore
@@ -151,3 +153,11 @@ def test_shares_nobody_collects_expire(kme: Kme) -> None:
     assert kme.uncollected.expire(NOW + 1) == 2
     with pytest.raises(KeyNotFoundError):
         kme.collect(slave="node-4")
+
+
+@pytest.mark.parametrize("routes", [2, 3])
+def test_each_share_of_a_key_is_fresh_noise(routes):
+    key = os.urandom(32)
+    first, second = zip(*_split([key, key], routes), strict=True)
+    assert reduce(xor, first) == reduce(xor, second) == key
+    assert len({key, *first, *second}) == 1 + 2 * routes
