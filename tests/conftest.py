@@ -23,7 +23,7 @@ NODE_MODULES = {
     "qkms_node.consensus.net.mesh",
     "tests.unit.qkms_qkd.kme_network",
 }
-SIMULATIONS = ("tests.unit.qkms_node.consensus.raft_world", "qkms_chaos.simulation")
+SIMULATIONS = ("directed", "tests.unit.qkms_node.consensus.raft_world", "qkms_chaos.simulation")
 
 # Waits end as soon as their condition holds; the factor is for slow or busy machines.
 os.environ.setdefault(VARIABLE, "5")

@@ -3,6 +3,7 @@
 import random
 
 from qkms_chaos.simulation.faults import Fault
+from qkms_chaos.simulation.newcomers import read_whole_ns, was_met
 from qkms_chaos.simulation.node import Node
 from qkms_chaos.simulation.operators import Operators
 from qkms_chaos.simulation.world import World
@@ -119,13 +120,12 @@ class Nemesis:
         if run < node.run and self._operators.may_lose_disk(node.name) and self._was_met(node):
             node.kill("went back to an earlier image")
             node.disk.go_back(image)
-            node.went_back_to = node.whole_ns()
+            node.went_back_to = read_whole_ns(node.disk)
             self._world.oracles.wiped(node.name)
 
     def _was_met(self, node: Node) -> bool:
-        latest = node.starts().get("own", [b""])[-1]
         others = [n for n in self._world.nodes.values() if n is not node and n.name not in self._operators.out]
-        return latest != b"" and all(n.starts().get("peers", {}).get(node.name) == latest for n in others)
+        return was_met(node.name, node.disk, [other.disk for other in others])
 
     def pause(self, fault: Fault) -> None:
         self._node(fault).pause()

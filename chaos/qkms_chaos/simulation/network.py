@@ -29,6 +29,9 @@ class Endpoint(Protocol):
         """True if it accepts a connection to `peer`."""
         ...
 
+    def refused(self, peer: str) -> None:
+        """Reports that `peer`, which it does not admit, has dialed."""
+
     def opened(self, peer: str, connection: int) -> None: ...
     def closed(self, peer: str) -> None: ...
     def arrived(self, peer: str, connection: int, data: bytes) -> None: ...
@@ -57,9 +60,25 @@ class _Connection:
 
 
 class Network:
-    """All connections. `blocked`: directed pairs without traffic."""
+    """All connections. `blocked`: directed pairs without traffic.
 
-    def __init__(self, agenda: Agenda, rng: random.Random, names: list[str]) -> None:
+    A message takes `latency_s`, and at random up to `slowest_s` more. With `keepalive`, a connection stays open
+    without messages while both directions are. `retry_s`: the longest time between two attempts to connect.
+    """
+
+    def __init__(
+        self,
+        agenda: Agenda,
+        rng: random.Random,
+        names: list[str],
+        *,
+        latency_s: float = 0.0,
+        keepalive: bool = False,
+        retry_s: float = RETRY_S,
+    ) -> None:
+        self.latency_s = latency_s
+        self._keepalive = keepalive
+        self._retry_s = retry_s
         self._agenda = agenda
         self._rng = rng
         self._names = names
@@ -116,12 +135,13 @@ class Network:
         """Opens all directions; delayed data is delivered."""
         self.blocked.clear()
 
-    def _delay(self) -> float:
-        return self._rng.uniform(0.0003, self.slowest_s)
+    def draw_delay(self) -> float:
+        """The time that a message takes from one machine to another."""
+        return self.latency_s + self._rng.uniform(0.0003, self.slowest_s)
 
     def _queue(self, connection: _Connection, sender: str, what: object) -> None:
         direction = connection.directions[sender]
-        direction.last_due = max(direction.last_due, self._agenda.now + self._delay())
+        direction.last_due = max(direction.last_due, self._agenda.now + self.draw_delay())
         direction.waiting.append((direction.last_due, what))
         self._pump_later(connection, sender, direction.last_due)
 
@@ -171,22 +191,31 @@ class Network:
     # Opening and closing connections.
 
     def _plan_attempt(self, a: str, b: str) -> None:
-        self._agenda.after(self._rng.uniform(0.2, 1.0) * RETRY_S, lambda: self._attempt(a, b))
+        self._agenda.after(self._rng.uniform(0.2, 1.0) * self._retry_s, lambda: self._attempt(a, b))
 
     def _attempt(self, a: str, b: str) -> None:
         self._plan_attempt(a, b)
+        open_way = (a, b) not in self.blocked and (b, a) not in self.blocked
         for end, other in ((a, b), (b, a)):
             connection = self._current.get((end, other))
+            if self._keepalive and open_way and connection is not None and self._is_held(connection, other):
+                connection.heard_at[end] = self._agenda.now
             silent_s = 0.0 if connection is None else self._agenda.now - connection.heard_at[end]
             if silent_s > IDLE_S and self._nodes[end].reachable:
                 self.drop(end, other, silently=False)
         if ((a, b) in self._current and (b, a) in self._current) or self._is_opening(a, b):
             return
-        open_way = not {(a, b), (b, a)} & self.blocked
         if not open_way or not (self._nodes[a].reachable and self._nodes[b].reachable):
             return
         if self._nodes[a].admits(b) and self._nodes[b].admits(a):
             self._connect(a, b)
+            return
+        for end, other in ((a, b), (b, a)):
+            if self._nodes[end].admits(other):
+                self._nodes[other].refused(end)
+
+    def _is_held(self, connection: _Connection, end: str) -> bool:
+        return self._current.get((end, connection.other(end))) is connection
 
     def _is_opening(self, a: str, b: str) -> bool:
         newest = self._newest.get((a, b))

@@ -10,12 +10,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from qkms_chaos.simulation.agenda import NodeClock
 from qkms_chaos.simulation.disk import Disk, Killed
+from qkms_chaos.simulation.newcomers import is_newcomer
 from qkms_chaos.simulation.oracles import LogEntry
 from qkms_chaos.simulation.state import Command, Effects
 from qkms_node.consensus.model.change_rules import Change
@@ -74,18 +73,7 @@ class Node(ABC):
     @property
     def is_newcomer(self) -> bool:
         """True if its disk is new or was reverted, and it has not caught up."""
-        marked = any(name.endswith("/journal/newcomer") for name in self.disk.names)
-        return not self.disk.names or marked or (self.went_back_to != 0 and self.went_back_to == self.whole_ns())
-
-    def starts(self) -> dict[str, Any]:
-        """The start ids of this node and its peers on its disk (see `qkms_node.consensus.journal.starts`)."""
-        files = [inode.data for name, inode in self.disk.names.items() if name.endswith("/journal/starts")]
-        found: dict[str, Any] = msgspec.msgpack.decode(files[0]) if files else {}
-        return found
-
-    def whole_ns(self) -> int:
-        """When it last held every committed entry, as stored on its disk."""
-        return int(self.starts().get("whole_ns", 0))
+        return is_newcomer(self.disk, self.went_back_to)
 
     @property
     def reachable(self) -> bool:
@@ -200,6 +188,9 @@ class Node(ABC):
             self.world.oracles.applied(self.name, index, time_ms, command)
 
     # Called by the network.
+
+    def refused(self, peer: str) -> None:  # noqa: B027
+        """Does nothing: every machine knows from its start whether it joins."""
 
     def opened(self, peer: str, connection: int) -> None:
         self.post(lambda: self.peer_opened(peer, connection))

@@ -1,11 +1,14 @@
 """Replaces the clocks and the sources of randomness. Other threads of the real process keep the real ones."""
 
+import inspect
 import os
 import random
 import time
 from collections.abc import Callable
 from datetime import datetime, tzinfo
+from functools import cache
 from threading import get_ident
+from types import ModuleType
 from typing import Any
 
 from pysyncobj import syncobj
@@ -35,7 +38,7 @@ def replace_clocks(patches: Patches, agenda: Agenda) -> None:
     _replace(patches, time, "time", read_wall)
     _replace(patches, time, "time_ns", lambda: int(read_wall() * 1e9))
     patches.patch(syncobj, "monotonicTime", read_monotonic)
-    patches.substitute(datetime, _Datetime)
+    patches.substitute(datetime, _Datetime, where=_asks_for_now)
 
 
 def replace_randomness(patches: Patches, make_rng: Callable[[str], random.Random]) -> None:
@@ -48,13 +51,20 @@ def replace_randomness(patches: Patches, make_rng: Callable[[str], random.Random
 
 
 def _replace(patches: Patches, module: object, name: str, simulated: Callable[..., Any]) -> None:
-    real, thread = getattr(module, name), get_ident()
+    real, threads = getattr(module, name), {get_ident()}
 
     def call(*arguments: object) -> Any:
-        return (simulated if get_ident() == thread else real)(*arguments)
+        return (simulated if get_ident() in threads else real)(*arguments)
 
+    patches.callback(threads.clear)  # a module that is imported during the run may keep `call`
     patches.patch(module, name, call)
     patches.substitute(real, call)
+
+
+@cache
+def _asks_for_now(module: object) -> bool:
+    """Other modules keep the real class, with which they may compare types."""
+    return isinstance(module, ModuleType) and "datetime.now(" in inspect.getsource(module)
 
 
 class _AnyDatetime(type):

@@ -1,5 +1,7 @@
 """An asyncio event loop without IO, whose timers are events of the agenda."""
 
+# mypy: disable-error-code="override,assignment"
+
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -114,7 +116,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:  # type: ignore[override]
+    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:
         task = _Task.__new__(_Task)
         task.number = next(self._numbers)
         task.__init__(coro, loop=self, **options)  # type: ignore[misc]

@@ -1,7 +1,7 @@
 """Replaces functions and classes for the length of a run, so that the product needs no switch for simulation."""
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import cache
 from types import FunctionType, ModuleType
@@ -23,10 +23,15 @@ class Patches(ExitStack):
             self.callback(setattr, owner, name, getattr(owner, name) if own is _MISSING else own)
         setattr(owner, name, value)
 
-    def substitute(self, original: object, replacement: object) -> None:
-        """Replaces `original` in every loaded module of the product: as a global, and as a default argument."""
+    def substitute(self, original: object, replacement: object, where: Callable[[object], bool] = bool) -> None:
+        """Replaces `original` in every loaded module of the product: as a global, and as a default argument.
+
+        `where` selects among the modules and functions that refer to it.
+        """
         modules = tuple(module for name, module in sys.modules.items() if name.partition(".")[0] in PRODUCT)
         for owner, name in _find_references(modules, original):
+            if not where(owner):
+                continue
             value: object = replacement
             if isinstance(owner, FunctionType):
                 value = tuple(replacement if each is original else each for each in owner.__defaults__ or ())

@@ -28,7 +28,6 @@ from qkms_chaos.simulation.disk import Disk, Killed
 
 MAX_SECONDS = 7 * 86_400
 _ENDING_ROUNDS = 1_000
-_IN_MEMORY = Path("/dev/shm")  # noqa: S108  # only the parent of a private folder
 
 Event = tuple[float, str, str, str]  # (time, who, what, details)
 
@@ -129,8 +128,7 @@ class Runtime:
     @contextmanager
     def _replace_environment(self) -> Iterator[None]:
         patches = self._patches
-        parent = _IN_MEMORY if _IN_MEMORY.is_dir() else None
-        self.folder = Path(patches.enter_context(tempfile.TemporaryDirectory(prefix="qkms-run-", dir=parent)))
+        self.folder = Path(patches.enter_context(tempfile.TemporaryDirectory(prefix="qkms-run-")))
         replace_clocks(patches, self.agenda)
         replace_randomness(patches, self.make_rng)
         FileSystem(self._disks, self._wait_for_disk).mount(patches)

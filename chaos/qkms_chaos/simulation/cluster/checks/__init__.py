@@ -1,0 +1,19 @@
+"""The invariants of a simulated cluster. Each breach names one of `INVARIANTS`."""
+
+INVARIANTS = {
+    "ciphertexts-decrypt": "every ciphertext, also from a lease, decrypts until its version is withdrawn",
+    "staleness-bound": "every result follows from a revision that the call may see",
+    "errors-are-true": "so does every final error",
+    "linearizable": "the history of each key passes the checks of `qkms_chaos.checking`",
+    "one-effect": "a request has at most one effect, and none if it was refused",
+    "watch-complete": "a watch delivers every event in order, and gives up only after its time",
+    "sessions-agree": "both ends of a session get the same keys",
+    "ledgers-agree": "all nodes get the same outcomes and the same state",
+    "qkd-key-once": "no QKD key or pad is used twice",
+    "honest-grade": "a grade claims no more than the links delivered",
+    "sealed-holds-nothing": "a sealed node holds no secret, and stays sealed until it is unsealed",
+    "no-secret-on-disk": "no root or key version is on a disk or in a log in clear",
+    "audited": "the record of a served call is durable before its response, and the chains verify",
+    "no-crash": "no program has an internal error, or stops by itself unless its disk is full",
+    "recovers": "after the last fault every node serves every key, the root meets the policy, and all is idle",
+}

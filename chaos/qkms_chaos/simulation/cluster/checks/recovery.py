@@ -1,0 +1,98 @@
+"""Liveness: what a cluster must reach by itself once the faults are over."""
+
+from collections.abc import Iterator
+
+from qkms_chaos.simulation.cluster.cluster import PATIENCE_S, Cluster
+from qkms_chaos.simulation.cluster.host import Host
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger.commands import AnchorAudit, AnyCommand, Outcome
+from qkms_node.ledger.keys.transitions import DECRYPTS
+from qkms_node.ledger.roots.records import EpochState
+from qkms_node.ledger.state import State
+
+IDLE_S = 2.5
+"""The time without a command after which the background loops count as idle."""
+
+
+class Recovery:
+    """Holds `recovers`, and the last part of `ledgers-agree` and `audited`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._last_command = 0.0, ""
+        cluster.truth.listeners.append(self._note)
+
+    async def wait(self) -> None:
+        """Returns when the cluster is at rest; reports a breach if that takes too long."""
+        if not await self._cluster.wait_until(lambda: not any(self._list_problems())):
+            problems = "; ".join(self._list_problems())
+            self._cluster.runtime.breach("recovers", f"after {PATIENCE_S:g} s without a fault: {problems}")
+
+    async def verify(self) -> None:
+        """Compares the ledgers of the members, and has each verify its audit."""
+        cluster, runtime = self._cluster, self._cluster.runtime
+        stores = [host.node.base.store for host in cluster.members if host.node is not None]
+        await cluster.wait_until(lambda: len({store.revision for store in stores}) == 1)
+        if not await cluster.wait_until(lambda: len({store.digest() for store in stores}) == 1, 5.0):
+            runtime.breach("ledgers-agree", f"the members' states differ: {[store.digest() for store in stores]}")
+        for host in cluster.members:
+            if not host.went_back_to:  # a reverted disk has lost records, which is what a verification reports
+                for verdict in await cluster.operator.verify_audit(host.name):
+                    if not verdict.intact:
+                        runtime.breach("audited", f"{host.name}, {verdict.chain}: {verdict.problem}")
+
+    def _note(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
+        if not isinstance(command, AnchorAudit):
+            self._last_command = self._cluster.runtime.now, type(command).__name__
+
+    def _list_problems(self) -> Iterator[str]:
+        cluster = self._cluster
+        time, command = self._last_command
+        if cluster.runtime.now < time + IDLE_S:
+            yield f"the nodes still propose {command}"
+        leader = cluster.leader
+        if leader is None or leader.node is None:
+            yield "there is no leader"
+            return
+        configuration = leader.node.base.replica.status().configuration
+        if set(configuration.members) != set(cluster.truth.members) or set(configuration.voters) != set(
+            cluster.truth.voters
+        ):
+            yield f"Raft has other members than the ledger: {configuration}"
+        with leader.node.base.store.view() as state:
+            yield from self._list_ledger_problems(state)
+        for host in cluster.members:
+            yield from (f"{host.name} {problem}" for problem in self._list_node_problems(host))
+
+    def _list_ledger_problems(self, state: State) -> Iterator[str]:
+        cluster, active = self._cluster, state.roots.get(state.active_epoch)
+        if active is None or state.staged_epoch or state.root_requested or state.root_needed:
+            yield "a root epoch is pending"
+            return
+        if cluster.qkd is not None and len(cluster.truth.voters) > 1 and active.grade is Grade.PQC:
+            yield f"root epoch {active.epoch} has no QKD"
+        needed = {session.epoch for session in state.sessions.values()}
+        if active.grade is Grade.PQC:
+            needed |= {version.epoch for version in state.versions.values() if version.grade is not Grade.PQC}
+        for root in state.roots.values():
+            if root.state is EpochState.RETIRED and root.epoch not in needed:
+                yield f"root epoch {root.epoch} is not destroyed"
+        if state.unconfirmed:
+            yield f"versions wait for confirmations: {sorted(state.unconfirmed)}"
+
+    def _list_node_problems(self, host: Host) -> Iterator[str]:
+        truth = self._cluster.truth
+        if host.node is None:
+            yield "is down"
+            return
+        base, background = host.node.base, host.node._background
+        if base.store.revision != truth.latest.revision or not base.replica.status().may_vote:
+            yield "has not caught up"
+        if base.roots.held() != [(root.epoch, root.commitment) for root in truth.roots_in_use]:
+            yield f"holds the epochs {base.roots.open_epochs()}, not {[root.epoch for root in truth.roots_in_use]}"
+        if waiting := background.describe_waiting():
+            yield f"waits: {waiting}"
+        for key, number, wrapped in background.versions._opened:
+            version = truth.latest.versions[key, number]
+            if version.wrapped != wrapped or version.state not in DECRYPTS:
+                yield f"keeps keys/{key}/versions/{number} in memory"

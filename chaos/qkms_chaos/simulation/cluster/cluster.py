@@ -1,0 +1,170 @@
+"""A whole simulated cluster: its machines, networks and KMEs, and the handles that faults and tests use."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from qkms.fs.pem import PemSource, PemText, as_file
+from qkms.pki.development import Identity
+from qkms_chaos.simulation.cluster.audit_writer import AuditWriter
+from qkms_chaos.simulation.cluster.configuration import (
+    OPERATOR,
+    PASSPHRASE,
+    get_member,
+    name_settings_disk,
+    write_config,
+)
+from qkms_chaos.simulation.cluster.consensus import Engine
+from qkms_chaos.simulation.cluster.host import Host
+from qkms_chaos.simulation.cluster.pki import issue, open_pki
+from qkms_chaos.simulation.cluster.plan import Plan
+from qkms_chaos.simulation.cluster.qkd.network import QkdNetwork
+from qkms_chaos.simulation.cluster.rpc.transport import Transport
+from qkms_chaos.simulation.cluster.runtime.process import Process
+from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
+from qkms_chaos.simulation.cluster.truth import Truth
+from qkms_chaos.simulation.network import Network
+from qkms_client import AsyncClient, Profile, QkmsError
+from qkms_node.audit.writer_thread import WriterThread
+from qkms_node.config.node import Config
+from qkms_node.consensus.model.settings import KIB, Limits
+from qkms_node.consensus.tick_thread import TickThread
+from qkms_node.ledger.store.queues import in_memory
+from qkms_node.service.ledger.scratch_files import Scratch
+from qkms_node.service.work.process import WorkerProcesses
+from qkms_node.service.work.queue import usable_cores
+
+POLL_S = 0.1
+PATIENCE_S = 120.0
+"""The virtual time within which a cluster without faults must get to wherever it is going."""
+_SMALL = partial(Limits, segment_bytes=128 * KIB, snapshot_chunk_bytes=16 * KIB, free_floor_bytes=16 * KIB)
+
+T = TypeVar("T")
+
+
+class Cluster:
+    """Create it within `runtime.run`. `configure` may change the configuration of each node."""
+
+    def __init__(self, runtime: Runtime, plan: Plan, configure: Callable[[Config], Config] = lambda c: c) -> None:
+        self.runtime = runtime
+        self.plan = plan
+        self.network = Network(
+            runtime.agenda,
+            runtime.make_rng("network"),
+            list(plan.machines),
+            latency_s=plan.round_trip_ms / 2000,
+            keepalive=True,
+            retry_s=0.4,
+        )
+        self.transport = Transport(runtime, self.network)
+        self.hosts = {name: Host(runtime, self.network, self.transport, name) for name in plan.machines}
+        self.qkd = None if plan.policy == "pqc_only" else QkdNetwork(runtime, plan.qkd, plan.machines, open_pki())
+        self.truth = Truth(runtime)
+        self._configure = configure
+        self._blocked: Counter[tuple[str, str]] = Counter()
+        self._replace_threads()
+        self.operator = self.connect(OPERATOR)
+        """A client that may do everything, and reaches every node."""
+
+    def _replace_threads(self) -> None:
+        runtime = self.runtime
+        runtime.sync_s = self.plan.sync_ms / 1000
+        self.transport.install()
+        runtime.substitute(TickThread, partial(Engine, runtime, self.network))
+        runtime.substitute(WriterThread, partial(AuditWriter, runtime))
+        runtime.substitute(Limits, _SMALL)
+        runtime.substitute(as_file, partial(_copy_for_openssl, as_file))
+        runtime.substitute(usable_cores, lambda: 2)
+        runtime.patch(WorkerProcesses, "call", lambda _, function, arguments, __: function(*arguments))
+        runtime.patch(Scratch, "keep", lambda _, data: in_memory(data))
+
+    async def start(self) -> None:
+        """Starts the KMEs, then the initial members. Does not wait for them."""
+        if self.qkd is not None:
+            await self.qkd.start()
+        initial = self.plan.machines[: self.plan.nodes]
+        for name in initial:
+            self.install(name, initial, joining=False)
+
+    def install(self, name: str, members: Iterable[str], *, joining: bool) -> None:
+        """Configures a node on a machine, and starts it."""
+        self.runtime.get_machine(name_settings_disk(name)).disk.wipe()
+        qkd = None if self.qkd is None else self.qkd.section(name)
+        self.hosts[name].config = self._configure(write_config(self.plan, name, members, qkd, joining))
+        self.hosts[name].start()
+
+    @property
+    def members(self) -> list[Host]:
+        """The members according to the ledger; before it has any, the initial ones."""
+        return [self.hosts[name] for name in self.truth.members or self.plan.machines[: self.plan.nodes]]
+
+    @property
+    def leader(self) -> Host | None:
+        """The running leader with the highest term."""
+        terms = {
+            host.node.base.replica.status().term: host for host in self.hosts.values() if host.leads and host.node
+        }
+        return terms[max(terms)] if terms else None
+
+    def connect(
+        self, identity: Identity, nodes: Iterable[str] = (), revision: int = 0, **settings: Any
+    ) -> AsyncClient:
+        """Creates a client of these nodes; by default, of all machines. `settings`: further fields of Profile."""
+        files = issue(identity)
+        endpoints = {name: get_member(name).rpc_address for name in nodes or self.plan.machines}
+        profile = Profile(endpoints, files.ca, files.certificate, files.private_key, **settings)
+        return AsyncClient(profile, revision=revision)
+
+    def start_client_process(self, name: str, site: str = "") -> Process:
+        """Starts a process whose clients share the latency and partitions of the node `site`, if one is named."""
+        self.transport.sites[name] = site
+        return self.runtime.start_process(name)
+
+    @contextmanager
+    def block(self, pairs: Iterable[tuple[str, str]]) -> Iterator[None]:
+        """Stops the traffic in these directions during the block. Blocks may overlap."""
+        counts = Counter(pairs)
+        self._blocked += counts
+        self.network.blocked = set(self._blocked)
+        try:
+            yield
+        finally:
+            self._blocked -= counts
+            self.network.blocked = set(self._blocked)
+
+    def isolate(self, *side: str) -> AbstractContextManager[None]:
+        """Like `block`, between these machines and all others."""
+        across = [(a, b) for a in side for b in self.hosts if b not in side]
+        return self.block([*across, *((b, a) for a, b in across)])
+
+    async def unseal(self, name: str, timeout_s: float | None = None) -> None:
+        """Unseals a node as its operator would. Raises QkmsError."""
+        secret = PASSPHRASE if self.plan.seal == "typed passphrase" else b""
+        await self.operator.unseal(name, secret, timeout=timeout_s)
+
+    async def wait_until(self, condition: Callable[[], object], seconds: float = PATIENCE_S) -> bool:
+        """Returns True as soon as the condition holds, and False after `seconds`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while not condition():  # noqa: ASYNC110  # the simulation's state has no events
+                    await asyncio.sleep(POLL_S)
+        return bool(condition())
+
+    async def insist(self, call: Callable[[], Awaitable[T]], seconds: float = PATIENCE_S) -> T:
+        """Repeats a call of the SDK until it succeeds. Raises its last error after `seconds`."""
+        deadline = self.runtime.now + seconds
+        while True:
+            try:
+                return await call()
+            except QkmsError:
+                if self.runtime.now >= deadline:
+                    raise
+            await asyncio.sleep(0.5)
+
+
+def _copy_for_openssl(as_real_file: Callable[[PemSource], T], source: PemSource) -> T:
+    """OpenSSL opens files by itself, and cannot see simulated disks."""
+    return as_real_file(PemText(source.read_bytes()))

@@ -1,0 +1,201 @@
+"""Runs a node's consensus engine in its simulated process, and connects it to the simulated network."""
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TypeVar
+
+from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
+from qkms_chaos.simulation.network import Network
+from qkms_node.consensus.model.files import make_folder
+from qkms_node.consensus.model.messages import Hello, KeyOffer, KeyResponse, Message
+from qkms_node.consensus.net.frames import FrameReader, frame
+from qkms_node.consensus.raft.snapshots import Pause
+from qkms_node.consensus.ticker import Ended, Member, Submitted, Ticker
+from qkms_node.ledger.members.cluster_version import SUPPORTED
+
+WAKE_S = 0.0005
+"""What arrives within this time is handled in one step."""
+
+T = TypeVar("T")
+
+
+class Absent:
+    """The endpoint of a machine on which no engine runs."""
+
+    reachable = False
+
+    def admits(self, peer: str) -> bool:
+        return False
+
+    def refused(self, peer: str) -> None: ...
+    def opened(self, peer: str, connection: int) -> None: ...
+    def closed(self, peer: str) -> None: ...
+    def arrived(self, peer: str, connection: int, data: bytes) -> None: ...
+
+
+class Engine:
+    """Replaces `TickThread` and its `Mesh`. Messages pass the real codec, without TLS and link keys."""
+
+    ticker: Ticker
+    encrypted_peers: frozenset[str] = frozenset()
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        network: Network,
+        member: Member,
+        started: Callable[[BaseException | None], None],
+        ended: Ended,
+        stopped: Callable[[BaseException | None], None],
+    ) -> None:
+        self._runtime = runtime
+        self._process = runtime.current
+        self._network = network
+        self._member = member
+        self._on_started, self._on_ended, self._on_stopped = started, ended, stopped
+        self._rng = random.Random()  # noqa: S311
+        self._events: deque[Callable[[], None]] = deque()
+        self._readers: dict[str, FrameReader] = {}
+        self._admitted: frozenset[str] = frozenset()
+        self._timer: asyncio.TimerHandle | None = None
+        self._due_s = 0.0
+        self._worker_free_s = 0.0
+        self._alive = False
+        self.versions: dict[str, int] = {}
+        self.groups: dict[str, str] = {}
+
+    # The interface of TickThread.
+
+    def start(self) -> None:
+        try:
+            make_folder(self._member.data_dir)
+            self.ticker = Ticker(self._member, self, self._in_background, self._on_ended)
+        except Exception as error:
+            self._on_started(error)
+            return
+        self._alive = True
+        self._network.attach(self._process.name, self)
+        self._on_started(None)
+        self._plan(0.0)
+
+    def submit(self, item: Submitted) -> None:
+        self.ticker.inbox.append(item)
+        self._plan(WAKE_S)
+
+    def is_alive(self) -> bool:
+        return self._alive
+
+    def request_stop(self) -> None:
+        self._stop(None)
+
+    def join(self, timeout_s: float) -> None:
+        """Does nothing: `request_stop` has stopped it."""
+
+    def _plan(self, delay_s: float) -> None:
+        due_s = self._runtime.now + delay_s
+        if self._timer is not None:
+            if self._due_s <= due_s:
+                return
+            self._timer.cancel()
+        self._due_s, self._timer = due_s, self._process.post(self._step, delay_s)
+
+    def _step(self) -> None:
+        self._timer = None
+        if not self._alive or self._runtime.loop.ending:
+            return
+        try:
+            while self._events:
+                self._events.popleft()()
+            self._plan(self.ticker.step())
+        except Exception as error:
+            self.ticker.report_fatal(error)
+            self._stop(error)
+
+    def _stop(self, fault: Exception | None) -> None:
+        if not self._alive:
+            return
+        self._alive = False
+        try:
+            self.ticker.end(fault, lambda: None)
+        except Exception as error:
+            fault = fault or error
+        self._network.vanish(self._process.name, silently=False)
+        self._on_stopped(fault)
+
+    def _in_background(self, work: Callable[[Pause], T], done: Callable[[T | BaseException], None]) -> None:
+        def run() -> None:
+            if not self._alive:
+                return
+            result: T | BaseException
+            try:
+                result = work(lambda: None)
+            except Exception as error:
+                result = error
+            self._process.post(partial(self.submit, lambda _: done(result)), delay_s)
+
+        now, delay_s = self._runtime.now, self._runtime.threads.draw_delay()
+        begin_s = max(now, self._worker_free_s) + self._rng.uniform(0, 0.02)
+        self._worker_free_s = begin_s + delay_s
+        self._process.post(run, begin_s - now)
+
+    # The interface of Mesh.
+
+    def send(self, peer: str, messages: list[Message]) -> None:
+        if peer in self._readers:
+            self._network.send(self._process.name, peer, b"".join(map(frame, messages)))
+
+    def admit(self, members: Mapping[str, str]) -> None:
+        gone, self._admitted = self._admitted - members.keys(), frozenset(members)
+        for peer in sorted(gone):
+            self._network.drop(self._process.name, peer, silently=False)
+
+    def flush(self) -> None:
+        """Does nothing: `send` has sent everything."""
+
+    # The endpoint in the network.
+
+    @property
+    def reachable(self) -> bool:
+        return self._alive and not (self._process.dead or self._process.paused)
+
+    def admits(self, peer: str) -> bool:
+        return peer in self._admitted
+
+    def refused(self, peer: str) -> None:
+        self._post(self.ticker.on_unknown, peer)
+
+    def opened(self, peer: str, connection: int) -> None:
+        self._post(self._connect, peer)
+
+    def closed(self, peer: str) -> None:
+        self._post(self._disconnect, peer)
+
+    def arrived(self, peer: str, connection: int, data: bytes) -> None:
+        self._post(self._receive, peer, data)
+
+    def _post(self, event: Callable[..., None], *arguments: object) -> None:
+        self._events.append(partial(event, *arguments))
+        self._plan(WAKE_S)
+
+    def _connect(self, peer: str) -> None:
+        member = self._member
+        if peer not in self._admitted:  # removed while the connection was opening
+            self._network.drop(member.node_id, peer, silently=False)
+            return
+        self._readers[peer] = FrameReader(member.limits.frame_bytes)
+        self._readers[peer].feed(frame(Hello(member.cluster_id, peer, member.node_id)))
+        self.versions = dict.fromkeys(self._readers, SUPPORTED)
+        self.ticker.on_connected(peer)
+
+    def _disconnect(self, peer: str) -> None:
+        if self._readers.pop(peer, None) is not None:
+            self.versions = dict.fromkeys(self._readers, SUPPORTED)
+            self.ticker.on_disconnected(peer)
+
+    def _receive(self, peer: str, data: bytes) -> None:
+        for message in self._readers[peer].feed(data) if peer in self._readers else ():
+            assert not isinstance(message, Hello | KeyOffer | KeyResponse)
+            self.ticker.on_message(peer, message)

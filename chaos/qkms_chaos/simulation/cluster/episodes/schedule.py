@@ -1,0 +1,111 @@
+"""Draws the episodes of a run from a random subset of their kinds, so that rare combinations get their turn."""
+
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+
+from qkms_chaos.simulation.cluster.episodes import keys, machines, network, operators
+from qkms_chaos.simulation.cluster.episodes.scene import Scene
+from qkms_chaos.simulation.cluster.plan import Plan
+
+FAULTS_UNTIL_S = 24.0
+LEADER = -1
+
+Kinds = dict[str, tuple[float, Callable[[Scene], Awaitable[None]]]]
+"""By name: the weight, and the function that plays it."""
+
+FAULTS: Kinds = {
+    "isolate": (5, network.isolate),
+    "partition": (2, network.partition),
+    "reset-connections": (0.7, network.reset_connections),
+    "break-calls": (1, network.break_calls),
+    "cancel-calls": (1, network.cancel_calls),
+    "crash": (2, machines.crash),
+    "crash-at-write": (1.5, machines.crash_at_write),
+    "restart": (1, machines.restart),
+    "lose-power": (1.5, machines.lose_power),
+    "pause": (1, machines.pause),
+    "step-clock": (1.5, machines.step_clock),
+    "fill-disk": (1, machines.fill_disk),
+    "lose-root-store": (1.5, machines.lose_root_store),
+    "lose-disk": (1.5, machines.lose_disk),
+    "revert-disk": (1, machines.revert_disk),
+    "seal": (2, operators.seal),
+}
+KME_FAULTS: Kinds = {
+    kind: (weight, partial(network.disturb_kme, kind))
+    for kind, weight in {
+        "kme-outage": 1.5,
+        "kme-crash": 1,
+        "kme-lost-response": 2.5,
+        "kme-repeated-response": 1,
+        "kme-empty": 1,
+        "fibre-cut": 0.5,
+    }.items()
+}
+WORK: Kinds = {
+    "change-keys": (7, keys.change_keys),
+    "change-policy": (2, keys.change_policy),
+    "contend": (1, keys.contend),
+    "stage-version": (1, keys.stage_version),
+    "open-session": (1, keys.open_session),
+    "rotate-root": (3, operators.rotate_root),
+    "set-recovery-key": (0.4, operators.set_recovery_key),
+    "transfer-leadership": (0.7, operators.transfer_leadership),
+    "add-member": (1.3, operators.add_member),
+    "remove-member": (1, operators.remove_member),
+}
+KINDS = FAULTS | KME_FAULTS | WORK
+
+
+@dataclass(frozen=True)
+class Episode:
+    """`start`: seconds after the nodes. `member`: its place among the members at that time, or LEADER."""
+
+    number: int
+    start: float
+    kind: str
+    seconds: float
+    member: int
+
+    def __str__(self) -> str:
+        who = "the leader" if self.member == LEADER else f"member {self.member}"
+        return f"episode {self.number}: {self.kind} at {self.start:.2f} s for {self.seconds:.2f} s, {who}"
+
+
+def draw_episodes(rng: random.Random, plan: Plan) -> list[Episode]:
+    """Faults often overlap, on the same node or another, and most come with work that they can disturb."""
+    faults = _draw_subset(rng, FAULTS | ({} if plan.policy == "pqc_only" else KME_FAULTS))
+    work = _draw_subset(rng, WORK) | {"change-keys": WORK["change-keys"][0]}
+    first = 0.0 if rng.random() < 0.15 else 4.0 + plan.election_timeout_ms / 300
+    drawn: list[tuple[float, str, float, int]] = []
+    start, member = first, LEADER
+    for _ in range(rng.randint(3, 10)):
+        is_close = bool(drawn) and rng.random() < 0.4
+        start = start + 10 ** rng.uniform(-2, 0.5) if is_close else rng.uniform(first, FAULTS_UNTIL_S - 2)
+        if not is_close or rng.random() < 0.7:
+            member = LEADER if rng.random() < 0.3 else rng.randrange(len(plan.machines))
+        kind, seconds = (
+            _choose(rng, faults),
+            rng.choice((rng.uniform(0.05, 2), rng.uniform(2, 8), rng.uniform(2, 8))),
+        )
+        drawn.append((start, kind, seconds, member))
+        for _ in range(rng.choice((0, 1, 1, 2))):
+            shift = rng.choice((-1, 1, 1)) * 10 ** rng.uniform(-2.5, 0)
+            needs_keys = kind in KME_FAULTS and rng.random() < 0.6
+            target = member if rng.random() < 0.5 else rng.randrange(len(plan.machines))
+            drawn.append(
+                (max(0.0, start + shift), "rotate-root" if needs_keys else _choose(rng, work), seconds / 2, target)
+            )
+    return [Episode(number, *episode) for number, episode in enumerate(sorted(drawn))]
+
+
+def _draw_subset(rng: random.Random, kinds: Kinds) -> dict[str, float]:
+    share = rng.choice((0.25, 0.5, 1.0))
+    chosen = {name: weight for name, (weight, _) in kinds.items() if rng.random() < share}
+    return chosen or {name: weight for name, (weight, _) in kinds.items()}
+
+
+def _choose(rng: random.Random, weights: dict[str, float]) -> str:
+    return rng.choices(list(weights), list(weights.values()))[0]

@@ -1,0 +1,42 @@
+"""The certificates of all runs in a process. They are valid both in virtual time and for OpenSSL's real clock."""
+
+import atexit
+import os
+import shutil
+import ssl
+import tempfile
+from datetime import UTC, datetime, timedelta
+from functools import cache
+from pathlib import Path
+
+from qkms.pki import authority
+from qkms.pki.development import DevelopmentPki, Identity, Material
+from qkms_chaos.simulation.cluster.runtime.patches import Patches
+
+BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
+END = datetime(2120, 1, 1, tzinfo=UTC)
+
+
+@cache
+def open_pki() -> DevelopmentPki:
+    """Creates the CA in a temporary folder. Call it within a run."""
+    folder = tempfile.mkdtemp(prefix="qkms-simulated-pki-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    with _spare_the_seed() as patches:
+        patches.patch(authority, "CLOCK_SLACK", timedelta(days=2_000))
+        patches.patch(authority, "CA_LIFETIME", timedelta(days=50_000))
+        return DevelopmentPki(Path(folder))
+
+
+@cache
+def issue(identity: Identity) -> Material:
+    """Returns the files of `identity`."""
+    with _spare_the_seed():
+        return open_pki().issue(identity, not_before=BEGIN, not_after=END)
+
+
+def _spare_the_seed() -> Patches:
+    """Only the first run of a process creates certificates, so that must not use up its random bytes."""
+    patches = Patches()
+    patches.patch(os, "urandom", ssl.RAND_bytes)
+    return patches

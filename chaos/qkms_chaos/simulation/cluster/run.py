@@ -1,0 +1,120 @@
+"""One run of the whole cluster: episodes under the general workload, then recovery, then the last checks."""
+
+import asyncio
+import hashlib
+from collections import Counter
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+from qkms_chaos.simulation.cluster.checks.audit import Audit
+from qkms_chaos.simulation.cluster.checks.grades import Grades
+from qkms_chaos.simulation.cluster.checks.logs import watch_logs
+from qkms_chaos.simulation.cluster.checks.recovery import Recovery
+from qkms_chaos.simulation.cluster.checks.sealing import Sealing
+from qkms_chaos.simulation.cluster.checks.secrecy import Secrecy
+from qkms_chaos.simulation.cluster.cluster import Cluster
+from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
+from qkms_chaos.simulation.cluster.episodes.scene import Scene, Stage
+from qkms_chaos.simulation.cluster.episodes.schedule import KINDS, LEADER, Episode, draw_episodes
+from qkms_chaos.simulation.cluster.episodes.tolerance import Tolerance
+from qkms_chaos.simulation.cluster.plan import Plan, draw_plan
+from qkms_chaos.simulation.cluster.runtime.runtime import Breach, Event, Runtime
+from qkms_chaos.simulation.cluster.workload.workload import Workload
+from qkms_client import QkmsError
+
+AFTERMATH_S = 2.5
+"""How long the services go on after the last episode."""
+
+
+@dataclass(frozen=True)
+class Task:
+    """Parameters of a run. `only`: the numbers of the episodes to play; None for all."""
+
+    seed: int
+    only: tuple[int, ...] | None = None
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """Result of a run. `recovered_in_s`: from the last episode's end. `digest`: of the whole timeline."""
+
+    task: Task
+    plan: Plan
+    episodes: list[Episode]
+    breach: Breach | None
+    seconds: float
+    recovered_in_s: float
+    reached: Counter[str]
+    digest: str
+    timeline: list[Event]
+
+
+class Checks:
+    """The invariants that need no workload. Create them before the cluster starts."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        watch_logs(cluster)
+        self._running = Grades(cluster), Sealing(cluster), Audit(cluster)
+        self._secrecy = Secrecy(cluster)
+        self.recovery = Recovery(cluster)
+
+    def finish(self) -> None:
+        """Runs the checks that look back at the whole run."""
+        self._secrecy.search()
+        if self._cluster.qkd is not None:
+            self._cluster.qkd.check()
+
+
+def run(task: Task, *, trace: bool = False) -> Outcome:
+    """Runs to the end, or to the first breach. Keeps the timeline if `trace`."""
+    runtime = Runtime(task.seed)
+    plan = draw_plan(runtime.make_rng("plan"))
+    drawn = draw_episodes(runtime.make_rng("episodes"), plan)
+    episodes = [episode for episode in drawn if task.only is None or episode.number in task.only]
+    recovered_in_s = 0.0
+
+    async def main() -> None:
+        nonlocal recovered_in_s
+        try:
+            recovered_in_s = await _simulate(Cluster(runtime, plan), episodes, stack)
+        except QkmsError as error:
+            runtime.breach("recovers", f"an operator's call never succeeds: {error}")
+
+    with ExitStack() as stack:
+        runtime.run(main)
+    digest = hashlib.sha256(repr([event[:3] for event in runtime.timeline]).encode()).hexdigest()[:12]
+    seconds, timeline = runtime.timeline[-1][0], runtime.timeline if trace else []
+    return Outcome(
+        task, plan, episodes, runtime.first_breach, seconds, recovered_in_s, runtime.reached, digest, timeline
+    )
+
+
+async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack) -> float:
+    runtime, checks, workload = cluster.runtime, Checks(cluster), Workload(cluster, stack)
+    stage = Stage(cluster, workload, Tolerance(cluster))
+    await cluster.start()
+    unsealing = asyncio.create_task(keep_unsealed(stage))
+    await asyncio.gather(workload.start(), *(_play(stage, episode) for episode in episodes))
+    runtime.trace("world", "the episodes are over")
+    healed = runtime.now
+    await asyncio.sleep(AFTERMATH_S)
+    await workload.stop()
+    await checks.recovery.wait()
+    recovered_in_s = runtime.now - healed
+    await workload.check()
+    await checks.recovery.verify()
+    checks.finish()
+    unsealing.cancel()
+    return recovered_in_s
+
+
+async def _play(stage: Stage, episode: Episode) -> None:
+    cluster, runtime = stage.cluster, stage.cluster.runtime
+    await asyncio.sleep(episode.start)
+    members = cluster.members
+    host = (episode.member == LEADER and cluster.leader) or members[episode.member % len(members)]
+    runtime.trace("world", f"episode {episode.number} begins", f"{episode.kind} {host.name}")
+    scene = Scene(stage, host, episode.seconds, runtime.make_rng(f"episode {episode.number}"))
+    await KINDS[episode.kind][1](scene)
+    runtime.trace("world", f"episode {episode.number} ends", f"{episode.kind} {host.name}")

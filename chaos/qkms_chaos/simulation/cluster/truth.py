@@ -1,0 +1,131 @@
+"""What was committed, and when: the reference against which every result and every error is checked.
+
+It watches all nodes apply commands. The first node that applies one defines its outcome and the facts after it,
+and all others must agree (`ledgers-agree`). No request may change the ledger twice (`one-effect`).
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from math import inf
+
+from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
+from qkms_node.ledger.commands import AnyCommand, Mutation, Outcome, decode_command, decode_outcome
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.records import EventRecord
+from qkms_node.ledger.roots.records import EpochState, RootRecord
+from qkms_node.ledger.state import State
+from qkms_node.service.ledger.store import LedgerStore
+
+
+@dataclass
+class Facts:
+    """The ledger at one revision, which was the latest from `since` to `until` (true time).
+
+    `has_roles`: whether services have their permissions yet. `denied`: the keys that a deny rule names.
+    """
+
+    revision: int
+    since: float
+    keys: Mapping[str, KeyRecord]
+    versions: Mapping[tuple[str, int], VersionRecord]
+    has_roles: bool
+    denied: frozenset[str]
+    until: float = inf
+
+
+class Truth:
+    """Each of `listeners` gets every command once, with its outcome and the state after it."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._outcomes: dict[tuple[int, int], bytes] = {}
+        self._positions: dict[LedgerStore, tuple[int, int]] = {}
+        self.history = [Facts(0, -inf, {}, {}, False, frozenset())]
+        self.events: list[EventRecord] = []
+        self.effects: dict[str, int] = {}
+        """The revision at which each request changed the ledger, by request id."""
+        self.members: dict[str, MemberRecord] = {}
+        self.roots: dict[int, RootRecord] = {}
+        self.active_epoch = 0
+        self.listeners: list[Callable[[AnyCommand, Outcome, State], None]] = []
+        apply = LedgerStore.apply
+
+        def watch(store: LedgerStore, index: int, time_ms: int, command: bytes) -> bytes:
+            outcome = apply(store, index, time_ms, command)
+            self._compare(store, index, command, outcome)
+            return outcome
+
+        runtime.patch(LedgerStore, "apply", watch)
+
+    @property
+    def latest(self) -> Facts:
+        """The facts now."""
+        return self.history[-1]
+
+    @property
+    def voters(self) -> list[str]:
+        """The members that are recorded as voters."""
+        return [name for name, member in self.members.items() if member.role is MemberRole.VOTER]
+
+    @property
+    def roots_in_use(self) -> list[RootRecord]:
+        """The epochs that are staged, active or retired."""
+        return [r for r in self.roots.values() if r.state not in (EpochState.ABORTED, EpochState.DESTROYED)]
+
+    def list_since(self, time: float) -> Iterator[Facts]:
+        """Yields the revisions that were the latest at some moment since `time`, newest first."""
+        for facts in reversed(self.history):
+            if facts.until < time:
+                return
+            yield facts
+
+    def _compare(self, store: LedgerStore, index: int, command: bytes, outcome: bytes) -> None:
+        entry, number = self._positions.get(store, (0, 0))  # an entry may have several commands
+        position = self._positions[store] = index, number + 1 if entry == index else 0
+        if position not in self._outcomes:
+            self._outcomes[position] = outcome
+            with store.view() as state:
+                self._record(decode_command(command), decode_outcome(outcome), state)
+        elif self._outcomes[position] != outcome:
+            first, own = (_describe(decode_outcome(one)) for one in (self._outcomes[position], outcome))
+            self._runtime.breach(
+                "ledgers-agree", f"entry {index}: {self._runtime.current.name} {own}, others {first}"
+            )
+
+    def _record(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
+        runtime, before = self._runtime, self.latest
+        runtime.trace("ledger", type(command).__name__, _describe(outcome))
+        if isinstance(command, Mutation) and outcome.replayed:
+            runtime.reach("a retry is answered from memory")
+        elif isinstance(command, Mutation) and outcome.changed:
+            request = command.request.request_id
+            if request in self.effects:
+                runtime.breach(
+                    "one-effect", f"{request} took effect at {self.effects[request]} and {state.revision}"
+                )
+            self.effects[request] = state.revision
+        if state.revision != before.revision:
+            before.until = runtime.now
+            rules = (rule for policy in state.policies.values() for rule in policy.rules if rule.effect == "deny")
+            denied = frozenset(key for rule in rules for key in rule.keys)
+            keys, versions = dict(sorted(state.keys.items())), dict(sorted(state.versions.items()))
+            self.history.append(Facts(state.revision, runtime.now, keys, versions, bool(state.roles), denied))
+            self.events += [event for event in state.events if event.revision > before.revision]
+            self.members, self.roots = dict(sorted(state.members.items())), dict(sorted(state.roots.items()))
+            self.active_epoch = state.active_epoch
+        for listener in self.listeners:
+            listener(command, outcome, state)
+
+
+def _describe(outcome: Outcome) -> str:
+    about = [
+        outcome.key and f"keys/{outcome.key.key_id}",
+        outcome.version and f"version {outcome.version.version} {outcome.version.state.name}",
+        outcome.root and f"epoch {outcome.root.epoch} {outcome.root.grade.name} held by {outcome.root.confirmed}",
+        outcome.member and outcome.member.node_id,
+        outcome.replayed and "replayed",
+    ]
+    return ", ".join(
+        str(part) for part in (f"revision {outcome.revision}", outcome.code, outcome.note, *about) if part
+    )

@@ -1,0 +1,83 @@
+"""A service that watches all keys with pauses and time limits, and compares the events with the ledger's."""
+
+import asyncio
+from contextlib import suppress
+
+from qkms_chaos.simulation.cluster.checks.uses import judge_error
+from qkms_chaos.simulation.cluster.workload.service import Service
+from qkms_client import QkmsError
+from qkms_client.aio.watch import AsyncKeyWatch
+from qkms_client.types import KeyEvent
+from qkms_node.service.keys.watch import token
+
+GIVE_UP_S = 3.0
+
+Event = tuple[int, str, str, int]  # (revision, type, name, version)
+
+
+class Watcher:
+    """Holds `watch-complete` for the events after the revision that the service has seen."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._runtime = service.cluster.runtime
+        self._after = service.client.revision
+        self._delivered = 0
+        self._next = 0
+        self._waits_since = 0.0
+
+    @property
+    def is_complete(self) -> bool:
+        """True if every event so far was delivered."""
+        return self._delivered == len(self._list_expected())
+
+    async def run(self) -> None:
+        """Watches until it is cancelled, and resumes each watch that gives up."""
+        service, resume_token = self._service, token(self._after)
+        while True:
+            use = service.begin("watch", "")
+            watch = service.client.watch_keys(resume_token=resume_token, give_up_after=GIVE_UP_S)
+            try:
+                await self._follow(watch)
+            except QkmsError as error:
+                self._runtime.reach("a watch gives up")
+                is_final = judge_error(service.cluster, use, error)
+                if not is_final and self._runtime.now < self._waits_since + GIVE_UP_S:
+                    self._runtime.breach("watch-complete", f"a watch gave up too early, with {error}")
+            except asyncio.CancelledError:
+                if (task := asyncio.current_task()) and not task.cancelling():
+                    self._runtime.breach("watch-complete", "a watch raised CancelledError by itself")
+                raise
+            finally:
+                watch.close()
+            resume_token = watch.resume_token or resume_token
+
+    async def _follow(self, watch: AsyncKeyWatch) -> None:
+        rng, is_first = self._service.rng, True
+        self._waits_since = self._runtime.now
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(rng.uniform(0, 8)):
+                    event = await anext(watch)
+                if event.name.startswith("keys/"):
+                    self._check(event, may_repeat=is_first)
+                    is_first = False
+                if self.is_complete and rng.random() < 0.3:
+                    await asyncio.sleep(rng.uniform(0, 2 * GIVE_UP_S))
+                self._waits_since = self._runtime.now
+
+    def _check(self, event: KeyEvent, *, may_repeat: bool) -> None:
+        expected, got = self._list_expected(), (event.revision, event.type.name, event.name, event.version)
+        if may_repeat and got in expected[: self._delivered]:
+            self._next = expected.index(got)
+        if expected[self._next : self._next + 1] != [got]:
+            self._runtime.breach("watch-complete", f"a watch delivered {got}, not {expected[self._next :][:1]}")
+        self._next += 1
+        self._delivered = max(self._delivered, self._next)
+
+    def _list_expected(self) -> list[Event]:
+        return [
+            (event.revision, event.type.name, event.name, event.version)
+            for event in self._service.cluster.truth.events
+            if event.revision > self._after and event.name.startswith("keys/")
+        ]

@@ -1,0 +1,122 @@
+"""The general workload: sets up keys and permissions, runs the services, and checks their data at the end."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from datetime import timedelta
+from functools import partial
+from uuid import uuid4
+
+from qkms_chaos.simulation.cluster.cluster import Cluster
+from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.workload.changes import ALLOWED, POLICY, Changes
+from qkms_chaos.simulation.cluster.workload.histories import Histories
+from qkms_chaos.simulation.cluster.workload.service import CONTEXT, Database, Service
+from qkms_chaos.simulation.cluster.workload.watcher import Watcher
+from qkms_client import QkmsError, batch
+from qkms_node.ledger.keys.records import VersionState
+
+KEYS = ("a", "b", "c")
+CALLS_PER_S = 14
+"""Of all services together."""
+
+
+class Workload:
+    """`services`: one that is bound to each machine, and one that roams. `is_ready`: set once they run."""
+
+    def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
+        self._cluster = cluster
+        self._rng = cluster.runtime.make_rng("workload")
+        self._database = Database(list(KEYS))
+        self._watcher: Watcher | None = None
+        self._uses: list[asyncio.Task[None]] = []
+        self.services: list[Service] = []
+        self.changes = Changes(cluster)
+        self.histories = Histories(cluster, stack)
+        self.revision = 0
+        """The revision at which keys and permissions were set up."""
+        self.is_ready = asyncio.Event()
+
+    async def start(self) -> None:
+        """Returns when the services run. Raises QkmsError if the cluster does not accept the setup."""
+        cluster, operator, rng = self._cluster, self._cluster.operator, self._rng
+        principals = ("spiffe://qkms.dev/service/*",)
+        await cluster.insist(partial(operator.create_policy, POLICY, [ALLOWED], request_id=uuid4()))
+        role = partial(operator.create_role, POLICY, principals=principals, policies=[POLICY], request_id=uuid4())
+        await asyncio.gather(cluster.insist(role), *(cluster.insist(self._draw_key(key)) for key in KEYS))
+        self.revision = operator.revision
+        sites = [*((name, True) for name in cluster.hosts), (rng.choice(cluster.plan.machines), False)]
+        self.services = [
+            Service(cluster, self._database, site, self.revision, bound=bound) for site, bound in sites
+        ]
+        for service in self.services:
+            self._uses.append(service.process.spawn(service.run(len(sites) / CALLS_PER_S)))
+        self._watcher = Watcher(self.services[-1])
+        self.services[-1].process.spawn(self._watcher.run())
+        self.is_ready.set()
+
+    async def stop(self) -> None:
+        """Ends the services' uses of keys, and automatic rotations."""
+        for task in self._uses:
+            task.cancel()
+        for name, key in self._cluster.truth.latest.keys.items():
+            if key.rotation_period_ms:
+                await self._cluster.insist(
+                    partial(self._cluster.operator.update_key, name, rotation_period=timedelta())
+                )
+
+    async def check(self) -> None:
+        """Checks at a cluster at rest that every node serves every key, and that all ciphertexts decrypt."""
+        cluster = self._cluster
+        self.changes.check()
+        self.histories.check()
+        services = [s for s in self.services[:-1] if s.site in cluster.truth.members]
+        await asyncio.gather(*(service.process.spawn(self._check_keys(service)) for service in services))
+        assert self._watcher is not None
+        watcher = self._watcher
+        if not await cluster.wait_until(lambda: watcher.is_complete):
+            cluster.runtime.breach("watch-complete", "a watch never delivered the last events")
+        await self._lift_restrictions()
+        await asyncio.gather(*(self._check_ciphertexts(s, s is services[0]) for s in services))
+
+    def _draw_key(self, key: str) -> Callable[[], Awaitable[object]]:
+        rng = self._rng
+        return partial(
+            self._cluster.operator.create_key,
+            key,
+            max_staleness=timedelta(seconds=rng.choice((0, 1, 1, 1, 2, 2, 2, 5))),
+            rotation_period=timedelta(seconds=rng.uniform(3, 10)) if rng.random() < 0.1 else None,
+            exportable=True,
+            allow_leases=True,
+            allow_compromised_decrypt=rng.random() < 0.6,
+            prefer_qkd=rng.random() < 0.3,
+            request_id=uuid4(),
+        )
+
+    async def _check_keys(self, service: Service) -> None:
+        for key in KEYS:
+            if not await service.encrypt(key, by_default=True):
+                self._cluster.runtime.breach("recovers", f"{service.site} does not serve keys/{key}")
+
+    async def _lift_restrictions(self) -> None:
+        operator, facts = self._cluster.operator, self._cluster.truth.latest
+        await asyncio.gather(*(operator.enable_key(key) for key in KEYS if facts.keys[key].disabled))
+        suspended = [at for at, version in facts.versions.items() if version.state is VersionState.SUSPENDED]
+        await asyncio.gather(*(operator.enable_version(*at) for at in suspended if at[0] in KEYS))
+
+    async def _check_ciphertexts(self, service: Service, all_of_them: bool) -> None:
+        """One node decrypts all; the others, one of each version."""
+        versions, stored = self._cluster.truth.latest.versions, self._database.ciphertexts
+        usable = (VersionState.ACTIVE, VersionState.DEACTIVATED)
+        chosen = stored if all_of_them else list({(each.key, each.version): each for each in stored}.values())
+        chosen = [each for each in chosen if versions[each.key, each.version].state in usable]
+        async with self._cluster.connect(
+            OPERATOR, [service.site], revision=self._cluster.operator.revision
+        ) as client:
+            results = await client.batch(batch.decrypt(each.key, each.data, context=CONTEXT) for each in chosen)
+        for each, result in zip(chosen, results, strict=True):
+            if isinstance(result, QkmsError) or result.plaintext != each.plaintext:
+                self._cluster.runtime.breach(
+                    "ciphertexts-decrypt",
+                    f"{service.site} returns {result} for keys/{each.key}, version {each.version}",
+                )
