@@ -6,7 +6,8 @@ sent as they complete, in any order.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from functools import partial
 from typing import Any
 
@@ -78,7 +79,7 @@ class BatchHandlers(Handlers):
 
     @read()
     async def Stream(
-        self, caller: Caller, requests: AsyncIterator[pb.StreamRequest]
+        self, caller: Caller, requests: AsyncGenerator[pb.StreamRequest]
     ) -> AsyncGenerator[pb.StreamResponse | None]:
         yield None  # the stream is open
         free, unsent = asyncio.Semaphore(MAX_STREAM_CALLS), _Unsent(self._pipeline, caller)
@@ -91,13 +92,14 @@ class BatchHandlers(Handlers):
             unsent.put(response)
 
         async def read_calls() -> None:
-            await free.acquire()
-            async for request in requests:
-                field, call = self._build_call(caller, request.call, request.timeout_ms, self.Stream)
-                call.is_item, call.bytes = True, call.bytes + 2 * request.ByteSize()
-                running.add(call)
-                self._pipeline.submit(call, partial(answer, request.id, field))
+            async with aclosing(requests):
                 await free.acquire()
+                async for request in requests:
+                    field, call = self._build_call(caller, request.call, request.timeout_ms, self.Stream)
+                    call.is_item, call.bytes = True, call.bytes + 2 * request.ByteSize()
+                    running.add(call)
+                    self._pipeline.submit(call, partial(answer, request.id, field))
+                    await free.acquire()
 
         reader = asyncio.create_task(read_calls())
         reader.add_done_callback(lambda _: unsent.put(None))

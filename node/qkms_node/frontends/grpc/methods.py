@@ -6,7 +6,6 @@ and parse a message before any code here could authenticate or limit its sender.
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import aclosing
 from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
@@ -103,10 +102,10 @@ class Methods:
 
     async def _bidirectional(self, operation: Operation[Any, Any], kind: Any, context: Context) -> None:
         caller = self._callers.identify(context)
-        async with aclosing(self._receive_all(caller, kind, context)) as requests:
-            call = Call(caller, operation, requests)
-            call.traceparent = _read_traceparent(context)
-            await self._pipeline.stream(call, partial(_write, context))
+        # The handler closes the requests: it reads them in a task of its own, which may outlast this one.
+        call = Call(caller, operation, self._receive_all(caller, kind, context))
+        call.traceparent = _read_traceparent(context)
+        await self._pipeline.stream(call, partial(_write, context))
 
     async def _standard(self, method: Any, handler: Callable[[Any, Any], Any], context: Context) -> None:
         caller, kind = self._callers.identify(context), GetMessageClass(method.input_type)
