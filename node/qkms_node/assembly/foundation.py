@@ -120,6 +120,11 @@ def make_spans(config: Config) -> Spans:
     return OtlpSpans(tracing.endpoint, tracing.sample_ratio, config.node.id, config.cluster.id)
 
 
+def steady_ms() -> int:
+    """Milliseconds of the monotonic clock, for timeouts and delays."""
+    return int(time.monotonic() * 1000)
+
+
 def now_ms() -> int:
     """Milliseconds since the Unix epoch, by this node's clock."""
     return time.time_ns() // 1_000_000

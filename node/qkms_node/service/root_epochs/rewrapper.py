@@ -27,6 +27,7 @@ from qkms_node.ledger.store.tables import Captured
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.stopwatch import Stopwatch
 
 log = structlog.get_logger(__name__)
 
@@ -48,12 +49,13 @@ class Rewrapper:
     """Takes the next rewrapping step. Call it while this node leads and holds the active root."""
 
     def __init__(
-        self, store: LedgerStore, roots: RootStore, proposer: Proposer, now_ms: Callable[[], int]
+        self, store: LedgerStore, roots: RootStore, proposer: Proposer, steady_ms: Callable[[], int]
     ) -> None:
         self._store = store
         self._roots = roots
         self._proposer = proposer
-        self._now_ms = now_ms
+        self._steady_ms = steady_ms
+        self._active = Stopwatch(steady_ms)
         self._epoch = 0
         self._queue: list[VersionId] = []
         self._damaged: set[VersionId] = set()
@@ -67,20 +69,21 @@ class Rewrapper:
         with self._store.view() as state:
             active = state.roots.get(state.active_epoch)
             retired = [root for root in state.roots.values() if root.state is EpochState.RETIRED]
+            members = set(state.nodes)
         if active is None or not retired or not self._roots.holds(active):
             return
-        if set(active.confirmed) < set(active.voters) and self._now_ms() - active.activate_ms < SETTLE_MS:
+        if self._active.read_ms(active.epoch) < SETTLE_MS and not members <= set(active.confirmed):
             return
         if self._epoch != active.epoch:
             self._epoch, self._queue, self._check_ms = active.epoch, [], 0
         if not self._queue:
-            if self._now_ms() < self._check_ms:
+            if self._steady_ms() < self._check_ms:
                 return
             self._queue = await self._find_outdated(active)
         if self._queue:
             await self._move_batch(active)
         else:
-            self._check_ms = self._now_ms() + self._pause_ms
+            self._check_ms = self._steady_ms() + self._pause_ms
             await self._destroy_unused(retired)
 
     def _describe_damage(self) -> str:
@@ -113,7 +116,7 @@ class Rewrapper:
             log.info("root.rewrapped", epoch=active.epoch, left=len(self._queue), note=outcome.note)
         if not self._queue:
             # This node could not rewrap the remaining versions: pause before searching again.
-            self._check_ms = 0 if moved else self._now_ms() + self._pause_ms
+            self._check_ms = 0 if moved else self._steady_ms() + self._pause_ms
 
     def _rewrap(self, version_id: VersionId, active: RootRecord) -> Rewrapped | None:
         key_id, number = version_id

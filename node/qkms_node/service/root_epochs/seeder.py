@@ -34,6 +34,7 @@ from qkms_node.service.qkd.links import Links
 from qkms_node.service.root_epochs.redistribution import Redistribution, has_valid_keys
 from qkms_node.service.root_epochs.seed_keys import SeedKeys, is_epoch_required
 from qkms_node.service.root_store.roots import RootStore
+from qkms_node.service.stopwatch import Stopwatch
 
 log = structlog.get_logger(__name__)
 
@@ -47,7 +48,10 @@ NEWCOMER_MS = 3_000
 
 
 class Seeder:
-    """Takes the leader's next step. Call `step` while this node leads."""
+    """Takes the leader's next step. Call `step` while this node leads.
+
+    `now_ms`: the wall clock. `steady_ms`: a monotonic clock.
+    """
 
     def __init__(
         self,
@@ -58,6 +62,7 @@ class Seeder:
         redistribution: Redistribution,
         proposer: Proposer,
         now_ms: Callable[[], int],
+        steady_ms: Callable[[], int],
     ) -> None:
         self._config = config
         self._members = Members(config)
@@ -65,11 +70,10 @@ class Seeder:
         self._store = store
         self._roots = roots
         self._redistribution = redistribution
-        self._keys = SeedKeys(config.root, store, links, redistribution, proposer, now_ms)
+        self._keys = SeedKeys(config.root, store, links, redistribution, proposer, steady_ms)
         self._proposer = proposer
         self._now_ms = now_ms
-        self._missing_since_ms: int | None = None
-        self._good_since_ms: int | None = None
+        self._staged, self._members_missing, self._links_good = (Stopwatch(steady_ms) for _ in range(3))
         self.waiting = ""
 
     async def step(self) -> None:
@@ -124,14 +128,12 @@ class Seeder:
     def _are_links_stable(self, peers: dict[str, NodeRecord]) -> bool:
         """Whether all links have worked long enough to replace an epoch without QKD."""
         if not peers or self._keys.unusable(peers):
-            self._good_since_ms = None
+            self._links_good.reset()
             return False
-        if self._good_since_ms is None:
-            self._good_since_ms = self._now_ms()
-        return self._now_ms() - self._good_since_ms >= self._config.root.resume_after_ms
+        return self._links_good.read_ms() >= self._config.root.resume_after_ms
 
     async def _settle(self, staged: RootRecord) -> None:
-        age_ms = self._now_ms() - staged.stage_ms
+        age_ms = self._staged.read_ms(staged.epoch)
         complete = set(staged.confirmed) >= set(staged.voters)
         # Before the move to QKD, a voter needs time to find that its KME does not answer, and to reject the epoch.
         gains_qkd = staged.grade is not Grade.PQC and self.is_below_policy()
@@ -143,7 +145,7 @@ class Seeder:
             outcome = await self._proposer.execute(ActivateRoot(staged.epoch))
             log.info("root.activated", epoch=staged.epoch, grade=staged.grade.name, note=outcome.note)
             self._keys.recover()
-            self._good_since_ms = None
+            self._links_good.reset()
         elif age_ms > self._config.root.confirm_timeout_ms:
             missing = sorted(set(staged.voters) - set(staged.confirmed))
             await self._abort(staged, f"no quorum confirmed in time; missing: {', '.join(missing)}")
@@ -200,12 +202,12 @@ class Seeder:
                 fallback=self._keys.trouble if self._keys.preferred and peers and not psks else "",
             )
         )
+        self._staged.read_ms(epoch)
         log.info("root.staged", epoch=epoch, grade=grade.name, note=outcome.note)
 
     def _may_seed_without_missing(self, peers: dict[str, NodeRecord], voters: tuple[str, ...]) -> bool:
         """Whether to seed without members that never registered: with a quorum, after a delay."""
-        self._missing_since_ms = self._missing_since_ms or self._now_ms()
-        patient = self._now_ms() - self._missing_since_ms < NEWCOMER_MS
+        patient = self._members_missing.read_ms() < NEWCOMER_MS
         return not patient and len(peers) + 1 > len(voters) // 2
 
     def peers(self, state: State) -> dict[str, NodeRecord]:

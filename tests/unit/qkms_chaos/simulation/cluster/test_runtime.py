@@ -13,7 +13,7 @@ import pytest
 
 from qkms.fs.atomic import replace_durably
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
-from qkms_node.service.keys.rotation import Rotator
+from qkms_node.access.guard import Guard
 
 
 def test_time_is_virtual_within_the_run_and_its_thread_only():
@@ -23,7 +23,7 @@ def test_time_is_virtual_within_the_run_and_its_thread_only():
         begun = time.monotonic()
         await asyncio.sleep(86_400)
         seen["slept"] = time.monotonic() - begun
-        seen["default argument"] = Rotator.__init__.__defaults__[-1]() - begun
+        seen["default argument"] = Guard.__init__.__defaults__[-1]() - begun
         other = threading.Thread(target=lambda: seen.update(other=time.time()))
         other.start()
         other.join()

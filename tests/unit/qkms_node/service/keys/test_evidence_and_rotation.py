@@ -58,7 +58,7 @@ class Site:
             node_id, cluster.store, self.roots, self.materials, cluster.proposer, now_s
         )
         self.rotator = Rotator(
-            cluster.replica, cluster.store, self.materials, cluster.proposer, lambda: cluster.now_ms, now_s
+            cluster.replica, cluster.store, self.materials, cluster.proposer, lambda: cluster.now_ms
         )
 
 

@@ -139,9 +139,8 @@ class Site:
             retry_s=config.root.retry_ms / 1000,
             now_s=lambda: cluster.now_ms / 1000,
         )
-        self.seeder = Seeder(
-            config, cluster.store, self.roots, self.links, self.redistribution, proposer, lambda: cluster.now_ms
-        )
+        clocks = [lambda: cluster.now_ms] * 2
+        self.seeder = Seeder(config, cluster.store, self.roots, self.links, self.redistribution, proposer, *clocks)
         self.recovery = Recovery(
             config, Guard((ANYTHING,)), cluster.store, self.roots, proposer, self.redistribution
         )
