@@ -37,7 +37,7 @@ class Planted:
 
     @property
     def edits(self) -> tuple[Edit, ...]:
-        """All edits, each of a different file."""
+        """All edits."""
         return Edit(self.file, self.old, self.new), *self.also
 
 

@@ -1,25 +1,31 @@
-"""`qkms-chaos planted`: plants each bug into a copy of this checkout and checks that its scenario finds it.
+"""`qkms-chaos planted`: plants each bug into a copy of this checkout and checks that it is found.
 
+A bug of `bugs` must be found by its scenario, and one of `past_faults` by the simulation of the whole cluster.
 Copies only the packages. The run and the nodes it starts have the copies first on PYTHONPATH. Exits with status 1
 when a bug was not found.
 """
 
+import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 
 import click
 from rich.console import Console
 
 from qkms_chaos.planted.bugs import BUGS, Edit, Planted
+from qkms_chaos.planted.past_faults import PAST_FAULTS, PastFault
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = ("proto/qkms", "node/qkms_node", "qkd_adapter/qkms_qkd", "client/qkms_client", "chaos/qkms_chaos")
 BROKEN = 1
 TIMEOUT_S = 600.0
+SEEDS = range(200)
 
 
 class PlantFailed(Exception):
@@ -28,21 +34,27 @@ class PlantFailed(Exception):
     code = "PLANT_FAILED"
 
 
-def planted_text(edit: Edit) -> str:
-    """The product's file after the edit. Raises PlantFailed."""
-    text = (ROOT / edit.file).read_text()
-    if text.count(edit.old) != 1:
-        raise PlantFailed(f"{edit.file} contains the text to replace {text.count(edit.old)} times, not once")
-    return text.replace(edit.old, edit.new)
+def apply_edits(edits: Iterable[Edit]) -> dict[str, str]:
+    """Returns the edited files of the product, by name. Raises PlantFailed."""
+    texts: dict[str, str] = {}
+    for edit in edits:
+        text = texts.get(edit.file) or (ROOT / edit.file).read_text()
+        if text.count(edit.old) != 1:
+            raise PlantFailed(f"{edit.file} contains the text to replace {text.count(edit.old)} times, not once")
+        texts[edit.file] = text.replace(edit.old, edit.new)
+    return texts
 
 
-def plant(bug: Planted, folder: Path) -> list[Path]:
-    """Copies the packages to `folder` and plants the bug; returns the PYTHONPATH folders. Raises PlantFailed."""
+def plant(edits: Iterable[Edit], folder: Path) -> dict[str, str]:
+    """Copies the packages to `folder` and edits them; returns the environment to run them. Raises PlantFailed."""
     for package in PACKAGES:
-        shutil.copytree(ROOT / package, folder / package, ignore=shutil.ignore_patterns("__pycache__"))
-    for edit in bug.edits:
-        (folder / edit.file).write_text(planted_text(edit))
-    return [folder / package.partition("/")[0] for package in PACKAGES]
+        shutil.copytree(ROOT / package, folder / package)
+    for file, text in apply_edits(edits).items():
+        (folder / file).write_text(text)
+    return os.environ | {
+        "PYTHONPATH": os.pathsep.join(str(folder / package.partition("/")[0]) for package in PACKAGES),
+        "QKMS_TOXIPROXY": os.environ.get("QKMS_TOXIPROXY", str(ROOT / ".tools" / "bin" / "toxiproxy-server")),
+    }
 
 
 def run_planted(bug: Planted, folder: Path) -> tuple[bool, str]:
@@ -50,11 +62,7 @@ def run_planted(bug: Planted, folder: Path) -> tuple[bool, str]:
 
     Raises PlantFailed.
     """
-    first = plant(bug, folder)
-    environment = os.environ | {
-        "PYTHONPATH": os.pathsep.join(str(path) for path in first),
-        "QKMS_TOXIPROXY": os.environ.get("QKMS_TOXIPROXY", str(ROOT / ".tools" / "bin" / "toxiproxy-server")),
-    }
+    environment = plant(bug.edits, folder)
     command = [sys.executable, "-m", "qkms_chaos", "run", bug.scenario, "--seed", str(bug.seed)]
     command += ["--seconds", str(bug.seconds)] if bug.seconds else []
     try:
@@ -67,25 +75,51 @@ def run_planted(bug: Planted, folder: Path) -> tuple[bool, str]:
     return done.returncode == BROKEN and bool(breaches), breaches[0] if breaches else done.stderr.strip()[-200:]
 
 
-@click.command("planted")
-@click.argument("names", nargs=-1, type=click.Choice(list(BUGS)))
-def planted_command(names: tuple[str, ...]) -> None:
-    """Plant known bugs into a copy of the checkout and check that their scenarios find them.
+def simulate_planted(fault: PastFault, folder: Path, seeds: range = SEEDS) -> tuple[bool, str]:
+    """Simulates a copy with the fault until a seed finds a breach; returns True if one does, and its breach.
 
-    Without NAMES, plants every bug. Exits with status 1 if a bug was not found.
+    Raises PlantFailed.
+    """
+    command = [sys.executable, "-m", "qkms_chaos", "simulate", "--cluster", "--json"]
+    command += ["--seeds", f"{seeds.start}:{seeds.stop}"]
+    environment = plant(fault.edits, folder)
+    with subprocess.Popen(command, env=environment, cwd=folder, stdout=subprocess.PIPE, process_group=0) as runs:
+        try:
+            for outcome in map(json.loads, runs.stdout or ()):
+                if outcome["breach"]:
+                    return True, "seed {seed}: {invariant}: {details}".format(**outcome, **outcome["breach"])
+        finally:
+            os.killpg(runs.pid, signal.SIGKILL)
+    return False, f"no breach in seeds {seeds.start}:{seeds.stop}"
+
+
+@click.command("planted")
+@click.argument("names", nargs=-1, metavar="[NAMES]...", type=click.Choice([*BUGS, *PAST_FAULTS]))
+@click.option("--cluster", is_flag=True, help="Plant every past fault, instead of the bugs of the scenarios.")
+def planted_command(names: tuple[str, ...], cluster: bool) -> None:
+    """Plant known bugs into a copy of the checkout and check that they are found.
+
+    A scenario with real processes must find each of its bugs, and `simulate --cluster` each past fault, within 200
+    seeds. Without NAMES, plants every bug. Exits with status 1 if one was not found.
 
     \b
-    example:  qkms-chaos planted no-dedupe
+    examples:
+      qkms-chaos planted no-dedupe stale-export
+      qkms-chaos planted --cluster
     """
+    if names and cluster:
+        raise click.UsageError("--cluster stands for all past faults; give it or NAMES, not both")
     console = Console()
     missed = 0
-    for name in names or BUGS:
-        bug = BUGS[name]
+    for name in names or (PAST_FAULTS if cluster else BUGS):
         with tempfile.TemporaryDirectory(prefix="qkms-planted-") as folder:
-            caught, breach = run_planted(bug, Path(folder))
+            if bug := BUGS.get(name):
+                finder, (caught, breach) = f"{bug.scenario} --seed {bug.seed}", run_planted(bug, Path(folder))
+            else:
+                finder, (caught, breach) = "simulation", simulate_planted(PAST_FAULTS[name], Path(folder))
         missed += not caught
         console.print(
-            f"{name}: {'found' if caught else 'NOT FOUND'} by {bug.scenario} --seed {bug.seed}: {breach}",
+            f"{name}: {'found' if caught else 'NOT FOUND'} by {finder}: {breach}",
             style="green" if caught else "bold red",
             soft_wrap=True,
             markup=False,

@@ -47,7 +47,7 @@ PAST_FAULTS: dict[str, PastFault] = {
         "54d527d1",
         (Edit(f"{NODE}/consensus/journal/newcomer.py", "not self.active or last_term == 0", "True"),),
     ),
-    "reverted-disk-votes": PastFault(
+    "reverted-disk-elects": PastFault(
         "a member whose disk was reverted votes before it has caught up",
         "3d591943",
         (Edit(f"{NODE}/consensus/raft/elections.py", "self._newcomer.is_behind(message.yours)", "False"),),

@@ -1,15 +1,24 @@
 """Runs many simulations on all cores, tallies the results by profile, and shrinks failing runs."""
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from multiprocessing import get_context
+from typing import TypeVar
+from unittest.mock import patch
+
+from rich.console import Console
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
 from qkms_chaos.simulation.run import Outcome, Task, run
 
 _CHUNK = 4
 _MAX_RUNS = 80
+
+R = TypeVar("R")
 
 
 @dataclass
@@ -39,10 +48,29 @@ def tasks(profiles: Iterable[str], nodes: int, seeds: range) -> list[Task]:
     return [Task(profile, nodes, seed) for seed in seeds for profile in names]
 
 
+@contextmanager
+def start_workers(workers: int | None) -> Iterator[ProcessPoolExecutor]:
+    """Starts processes in which a seed always gives the same run; by default, one per core."""
+    with patch.dict(os.environ, PYTHONHASHSEED="0"):  # it decides the order of sets
+        pool = ProcessPoolExecutor(workers or os.cpu_count(), mp_context=get_context("spawn"))
+        try:
+            yield pool
+        finally:
+            pool.shutdown(cancel_futures=True)
+
+
+@contextmanager
+def show_progress(console: Console, runs: int) -> Iterator[Callable[[], None]]:
+    """Yields the function to call after each run."""
+    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    with Progress(*columns, console=console) as progress:
+        yield partial(progress.advance, progress.add_task("simulating", total=runs))
+
+
 def run_all(todo: list[Task], workers: int | None, finished: Callable[[Outcome], None]) -> dict[str, Tally]:
     """Runs all tasks in `workers` processes; by default, one per core."""
     tallies: dict[str, Tally] = {task.profile: Tally() for task in todo}
-    with ProcessPoolExecutor(workers or os.cpu_count(), mp_context=get_context("spawn")) as pool:
+    with start_workers(workers) as pool:
         for outcome in pool.map(run, todo, chunksize=_CHUNK):
             tallies[outcome.task.profile].add(outcome)
             finished(outcome)
@@ -55,16 +83,24 @@ def shrink(failed: Outcome, run: Callable[[Task], Outcome]) -> Outcome:
     That may be `failed` itself. `run` must be deterministic.
     """
     assert failed.violation is not None
-    best, runs = failed, 0
-    shorter = True
-    while shorter and runs < _MAX_RUNS:
+    oracle = failed.violation.oracle
+
+    def try_only(episodes: tuple[int, ...]) -> Outcome | None:
+        outcome = run(replace(failed.task, only=episodes))
+        return outcome if outcome.violation is not None and outcome.violation.oracle == oracle else None
+
+    return leave_out(sorted({fault.episode for fault in failed.faults}), try_only) or failed
+
+
+def leave_out(episodes: list[int], try_only: Callable[[tuple[int, ...]], R | None]) -> R | None:
+    """Drops episodes, the last first, while `try_only` still fails without them. Returns its last failure."""
+    best, runs, shorter = None, 0, True
+    while shorter:
         shorter = False
-        episodes = sorted({fault.episode for fault in best.faults})
-        for left_out in episodes:
-            only = tuple(episode for episode in episodes if episode != left_out)
-            outcome = run(replace(failed.task, only=only))
-            runs += 1
-            if outcome.violation is not None and outcome.violation.oracle == failed.violation.oracle:
-                best, shorter = outcome, True
-                break
+        for left_out in reversed(episodes):
+            if (runs := runs + 1) > _MAX_RUNS:
+                return best
+            kept = [episode for episode in episodes if episode != left_out]
+            if (failure := try_only(tuple(kept))) is not None:
+                best, episodes, shorter = failure, kept, True
     return best

@@ -3,12 +3,12 @@
 import sys
 
 import click
+from click.core import ParameterSource
 from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 from rich.text import Text
 
-from qkms_chaos.simulation.campaign import Tally, run_all, shrink, tasks
+from qkms_chaos.simulation.campaign import Tally, run_all, show_progress, shrink, tasks
 from qkms_chaos.simulation.faults import PROFILES
 from qkms_chaos.simulation.run import Outcome, Task, run
 
@@ -45,6 +45,9 @@ class Episodes(click.ParamType[tuple[int, ...]]):
 
 @click.command()
 @click.option(
+    "--cluster", is_flag=True, help="Simulate whole nodes, KMEs, the SDK and operators, not only consensus."
+)
+@click.option(
     "--profile",
     type=click.Choice([*PROFILES, "all"]),
     default="all",
@@ -67,7 +70,10 @@ class Episodes(click.ParamType[tuple[int, ...]]):
 )
 @click.option("--timeline", is_flag=True, help="Print a timeline of each run.")
 @click.option("--workers", type=click.IntRange(1), help="Number of processes.  [default: one per core]")
+@click.option("--all-states", is_flag=True, help="With --cluster: fail unless every rare state is reached.")
+@click.option("--json", "as_json", is_flag=True, help="With --cluster: print a line of JSON for each run.")
 def simulate(
+    cluster: bool,
     profile: str,
     seeds: range,
     nodes: str,
@@ -75,15 +81,29 @@ def simulate(
     only: tuple[int, ...] | None,
     timeline: bool,
     workers: int | None,
+    all_states: bool,
+    as_json: bool,
 ) -> None:
-    """Run real consensus engines on simulated time, network and disks, and check invariants at every step.
+    """Run consensus engines, or the whole cluster, on simulated time, network and disks, and check invariants.
 
     The same seed repeats the same run. Exit status 1 on any breach; a failing seed is shortened and explained.
+    With --cluster, the seed also draws the number of nodes, their configuration and the kinds of faults.
 
     \b
-    example:  qkms-chaos simulate --profile kill --seeds 0:200 --nodes 5
+    examples:
+      qkms-chaos simulate --profile kill --seeds 0:200 --nodes 5
+      qkms-chaos simulate --cluster --seeds 0:200
+      qkms-chaos simulate --cluster --seeds 17 --timeline
     """
     console = Console()
+    if cluster:
+        # Imports the whole node and the KME, which the other commands do not need.
+        from qkms_chaos.simulation.cluster.campaign import simulate_clusters
+
+        _refuse(("profile", "nodes", "steps"), "with --cluster, where the seed decides that")
+        options = {"timeline": timeline, "all_states": all_states, "as_json": as_json}
+        sys.exit(not simulate_clusters(console, seeds, only, workers, **options))
+    _refuse(("all_states", "as_json"), "without --cluster")
     profiles = list(PROFILES) if profile == "all" else [profile]
     todo = [Task(t.profile, t.nodes, t.seed, only, steps) for t in tasks(profiles, int(nodes), seeds)]
     if timeline:
@@ -94,11 +114,16 @@ def simulate(
     sys.exit(_campaign(console, todo, workers))
 
 
+def _refuse(names: tuple[str, ...], when: str) -> None:
+    context = click.get_current_context()
+    for option in context.command.params:
+        if option.name in names and context.get_parameter_source(option.name) is not ParameterSource.DEFAULT:
+            raise click.UsageError(f"{option.opts[0]} cannot be used {when}; remove it")
+
+
 def _campaign(console: Console, todo: list[Task], workers: int | None) -> bool:
-    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=console) as progress:
-        bar = progress.add_task("simulating", total=len(todo))
-        tallies = run_all(todo, workers, lambda _: progress.advance(bar))
+    with show_progress(console, len(todo)) as advance:
+        tallies = run_all(todo, workers, lambda _: advance())
     print_tallies(console, tallies)
     failed = [outcome for tally in tallies.values() for outcome in tally.failed]
     for outcome in failed[:_SHOWN_FAILURES]:

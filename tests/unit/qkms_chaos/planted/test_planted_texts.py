@@ -6,17 +6,24 @@ from pathlib import Path
 import pytest
 
 from qkms_chaos.planted.bugs import BUGS
-from qkms_chaos.planted.command import planted_text
+from qkms_chaos.planted.command import apply_edits
+from qkms_chaos.planted.past_faults import PAST_FAULTS
 from qkms_chaos.scenarios.command import SCENARIOS
 
 
 @pytest.mark.parametrize("name", BUGS)
 def test_a_bug_can_be_planted(name: str) -> None:
     bug = BUGS[name]
-    assert len({edit.file for edit in bug.edits}) == len(bug.edits)
-    for edit in bug.edits:
-        ast.parse(planted_text(edit))
+    for text in apply_edits(bug.edits).values():
+        ast.parse(text)
     assert bug.scenario in SCENARIOS
+
+
+@pytest.mark.parametrize("name", PAST_FAULTS)
+def test_a_past_fault_can_be_planted(name: str) -> None:
+    for text in apply_edits(PAST_FAULTS[name].edits).values():
+        ast.parse(text)
+    assert name not in BUGS
 
 
 def test_the_table_has_every_bug_and_its_scenario() -> None:

@@ -1,0 +1,20 @@
+"""The states that a long campaign must reach. If one is missed, the episodes no longer test what they should."""
+
+from qkms_chaos.simulation.cluster.checks.logs import RARE_EVENTS
+from qkms_chaos.simulation.cluster.qkd.network import RARE_STATES as OF_KMES
+
+RARE_STATES = (
+    *RARE_EVENTS.values(),
+    "a node stops on a full disk",
+    "a node is rebuilt",
+    "a member is promoted",
+    "a member is removed",
+    "a seal overlaps an unseal",
+    "an outcome is unknown",
+    "a retry is answered from memory",
+    "a stale node serves",
+    "a lease outlives its revision",
+    "a watch gives up",
+    "a session is established",
+    *OF_KMES,
+)
