@@ -114,6 +114,7 @@ class Background:
     def _wipe_keys(self) -> None:
         if self._unlocking is not None:
             self._unlocking.lock()
+        self.maintenance.interrupt()
         self.versions.wipe()
         self._factory.wipe()
         self._base.work.wipe()

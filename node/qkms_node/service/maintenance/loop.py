@@ -75,6 +75,7 @@ class MaintenanceLoop:
         self._store = store
         self._members = members
         self._tasks = tasks
+        self._pass: asyncio.Timeout | None = None
         self.problem = ""
 
     async def run(self) -> None:
@@ -83,9 +84,20 @@ class MaintenanceLoop:
             seen = self._store.applied
             with self._store.view() as state:
                 mark = _mark(state)
-            self.problem = await self._run_pass()
+            try:
+                async with asyncio.timeout(None) as self._pass:
+                    self.problem = await self._run_pass()
+            except TimeoutError:
+                self.problem = ""
+            finally:
+                self._pass = None
             await asyncio.sleep(PAUSE_S)
             await self._store.wait_for(partial(self._needs_pass, seen, mark), PERIOD_S)
+
+    def interrupt(self) -> None:
+        """Ends the current pass, so that it drops the secrets that it holds while it waits."""
+        if self._pass is not None and not self._pass.expired():
+            self._pass.reschedule(0)
 
     async def _run_pass(self) -> str:
         with self._store.view() as state:

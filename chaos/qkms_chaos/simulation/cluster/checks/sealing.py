@@ -10,6 +10,7 @@ from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.rpc.call import ServerCall
 from qkms_chaos.simulation.cluster.runtime.process import CURRENT, Process
 from qkms_node.keys.secret import Secret
+from qkms_node.service.root_epochs.node_seal import NodeSeal
 
 SETTLED_S = 1.0
 """Work in a thread cannot be interrupted: it wipes its secrets when it ends."""
@@ -23,12 +24,18 @@ class Sealing:
         self._buffers: dict[Process | None, list[tuple[str, ref[bytearray]]]] = {}
         self._unsealing: Counter[Process] = Counter()  # calls in progress
         self._sealed: dict[Host, tuple[int, float]] = {}  # the number of its disk, and since when
-        create = Secret.__init__
+        create, seal = Secret.__init__, NodeSeal.seal
 
         def watch(secret: Secret, data: Octets) -> None:
             create(secret, data)
             self._buffers.setdefault(CURRENT.get(), []).append((type(secret).__name__, ref(secret._buffer)))
 
+        async def watch_seal(node: NodeSeal, principal: str, even_if_last: bool) -> bool:
+            changed = await seal(node, principal, even_if_last)
+            self._note_seal()
+            return changed
+
+        cluster.runtime.patch(NodeSeal, "seal", watch_seal)
         cluster.runtime.patch(Secret, "__init__", watch)
         cluster.transport.observers.append(self)
         self._poll()
@@ -43,10 +50,14 @@ class Sealing:
             self._unsealing[self._cluster.runtime.current] -= 1
 
     def responded(self, node: str, call: ServerCall, response: bytes) -> None:
-        runtime, host = self._cluster.runtime, self._cluster.hosts[node]
-        if call.method.endswith("/Seal") and self._unsealing[runtime.current]:
+        """Does nothing: a seal counts from the end of its use case, before its audit record is written."""
+
+    def _note_seal(self) -> None:
+        runtime = self._cluster.runtime
+        host = self._cluster.hosts[runtime.current.name]
+        if self._unsealing[runtime.current]:
             runtime.reach("a seal overlaps an unseal")
-        elif call.method.endswith("/Seal"):
+        else:
             self._sealed.setdefault(host, (host.disk_number, runtime.now))
 
     def _poll(self) -> None:

@@ -28,6 +28,7 @@ from qkms_chaos.simulation.disk import Disk, Killed
 
 MAX_SECONDS = 7 * 86_400
 _ENDING_ROUNDS = 1_000
+_UNSHOWN = ("event", "node", "trace_id", "exc_info")
 
 Event = tuple[float, str, str, str]  # (time, who, what, details)
 
@@ -172,7 +173,7 @@ class Runtime:
     def _log(self, _: object, level: str, fields: MutableMapping[str, Any]) -> NoReturn:
         process = CURRENT.get()
         if process is not None and not process.machine.disk.dead and not self.loop.ending:
-            shown = (f"{name}={value}" for name, value in fields.items() if name not in ("event", "node"))
+            shown = (f"{name}={value}" for name, value in fields.items() if name not in _UNSHOWN)
             self.trace(process.name, fields["event"], " ".join(shown))
             self.on_log(process.name, level, fields)
         raise structlog.DropEvent

@@ -1,0 +1,18 @@
+"""A node that is sealed while its background loops hold secrets."""
+
+import asyncio
+
+from directed import list_followers, simulated
+from qkms_chaos.simulation.cluster.checks.sealing import SETTLED_S
+
+
+@simulated()
+async def test_a_node_that_waits_for_its_confirmation_drops_the_qkd_key_when_it_is_sealed(sim):
+    follower = sim.hosts[list_followers(sim)[0]]
+    await sim.operator.rotate_root()
+    while 2 not in follower.node.base.roots.open_epochs():  # noqa: ASYNC110
+        await asyncio.sleep(0.0001)
+    with sim.isolate(follower.name):
+        await sim.operator.seal(follower.name)
+        await asyncio.sleep(2 * SETTLED_S)  # the invariant sealed-holds-nothing searches its memory
+    assert follower.is_sealed
