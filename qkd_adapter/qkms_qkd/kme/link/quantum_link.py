@@ -195,7 +195,9 @@ class QuantumLink:
 
     async def _sleep(self, seconds: float) -> None:
         try:
-            await asyncio.wait_for(self._wake.wait(), seconds)
+            # Not asyncio.wait_for: in Python 3.11 it loses a cancellation that arrives with the wake-up.
+            async with asyncio.timeout(seconds):
+                await self._wake.wait()
         except TimeoutError:
             return
         self._wake.clear()
