@@ -70,14 +70,14 @@ class Frontend:
                 self._truth.record_collection(other, site.node, keys, may_repeat)
         is_spent = route.operation == "collect" and not keys and self._names_spent_key(request)
         if is_spent:
-            self._runtime.reach("kme-asked-for-spent-key")
+            self._runtime.reach("a KME is asked for a spent key")
         if self._plan.delay_s:
             await asyncio.sleep(self._rng.uniform(0, self._plan.delay_s))
         return apply_quirks(self._plan, route.operation, response, is_spent), keys
 
     def _record_draw(self, master: str, slave: str, keys: _Keys, may_repeat: bool) -> None:
         if any(key_id in self._truth.deliveries for key_id, _ in keys):
-            self._runtime.reach("kme-repeated-key")
+            self._runtime.reach("a KME delivers a key again")
         self._truth.record_draw(master, slave, keys, may_repeat)
 
     def _read_keys(self, response: Response) -> _Keys:

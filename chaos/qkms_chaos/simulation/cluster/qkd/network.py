@@ -31,10 +31,10 @@ from qkms_qkd.storage import open_database
 __all__ = ["RARE_STATES", "RECOVERY_S", "Delivery", "QkdNetwork", "QkdPlan", "draw_qkd_plan"]
 
 RARE_STATES = (
-    "kme-collect-response-lost",
-    "kme-asked-for-spent-key",
-    "kme-killed-during-request",
-    "kme-repeated-key",
+    "a KME's response to a collection is lost",
+    "a KME is asked for a spent key",
+    "a KME is killed during a request",
+    "a KME delivers a key again",
 )
 RECOVERY_S = 45.0
 """How long after the last fault a node may still get no key: it believes an empty store for `zero_count.TRY_S`."""

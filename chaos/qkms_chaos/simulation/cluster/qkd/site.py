@@ -90,7 +90,7 @@ class Site:
     def _kill(self) -> None:
         self.process.kill()
         if self.requests:
-            self._runtime.reach("kme-killed-during-request")
+            self._runtime.reach("a KME is killed during a request")
         for response in self.requests:
             if not response.done():
                 response.set_result(None)

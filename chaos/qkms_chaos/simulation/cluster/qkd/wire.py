@@ -52,7 +52,7 @@ class Wire:
         if self._is_lost(origin, target, operation):
             self._runtime.trace(target.name, "response lost", operation)
             if operation == "collect":
-                self._runtime.reach("kme-collect-response-lost")
+                self._runtime.reach("a KME's response to a collection is lost")
             if self._rng.random() < 0.5:
                 await _hang()
             raise ConnectionResetError("connection reset")
