@@ -29,16 +29,12 @@ class Recording:
 
 
 class Wiretap:
-    """Listens on a free loopback port and relays to `target` (host, port) until it is closed.
-
-    After `deafen` it still forwards the clients' data, but drops the target's answers.
-    """
+    """Listens on a free loopback port and relays to `target` (host, port) until it is closed."""
 
     def __init__(self, target: tuple[str, int]) -> None:
         self._target = target
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._sockets: list[socket.socket] = []
-        self._deaf = threading.Event()
         self.recordings: list[Recording] = []
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
 
@@ -54,16 +50,6 @@ class Wiretap:
                 end.shutdown(socket.SHUT_RDWR)
             end.close()
 
-    def deafen(self) -> None:
-        """Drops all answers from now on."""
-        self._deaf.set()
-
-    def hang_up(self) -> None:
-        """Breaks every connection."""
-        for end in list(self._sockets):
-            with suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
-
     def _accept(self) -> None:
         with suppress(OSError):
             while True:
@@ -76,19 +62,18 @@ class Wiretap:
                 self._sockets += [client, server]
                 recording = Recording()
                 self.recordings.append(recording)
-                for source, sink, tape, dropped in (
-                    (client, server, recording.from_client, threading.Event()),
-                    (server, client, recording.from_server, self._deaf),
+                for source, sink, tape in (
+                    (client, server, recording.from_client),
+                    (server, client, recording.from_server),
                 ):
-                    threading.Thread(target=_relay, args=(source, sink, tape, dropped), daemon=True).start()
+                    threading.Thread(target=_relay, args=(source, sink, tape), daemon=True).start()
 
 
-def _relay(source: socket.socket, sink: socket.socket, tape: bytearray, dropped: threading.Event) -> None:
+def _relay(source: socket.socket, sink: socket.socket, tape: bytearray) -> None:
     with suppress(OSError):
         while data := source.recv(_CHUNK_BYTES):
             tape += data
-            if not dropped.is_set():
-                sink.sendall(data)
+            sink.sendall(data)
     with suppress(OSError):
         sink.shutdown(socket.SHUT_WR)
 

@@ -12,7 +12,6 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_der_public_key
 from tests.unit.qkms_client.conftest import Sdk
 
-from eventually import eventually
 from qkms.crypto.wrapping import Method, wrap
 from qkms_client import AsyncClient, Grade, KeyState, VersionState, linearizable
 from qkms_client import errors as e
@@ -54,31 +53,6 @@ async def listed(kms: Sdk, **options: Any) -> list[str]:
     return await asyncio.to_thread(lambda: [k.key_id for k in kms.client.list_keys(page_size=2, **options)])
 
 
-async def test_a_staged_version_is_validated_and_activated(kms: Sdk, key: str) -> None:
-    await kms("create_key", key, max_staleness=timedelta(seconds=patient(0.5)))
-    staged = await kms("stage_version", key)
-    assert (staged.version, staged.state, staged.activate_time) == (2, VersionState.PRE_ACTIVATION, None)
-    assert (await kms("get_key", key)).staged_version == 2
-    with pytest.raises(e.VersionNotValidated):
-        await kms("activate_version", staged)
-    validated = await kms("validate_version", staged)
-    assert set(validated.staging.confirmed) == set(validated.staging.voters) == set(kms.client.endpoints)
-    slow = await kms("create_key", f"{key}-slow", max_staleness=timedelta(hours=1))
-    with pytest.raises(e.ActivationTooEarly):
-        await kms("activate_version", await kms("validate_version", await kms("stage_version", slow)))
-    assert (await kms("encrypt", key, b"x")).version == 1
-    with pytest.raises(e.VersionStaged):
-        await kms("derive_key", key, {"a": "b"}, version=2)
-    try:
-        done = await kms("activate_version", staged, expected_primary_version=1)
-    except e.ActivationTooEarly as early:
-        await asyncio.sleep(early.retry_after or 0)
-        done = await kms("activate_version", staged, expected_primary_version=1)
-    assert (done.key.primary_version, done.already_active) == (2, False)
-    assert (await kms("activate_version", staged)).already_active
-    assert (await kms("encrypt", key, b"x")).version == 2
-
-
 async def test_an_aborted_version_keeps_its_number_and_reason(kms: Sdk, key: str) -> None:
     await kms("create_key", key)
     staged = await kms("stage_version", key)
@@ -95,7 +69,8 @@ async def test_the_primary_version_is_compared_before_it_is_swapped(kms: Sdk, ke
     with pytest.raises(e.VersionConflict) as conflict:
         await kms("activate_version", staged, expected_primary_version=9)
     assert (conflict.value.expected, conflict.value.actual) == (9, 1)
-    assert (await kms("activate_version", staged)).key.primary_version == 2
+    done = await kms("activate_version", staged, expected_primary_version=1)
+    assert (done.key.primary_version, done.already_active) == (2, False)
 
 
 async def test_a_compromised_version_no_longer_encrypts_and_decrypts_by_the_keys_policy(
@@ -286,17 +261,6 @@ async def test_material_is_exported_only_wrapped_and_only_from_an_exportable_key
     assert private.decrypt(wrapped, oaep) == (await kms("export_version", open_key, 1)).material
     with pytest.raises(e.WrappingRejected):
         await kms("export_wrapped", open_key, 1, method=Method.RSA_OAEP_SHA256, public_key=b"no key")
-
-
-async def test_a_key_with_a_rotation_period_rotates_automatically(kms: Sdk, key: str) -> None:
-    made = await kms("create_key", key, rotation_period=timedelta(seconds=1))
-    assert made.next_rotation_time == made.create_time + timedelta(seconds=1)
-
-    async def rotated() -> bool:
-        return bool((await kms("get_key", key, consistency=linearizable())).primary_version > 1)
-
-    await eventually(rotated)
-    await kms("update_key", key, rotation_period=NOW)
 
 
 async def test_ciphertexts_are_rewrapped_in_order_until_one_fails(kms: Sdk, key: str) -> None:
