@@ -184,13 +184,14 @@ async def _grpc(way, method, kind, use, node, subject):
 
 def list_grpc_rows(api):
     """Every method at `rpc.listen`, and those of CryptoService at its own port, in batches and on streams."""
+    rpcs = api.list_rpcs()
     for service in SERVICES:
         for method in service.methods:
             name = f"{service.name}/{method.name}"
             if method.name in ("Batch", "Stream"):
                 continue
             kind, use = USES.get(method.name, ("aes", ""))
-            actions = api.list_rpcs()[name].actions
+            actions = rpcs[name].actions
             is_batchable = f"/qkms.v1.{name}" in BY_PATH
             assert use or not is_batchable or method.name == "RandomBytes", f"add {method.name} to USES"
             for way in ("rpc", "rpc batch", "rpc stream", "crypto", "crypto batch") if is_batchable else ("rpc",):

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from tests.unit.qkms_client.cli.commands.test_seal_recovery_backup import Line
 from tests.unit.qkms_client.formats.test_private_keys import expected, openssl, private_key
 
+from qkms.crypto.passphrase import MIN_MEMORY_KIB, Argon2Parameters
 from qkms.errors import InvalidInput
 from qkms_client import Client
 from qkms_client.cli.failure import UNTRUSTED, USAGE
@@ -51,6 +52,14 @@ def server():
 def qkms(server, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     return Line(server, tmp_path)
+
+
+@pytest.fixture(autouse=True)
+def _cheap_argon2(monkeypatch):
+    """A backup names its parameters, so they change nothing about which passphrase opens it."""
+    monkeypatch.setattr(
+        "qkms_client.flows.roots.Argon2Parameters", lambda salt, *_: Argon2Parameters(salt, MIN_MEMORY_KIB, 1, 1)
+    )
 
 
 def run_backup(qkms, verb, passphrase, code=0):

@@ -73,8 +73,8 @@ def by_use(protect, process, kind=None):
     return lambda row: {PROTECT: protect, PROCESS: process}.get(row.use) if kind in (None, row.kind) else None
 
 
-def is_urgent(node, row):
-    return any(each.urgent and each.name == row.method for each in list_operations(node))
+def list_urgent(node):
+    return {each.name for each in list_operations(node) if each.urgent}
 
 
 def list_operations(node):
@@ -123,7 +123,8 @@ async def concurrency_limit(node, subject):
     await asyncio.gather(*(each.read() for each in node.watches))
     # Urgent operations pass the limit. This keeps them from changing anything.
     await node.admin.update_policy("bob", [Rule(("keys.watch",))])
-    return lambda row: "RESOURCE_EXHAUSTED" if not is_urgent(node, row) else None
+    urgent = list_urgent(node)
+    return lambda row: "RESOURCE_EXHAUSTED" if row.method not in urgent else None
 
 
 async def tenant_quota(node, subject):
@@ -300,7 +301,8 @@ async def test_frontends_agree(node, condition, monkeypatch):
 async def test_urgent_operations_pass_the_concurrency_limit(node):
     subject = await create_subject(node)
     await concurrency_limit(node, subject)
-    urgent = [row for row in list_rows(node.api) if is_urgent(node, row) and row.frontend in ("rpc", "metrics")]
+    methods = list_urgent(node)
+    urgent = [row for row in list_rows(node.api) if row.method in methods and row.frontend in ("rpc", "metrics")]
     assert {"keys.disable", "policies.update", "roles.delete", "seal.seal"} <= {row.action for row in urgent}
     assert "RESOURCE_EXHAUSTED" not in [await row.send(node, subject) for row in urgent]
 
