@@ -15,7 +15,7 @@ pytestmark = pytest.mark.cluster
 
 def test_the_journal_of_a_node_is_listed(make_world: Callable[..., AbstractContextManager[World]]) -> None:
     settings: dict[str, dict[str, object]] = {"node": {"root": {"policy": "pqc_only"}}}
-    with make_world(overrides=settings) as world:
+    with make_world(nodes=1, overrides=settings, without=("kme-1",)) as world:
         world.observer.wait_root(1)
         world.payments.create_key("unmistakable-name")
         config = world.cluster.layout.home("node-1") / "node.toml"

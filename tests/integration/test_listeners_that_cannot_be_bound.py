@@ -7,7 +7,6 @@ import pytest
 
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.layout import open_layout
-from qkms_dev.cluster.process import ProcessDied
 
 pytestmark = pytest.mark.cluster
 
@@ -32,9 +31,10 @@ def prepared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 )
 def test_a_taken_address_is_named(prepared: Cluster, member: str, port: str) -> None:
     number = getattr(prepared.layout.site(member), port)
-    with socket.create_server(("127.0.0.1", number)), pytest.raises(ProcessDied) as died:
-        prepared.start_members([member])
-    assert "exited with code 1" in str(died.value)
-    last_words = prepared.member(member).tail(100)
+    process = prepared.member(member)
+    with socket.create_server(("127.0.0.1", number)):
+        process.start()
+        assert process.wait_end() == 1
+    last_words = process.tail(100)
     assert str(number) in last_words
     assert "Traceback" not in last_words

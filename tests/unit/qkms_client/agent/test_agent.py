@@ -12,7 +12,7 @@ import pytest
 
 from agent_ends import JOINING, OFFERING, PERIOD_S, Clock, End, Memory, until
 from older_ends import OlderEnd
-from qkms_client.agent import installer
+from qkms_client.agent import agent, installer
 from qkms_client.agent.events import Reporter
 from qkms_client.agent.file import FileTarget
 from qkms_client.agent.rotation import (
@@ -34,6 +34,14 @@ from qkms_dev.cluster.waits import patient
 def server() -> Iterator[MemoryServer]:
     with MemoryServer(timeout_s=patient(15)) as running:
         yield running
+
+
+@pytest.fixture(autouse=True)
+def _poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(agent, "POLL_S", 0.05)
+    monkeypatch.setattr(agent, "IDLE_POLL_S", 0.1)
+    monkeypatch.setattr(installer, "CHECK_S", 0.2)
+    monkeypatch.setattr(installer, "SWITCHING_CHECK_S", 0.05)
 
 
 @pytest.fixture
@@ -115,7 +123,7 @@ def test_a_restarted_end_agrees_on_a_new_key(end: Callable[..., End]) -> None:
 
 
 def test_the_offering_end_waits_for_a_late_peer(end: Callable[..., End]) -> None:
-    with end("a", Memory(), patience_s=1) as a:
+    with end("a", Memory(), patience_s=0.2) as a:
         until(lambda: any("has not joined" in problem for problem in a.problems()))
         assert not a.target.keys
         # Once the peer has joined, the rest may take longer on a busy machine.
@@ -128,7 +136,9 @@ def test_the_offering_end_waits_for_a_late_peer(end: Callable[..., End]) -> None
 def test_no_end_uses_a_key_before_the_other_has_it(end: Callable[..., End]) -> None:
     broken = Memory()
     broken.fails = True
-    with end("a", Memory(), patience_s=1) as a, end("b", broken, patience_s=1) as b:
+    a = end("a", Memory(), patience_s=1)
+    a.agent._attempt_s = patient(0.2)  # limits the wait for the installation, but not the agreement
+    with a, end("b", broken, patience_s=1) as b:
         until(lambda: any("could not be installed" in problem for problem in b.problems()))
         until(lambda: any("did not confirm its installation" in problem for problem in a.problems()))
         assert not a.target.keys
@@ -155,10 +165,12 @@ def test_a_stopped_end_reports_that_it_cannot_tell_the_other_ends_key(
     over = threading.Event()
 
     def hang() -> None:
+        a.agent._agreement._attempt_s = patient(0.1)  # nobody joins its next offers
         a.agent.stop.set()
         over.wait()
 
     a = end("a", Memory(), patience_s=1)
+    a.agent._attempt_s = patient(0.1)  # limits the wait for the installation, but not the agreement
     with a, end("b", Memory(on_install=hang), patience_s=1):
         until(lambda: a.in_step is not None)
         over.set()
@@ -254,7 +266,10 @@ def test_if_the_joining_end_begins_the_offering_one_installs_first(
 
 @pytest.mark.parametrize("begins", [True, False])
 def test_ends_that_disagree_about_who_begins_still_succeed(end: Callable[..., End], begins: bool) -> None:
-    with end("a", Memory(begins=begins), patience_s=1) as a, end("b", Memory(begins=begins), patience_s=1) as b:
+    with (
+        end("a", Memory(begins=begins), patience_s=0.4) as a,
+        end("b", Memory(begins=begins), patience_s=0.4) as b,
+    ):
         until(lambda: a.said("installed") and b.said("installed"))
         until(lambda: a.target.keys[-1].key == b.target.keys[-1].key)
 

@@ -165,7 +165,7 @@ def test_an_expired_certificate_is_named_without_asking_a_node(tmp_path: Path, e
 
 
 async def test_a_connection_is_not_served_after_its_certificate_has_expired(node: LocalNode) -> None:
-    ending(node, ALICE, timedelta(seconds=patient(3)), timedelta(seconds=10))
+    ending(node, ALICE, timedelta(seconds=1 + patient(1)), timedelta(seconds=10))
     files = (
         node.authority.certificate_path,
         *(node.authority.certificate_path.parent / "service" / f"alice.{kind}" for kind in ("key", "pem")),

@@ -47,7 +47,8 @@ def tables() -> Iterator[tuple[str, Any, Any]]:
         yield name, absurd(key), absurd(record)
 
 
-async def test_a_node_survives_a_bad_record_of_every_kind(tmp_path: Path) -> None:
+async def test_a_node_survives_a_bad_record_of_every_kind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("qkms_node.service.maintenance.loop.PERIOD_S", 0.01)
     async with local_node(tmp_path) as node, AsyncClient(node.profile()) as kms:
         await kms.create_key("payments")
         sealed = await kms.encrypt("payments", b"attack at dawn")
