@@ -1,5 +1,6 @@
 """Settings of the whole test suite: deadlines, grouping of tests by process, markers, and skipped tests."""
 
+import gc
 import os
 import subprocess
 from collections.abc import Generator
@@ -10,6 +11,7 @@ from xdist.scheduler import LoadFileScheduling
 
 from other_programs import OPTIONAL
 from qkms_dev.cluster.waits import VARIABLE
+from skipped_pauses import SkippedPauses
 
 SHARED = "tests/integration/shared_cluster"
 
@@ -40,6 +42,23 @@ class Scheduling(LoadFileScheduling):
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Scheduling:
     return Scheduling(config, log)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Exempts modules and collected tests from garbage collection, which would traverse them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture
+def skipped_pauses(monkeypatch: pytest.MonkeyPatch) -> SkippedPauses:
+    """A context manager for calls of the SDK that are expected to fail at their deadline."""
+    return SkippedPauses(monkeypatch)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

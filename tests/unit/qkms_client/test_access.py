@@ -141,18 +141,20 @@ async def test_invalid_rules_are_named(operator: Sdk, name: str, rule: Rule, fie
         await operator("get_policy", name)
 
 
-async def test_a_rate_limit_refuses_calls_temporarily(operator: Sdk, payments: Sdk, name: str) -> None:
-    once_a_minute, each_second = (
-        [Rule(("crypto.random",), rate_limit=RateLimit(per_minute, 2))] for per_minute in (1, 60)
+async def test_a_rate_limit_refuses_calls_temporarily(
+    operator: Sdk, payments: Sdk, name: str, skipped_pauses
+) -> None:
+    once_a_minute, ten_a_second = (
+        [Rule(("crypto.random",), rate_limit=RateLimit(per_minute, 2))] for per_minute in (1, 600)
     )
     await operator("create_policy", name, once_a_minute)
     await operator("create_role", name, principals=[PAYMENTS], policies=[name])
     for _ in range(2):
         await payments("random_bytes", 1)
-    with pytest.raises(e.RateLimited) as caught:
+    with skipped_pauses(), pytest.raises(e.RateLimited) as caught:
         await payments("random_bytes", 1, timeout=patient(1))
     assert 0 < (caught.value.retry_after or 0) <= 60
-    await operator("update_policy", name, each_second)
+    await operator("update_policy", name, ten_a_second)
     for _ in range(4):
         assert len(await payments("random_bytes", 1)) == 1, "the client waits and retries by itself"
     await operator("delete_role", name)

@@ -114,14 +114,14 @@ async def test_invalid_arguments_are_refused_before_anything_is_sent(server: Mem
     assert methods == []
 
 
-async def test_without_quorum_only_items_that_need_one_fail(server: MemoryServer) -> None:
+async def test_without_quorum_only_items_that_need_one_fail(server: MemoryServer, skipped_pauses) -> None:
     items: list[batch.Item[Any]] = [
         batch.encrypt("payments", b"x", consistency=linearizable()),
         batch.random_bytes(4),
     ]
     server.cut()
     try:
-        with server.client("payments") as client:
+        with skipped_pauses(), server.client("payments") as client:
             refused, random = client.batch(items, timeout=patient(1))
     finally:
         server.heal()

@@ -88,14 +88,14 @@ async def test_a_definite_refusal_is_not_retried(cluster: ScriptedCluster) -> No
     assert sum(len(node.calls) for node in cluster.nodes.values()) == 1
 
 
-async def test_the_deadline_of_a_mutation_is_an_unknown_outcome(cluster: ScriptedCluster) -> None:
+async def test_the_deadline_of_a_mutation_is_an_unknown_outcome(cluster: ScriptedCluster, skipped_pauses) -> None:
     def lost(request: Message, number: int) -> Message:
         raise Drop
 
     cluster.on_all(ROTATE, key_pb2.RotateKeyRequest, lost)
     async with AsyncClient(cluster.profile(timeout_s=0.6)) as client:
         await connect(client)
-        with pytest.raises(errors.OutcomeUnknown) as caught:
+        with skipped_pauses(), pytest.raises(errors.OutcomeUnknown) as caught:
             await rotate(client)
     sent = {
         r.request_id
@@ -168,22 +168,22 @@ async def test_the_node_sees_the_callers_certificate(cluster: ScriptedCluster) -
     assert client.principal in cluster.nodes["node-1"].peers
 
 
-async def test_a_caller_without_permission_gets_nothing(cluster: ScriptedCluster) -> None:
+async def test_a_caller_without_permission_gets_nothing(cluster: ScriptedCluster, skipped_pauses) -> None:
     cluster.on_all(GET, key_pb2.GetKeyRequest, lambda _r, _n: key_pb2.GetKeyResponse(header=header()))
     profile = cluster.profile(timeout_s=1.0)
     stranger = DevelopmentPki(profile.ca.parent / "other").issue(Identity("service", "payments"))
     foreign = replace(profile, certificate=stranger.certificate, private_key=stranger.private_key)
     async with AsyncClient(foreign) as client:
-        with pytest.raises(errors.Unavailable, match="refuses the certificate"):
+        with skipped_pauses(), pytest.raises(errors.Unavailable, match="refuses the certificate"):
             await client.get_key("payments")
     assert not any(node.calls for node in cluster.nodes.values())
 
 
-async def test_a_server_of_another_ca_gets_nothing(cluster: ScriptedCluster) -> None:
+async def test_a_server_of_another_ca_gets_nothing(cluster: ScriptedCluster, skipped_pauses) -> None:
     profile = cluster.profile(timeout_s=1.0)
     other = DevelopmentPki(profile.ca.parent / "other").certificate_path
     async with AsyncClient(replace(profile, ca=other)) as client:
-        with pytest.raises(errors.Unavailable):
+        with skipped_pauses(), pytest.raises(errors.Unavailable):
             await client.encrypt("payments", b"canary")
     assert not any(node.calls for node in cluster.nodes.values())
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
@@ -95,8 +96,8 @@ def test_leases_follow_the_key_within_its_staleness(server: MemoryServer, kms: C
         for_ever()
 
 
-def test_a_lease_outlasts_the_quorum_for_its_time_only(server: MemoryServer, kms: Client) -> None:
-    kms.update_key("cards", max_staleness=timedelta(seconds=patient(1)))
+def test_a_lease_outlasts_the_quorum_for_its_time_only(server: MemoryServer, kms: Client, skipped_pauses) -> None:
+    kms.update_key("cards", max_staleness=timedelta(seconds=patient(0.5)))
     with Client(replace(server.profile("payments"), timeout_s=patient(1))) as leasing:
         cards = leasing.leased_key("cards")
         sealed = cards.encrypt(b"x")
@@ -106,8 +107,9 @@ def test_a_lease_outlasts_the_quorum_for_its_time_only(server: MemoryServer, kms
         def for_ever() -> None:
             while True:
                 cards.encrypt(b"x")
+                time.sleep(0.02)
 
-        with pytest.raises(e.TooStale):
+        with skipped_pauses(), pytest.raises(e.TooStale):
             for_ever()
 
 

@@ -167,14 +167,15 @@ async def test_a_refusal_shows_its_reason_and_advice(qkms: Line, cluster: Script
 
 
 async def test_an_unknown_outcome_has_its_own_exit_code_and_shows_the_request_id(
-    qkms: Line, cluster: ScriptedCluster
+    qkms: Line, cluster: ScriptedCluster, skipped_pauses
 ) -> None:
     def lost(request: Message, number: int) -> Message:
         raise Drop
 
     cluster.on_all("KeyService/RotateKey", key_pb2.RotateKeyRequest, lost)
     arguments = ("--expected-primary-version", "1", "--request-id", REQUEST_ID, "--timeout", str(patient(1)))
-    result = await qkms("keys", "rotate", "payments", *arguments)
+    with skipped_pauses():
+        result = await qkms("keys", "rotate", "payments", *arguments)
     assert result.exit_code == failure.UNKNOWN
     assert f"--request-id {REQUEST_ID}" in result.stderr
 
@@ -221,7 +222,7 @@ async def test_a_watch_prints_events_and_resumes(qkms: Line, cluster: ScriptedCl
 
 
 async def test_status_shows_the_nodes_that_respond_and_those_that_do_not(
-    qkms: Line, cluster: ScriptedCluster
+    qkms: Line, cluster: ScriptedCluster, skipped_pauses
 ) -> None:
     def told(request: Message, number: int) -> Message:
         status = cluster_pb2.NodeStatus(
@@ -231,19 +232,22 @@ async def test_status_shows_the_nodes_that_respond_and_those_that_do_not(
 
     cluster.nodes["node-1"].on("ClusterService/GetStatus", cluster_pb2.GetStatusRequest, told)
     await cluster.stop("node-2")
-    result = await qkms("status", "--json", "--timeout", str(patient(1)))
+    with skipped_pauses():
+        result = await qkms("status", "--json", "--timeout", str(patient(1)))
     assert result.exit_code == failure.DONE
     answers = json.loads(result.stdout)
     assert answers["node-1"]["revision"] == 9
     assert answers["node-1"]["role"] == "LEADER"
     assert answers["node-2"]["error"]["reason"] == "UNAVAILABLE"
-    assert "abababababab" in (await qkms("status", "--timeout", str(patient(1)))).stdout
+    with skipped_pauses():
+        assert "abababababab" in (await qkms("status", "--timeout", str(patient(1)))).stdout
 
 
-async def test_status_without_any_response_fails(qkms: Line, cluster: ScriptedCluster) -> None:
+async def test_status_without_any_response_fails(qkms: Line, cluster: ScriptedCluster, skipped_pauses) -> None:
     for node_id in cluster.nodes:
         await cluster.stop(node_id)
-    assert (await qkms("status", "--timeout", str(patient(1)))).exit_code == failure.UNAVAILABLE
+    with skipped_pauses():
+        assert (await qkms("status", "--timeout", str(patient(1)))).exit_code == failure.UNAVAILABLE
 
 
 @pytest.mark.parametrize(

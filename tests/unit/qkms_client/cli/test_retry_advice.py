@@ -119,13 +119,14 @@ def test_the_suggested_command_has_no_second_effect(
     tmp_path: Path,
     command: str,
     interrupt: type[BaseException] | None,
+    skipped_pauses,
 ) -> None:
     monkeypatch.chdir(tmp_path)
     name = f"k{uuid4().hex[:12]}"
     before, arguments = (text.replace("K", name) for text in CASES[command])
     for line in filter(None, before.split("; ")):
         assert qkms(line).exit_code == failure.DONE, line
-    with lost(interrupt=interrupt):
+    with skipped_pauses(), lost(interrupt=interrupt):
         first = qkms(f"{command} {arguments}", "--timeout", str(patient(0.5)))
     assert first.exit_code == failure.UNKNOWN, first.output
     (suggested,) = re.findall(r"run the same command with (.*)", first.stderr)
@@ -139,11 +140,12 @@ def test_an_import_is_retried_with_the_same_wrapped_material(
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
     interrupt: type[BaseException] | None,
+    skipped_pauses,
 ) -> None:
     name = f"k{uuid4().hex[:12]}"
     monkeypatch.chdir(tmp_path)
     assert qkms(f"keys create {name} --no-version").exit_code == failure.DONE
-    with lost("ImportVersion", interrupt):
+    with skipped_pauses(), lost("ImportVersion", interrupt):
         first = qkms(f"keys import {name} --timeout {patient(0.5)}", data=bytes(range(32)))
     assert first.exit_code == failure.UNKNOWN, first.output
     (suggested,) = re.findall(r"^  qkms (.*)$", first.stderr, re.MULTILINE)
@@ -152,9 +154,9 @@ def test_an_import_is_retried_with_the_same_wrapped_material(
     assert len(qkms(f"keys versions {name}").stdout.splitlines()) == 2
 
 
-def test_a_retried_add_creates_a_new_token_but_no_second_member(qkms: Run) -> None:
+def test_a_retried_add_creates_a_new_token_but_no_second_member(qkms: Run, skipped_pauses) -> None:
     add = "cluster add node-9 --raft-address 127.0.0.1:1 --rpc-address 127.0.0.1:2 --no-wait"
-    with lost("AddMember"):
+    with skipped_pauses(), lost("AddMember"):
         first = qkms(f"{add} --timeout {patient(0.5)}")
     assert first.exit_code == failure.UNKNOWN, first.output
     assert "run the same command again, without --request-id" in first.stderr
@@ -168,10 +170,10 @@ def test_retried_add_returns_token(qkms: Run) -> None:
     assert "The token: node-8." in added.stdout
 
 
-def test_an_import_without_a_wrapping_key_can_be_retried(qkms: Run) -> None:
+def test_an_import_without_a_wrapping_key_can_be_retried(qkms: Run, skipped_pauses) -> None:
     name = f"k{uuid4().hex[:12]}"
     assert qkms(f"keys create {name} --no-version").exit_code == failure.DONE
-    with lost("GetImportParameters"):
+    with skipped_pauses(), lost("GetImportParameters"):
         first = qkms(f"keys import {name} --timeout {patient(0.5)}", data=bytes(range(32)))
     assert first.exit_code == failure.UNAVAILABLE, first.output
     assert "nothing was imported" in first.stderr
@@ -183,8 +185,8 @@ def test_parameters_of_another_key_are_refused(qkms: Run) -> None:
     assert "do not belong to" in refused.stderr
 
 
-def test_a_token_whose_secret_was_lost_is_replaced_by_another(qkms: Run) -> None:
-    with lost():
+def test_a_token_whose_secret_was_lost_is_replaced_by_another(qkms: Run, skipped_pauses) -> None:
+    with skipped_pauses(), lost():
         first = qkms("token create somebody", "--timeout", str(patient(0.5)))
     assert first.exit_code == failure.UNKNOWN, first.output
     assert "run the same command again; a token that nobody has seen only expires" in first.stderr

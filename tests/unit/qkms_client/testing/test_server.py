@@ -86,14 +86,16 @@ def test_both_parts_of_a_session_can_be_retried_after_it_was_closed(
     assert all(each.authenticated for each in keys)
 
 
-def test_a_server_without_quorum_refuses_calls_that_need_one(server: MemoryServer, payments: Client) -> None:
+def test_a_server_without_quorum_refuses_calls_that_need_one(
+    server: MemoryServer, payments: Client, skipped_pauses
+) -> None:
     payments.create_key("cut-off")
     server.cut()
     try:
-        with pytest.raises(errors.NoQuorum):
+        with skipped_pauses(), pytest.raises(errors.NoQuorum):
             payments.get_key("cut-off", consistency=linearizable(), timeout=patient(1))
         assert payments.encrypt("cut-off", b"x", consistency=bounded(timedelta(minutes=1))).ciphertext
-        with pytest.raises(errors.TooStale):
+        with skipped_pauses(), pytest.raises(errors.TooStale):
             payments.encrypt("cut-off", b"x", consistency=bounded(timedelta(milliseconds=1)), timeout=patient(1))
     finally:
         server.heal()
@@ -139,7 +141,7 @@ def test_a_port_that_was_taken_meanwhile_is_replaced() -> None:
     "consistency", [STALE_OK, at_least(1), bounded(timedelta(hours=1))], ids=lambda level: level.level.name
 )
 def test_a_callers_consistency_never_exceeds_the_keys_own_staleness_bound(
-    server: MemoryServer, payments: Client, consistency: Consistency
+    server: MemoryServer, payments: Client, consistency: Consistency, skipped_pauses
 ) -> None:
     key = f"bounded-{consistency.level.name.lower().replace('_', '-')}"
     payments.create_key(key, max_staleness=timedelta(milliseconds=200))
@@ -147,9 +149,9 @@ def test_a_callers_consistency_never_exceeds_the_keys_own_staleness_bound(
     server.cut()
     try:
         time.sleep(0.3)
-        with pytest.raises((errors.TooStale, errors.DeadlineExceeded)):
+        with skipped_pauses(), pytest.raises((errors.TooStale, errors.DeadlineExceeded)):
             payments.encrypt(key, b"x", consistency=consistency, timeout=patient(1))
-        with pytest.raises((errors.TooStale, errors.DeadlineExceeded)):
+        with skipped_pauses(), pytest.raises((errors.TooStale, errors.DeadlineExceeded)):
             payments.decrypt(key, sealed, consistency=consistency, timeout=patient(1))
         assert payments.get_key(key, consistency=STALE_OK).primary_version == 1
     finally:

@@ -22,20 +22,23 @@ def answer_all(cluster: ScriptedCluster) -> None:
 
 @pytest.mark.parametrize("identity", [Identity("kme", "kme-1"), Identity("service", "payments")])
 async def test_a_server_that_is_no_node_gets_no_call(
-    cluster: ScriptedCluster, kind: str, identity: Identity
+    cluster: ScriptedCluster, kind: str, identity: Identity, skipped_pauses
 ) -> None:
     answer_all(cluster)
     for node in cluster.nodes:
         await cluster.serve(node, cluster.authority.issue(identity))
     sdk = Sdk(cluster.profile(timeout_s=1.0), kind)
-    with pytest.raises(e.Unavailable, match=f"not a node of the cluster.*/{identity.kind}/{identity.name}"):
+    with (
+        skipped_pauses(),
+        pytest.raises(e.Unavailable, match=f"not a node of the cluster.*/{identity.kind}/{identity.name}"),
+    ):
         await sdk("get_key", "payments")
     await sdk.close()
     assert cluster.total(GET) == 0
 
 
 async def test_presenting_a_nodes_certificate_without_its_key_is_not_enough(
-    cluster: ScriptedCluster, kind: str
+    cluster: ScriptedCluster, kind: str, skipped_pauses
 ) -> None:
     """A man in the middle first lets the client see a real node, and then takes its place."""
     answer_all(cluster)
@@ -43,7 +46,7 @@ async def test_presenting_a_nodes_certificate_without_its_key_is_not_enough(
     places = [int(cluster.endpoints[node].split(":")[1]) for node in ("node-1", "node-2")]
     async with forwarding(lambda: places.pop(0) if len(places) > 1 else places[0]) as port:
         sdk = Sdk(replace(cluster.profile(timeout_s=1.0), endpoints={"node-1": f"127.0.0.1:{port}"}), kind)
-        with pytest.raises(e.Unavailable):
+        with skipped_pauses(), pytest.raises(e.Unavailable):
             await sdk("get_key", "payments")
         await sdk.close()
     assert cluster.total(GET) == 0

@@ -79,12 +79,12 @@ async def test_the_callers_request_id_is_used(cluster: ScriptedCluster, sdk: Sdk
     assert list(ledger.effects) == [str(request_id)]
 
 
-async def test_unreachable_nodes_mean_a_known_outcome(cluster: ScriptedCluster, kind: str) -> None:
+async def test_unreachable_nodes_mean_a_known_outcome(cluster: ScriptedCluster, kind: str, skipped_pauses) -> None:
     """Nothing was sent, so the outcome is known: no effect."""
     for node in cluster.nodes:
         await cluster.stop(node)
     sdk = Sdk(cluster.profile(timeout_s=1.0), kind)
-    with pytest.raises(e.Unavailable) as caught:
+    with skipped_pauses(), pytest.raises(e.Unavailable) as caught:
         await sdk("create_key", "payments")
     assert not isinstance(caught.value, e.OutcomeUnknown)
     await sdk.close()

@@ -94,11 +94,12 @@ def test_a_backup_is_saved_verified_and_not_restored_over_keys(qkms: Line, tmp_p
     assert "cannot read" in qkms("backup", "verify", str(tmp_path / "gone"), code=failure.USAGE).stderr
 
 
-def test_a_node_is_sealed_and_unsealed(qkms: Line) -> None:
+def test_a_node_is_sealed_and_unsealed(qkms: Line, skipped_pauses) -> None:
     qkms("keys", "create", "payments")
     assert "give either" in qkms("seal", code=failure.USAGE).stderr
     assert "sealed" in qkms("seal", "--node", "memory-1").stdout
-    assert "SEALED" in qkms("encrypt", "payments", data=b"x", code=failure.UNAVAILABLE).stderr
+    with skipped_pauses():
+        assert "SEALED" in qkms("encrypt", "payments", data=b"x", code=failure.UNAVAILABLE).stderr
     assert "this node is sealed" in qkms("status").stdout
     assert json.loads(qkms("unseal", "--all", "--json").stdout)["memory-1"]["sealed"] is False
     assert qkms("encrypt", "payments", data=b"x").stdout_bytes

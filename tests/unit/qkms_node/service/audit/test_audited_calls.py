@@ -96,13 +96,13 @@ async def test_a_watch_is_recorded_at_its_start_and_its_end(tmp_path: Path) -> N
         await eventually(ended)
 
 
-async def test_a_node_refuses_calls_while_it_cannot_write_its_audit_log(tmp_path: Path) -> None:
+async def test_a_node_refuses_calls_while_it_cannot_write_its_audit_log(tmp_path: Path, skipped_pauses) -> None:
     folder = tmp_path / "data" / "audit"
     folder.parent.mkdir()
     folder.write_text("in the way")
     async with local_node(tmp_path) as node, client_of(node) as kms, node.channel() as channel:
         stub = audit_pb2_grpc.AuditServiceStub(channel)
-        with pytest.raises(e.AuditUnavailable) as caught:
+        with skipped_pauses(), pytest.raises(e.AuditUnavailable) as caught:
             await kms.random_bytes(8, timeout=patient(1))
         assert caught.value.retry_after == 1.0
         assert "File exists" in (await kms.status()).audit
@@ -131,7 +131,7 @@ async def _is(value: Any, wanted: int) -> bool:
 
 
 async def test_when_the_disk_fills_up_a_mutation_is_unknown_and_a_read_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, skipped_pauses
 ) -> None:
     async with local_node(tmp_path) as node, client_of(node) as kms:
         await ready(kms, "a")
@@ -141,9 +141,9 @@ async def test_when_the_disk_fills_up_a_mutation_is_unknown_and_a_read_refused(
 
         with monkeypatch.context() as patch:
             patch.setattr(os, "fdatasync", full)
-            with pytest.raises(e.OutcomeUnknown) as unknown:
+            with skipped_pauses(), pytest.raises(e.OutcomeUnknown) as unknown:
                 await kms.create_key("b", timeout=patient(1))
-            with pytest.raises(e.AuditUnavailable):
+            with skipped_pauses(), pytest.raises(e.AuditUnavailable):
                 await kms.get_key("b", timeout=patient(1))
         repeated = await kms.create_key("b", request_id=unknown.value.request_id)
         assert repeated.replayed, "it had taken effect, and the ledger's own audit records it"
@@ -217,7 +217,7 @@ async def test_the_node_detects_a_flipped_byte_and_a_truncated_file(tmp_path: Pa
         assert (calls.intact, calls.broken_record) == (False, 5)
 
 
-async def test_a_damaged_chain_is_not_overwritten_at_the_next_start(tmp_path: Path) -> None:
+async def test_a_damaged_chain_is_not_overwritten_at_the_next_start(tmp_path: Path, skipped_pauses) -> None:
     async with local_node(tmp_path) as node, client_of(node) as kms:
         for _ in range(4):
             await kms.random_bytes(8)
@@ -226,7 +226,7 @@ async def test_a_damaged_chain_is_not_overwritten_at_the_next_start(tmp_path: Pa
     damaged = b"".join([lines[0], lines[1].replace(b"OK", b"KO"), *lines[2:]])
     path.write_bytes(damaged)
     async with local_node(tmp_path) as node, client_of(node) as kms:
-        with pytest.raises(e.AuditUnavailable, match="record 2"):
+        with skipped_pauses(), pytest.raises(e.AuditUnavailable, match="record 2"):
             await kms.random_bytes(8, timeout=patient(1))
         assert "move the audit folder aside" in (await kms.status()).audit
     assert path.read_bytes() == damaged

@@ -66,7 +66,7 @@ async def test_an_invalid_recovery_key_is_refused(tmp_path: Path, spoilt: str) -
             assert not state.recovery
 
 
-async def test_shares_open_a_cluster_that_lost_every_root(tmp_path: Path) -> None:
+async def test_shares_open_a_cluster_that_lost_every_root(tmp_path: Path, skipped_pauses) -> None:
     async with local_node(tmp_path, seal=PEERS) as node, AsyncClient(node.profile()) as kms:
         await settled(kms)
         await kms.create_key("payments")
@@ -78,7 +78,7 @@ async def test_shares_open_a_cluster_that_lost_every_root(tmp_path: Path) -> Non
         root = bytes(next(iter(node.roots()._roots.values())).reveal())
         ledger = node.ledger()
     async with local_node(tmp_path, seal=PEERS, ledger=ledger) as node, AsyncClient(node.profile()) as kms:
-        with pytest.raises(e.RootNotReady):
+        with skipped_pauses(), pytest.raises(e.RootNotReady):
             await kms.decrypt("payments", sealed, timeout=patient(1))
         for texts, reported in (
             (shares.texts[:2], "3 are required"),

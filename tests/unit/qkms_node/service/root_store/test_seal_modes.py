@@ -97,7 +97,9 @@ async def opened(kms: AsyncClient, mode: Mode) -> None:
 
 
 @pytest.mark.parametrize("mode", WITH_STORE, indirect=True)
-async def test_roots_survive_restarts_and_sealing_in_every_mode_with_a_store(tmp_path: Path, mode: Mode) -> None:
+async def test_roots_survive_restarts_and_sealing_in_every_mode_with_a_store(
+    tmp_path: Path, mode: Mode, skipped_pauses
+) -> None:
     async with local_node(tmp_path, seal=mode.section) as node, AsyncClient(node.profile()) as kms:
         await opened(kms, mode)
         await kms.create_key("payments")
@@ -112,17 +114,17 @@ async def test_roots_survive_restarts_and_sealing_in_every_mode_with_a_store(tmp
 
         assert (await kms.seal("node-1")).sealed
         assert (await kms.seal("node-1")).sealed, "a repetition changes nothing"
-        # Together, because each is repeated until its time has passed.
-        refusals = await asyncio.gather(
-            kms.decrypt("payments", sealed, timeout=patient(1)),
-            kms.encrypt("payments", b"x", timeout=patient(1)),
-            kms.create_key("other", timeout=patient(1)),
-            return_exceptions=True,
-        )
-        for refusal in refusals:
+        for call in (
+            lambda: kms.decrypt("payments", sealed, timeout=patient(1)),
+            lambda: kms.encrypt("payments", b"x", timeout=patient(1)),
+            lambda: kms.create_key("other", timeout=patient(1)),
+        ):
             # If the last attempt to create a key is not answered in time, its outcome is unknown.
-            assert isinstance(refusal, e.Sealed | e.OutcomeUnknown)
-            assert "an operator sealed this node" in str(refusal)
+            with (
+                skipped_pauses(),
+                pytest.raises((e.Sealed, e.OutcomeUnknown), match="an operator sealed this node"),
+            ):
+                await call()
         ledger = node.ledger()
 
     # A restart does not undo an operator's seal.
@@ -138,7 +140,7 @@ async def test_roots_survive_restarts_and_sealing_in_every_mode_with_a_store(tmp
     assert search_tree(tmp_path / "data", canaries) == []
 
 
-async def test_a_single_node_in_mode_peers_has_no_root_after_a_restart(tmp_path: Path) -> None:
+async def test_a_single_node_in_mode_peers_has_no_root_after_a_restart(tmp_path: Path, skipped_pauses) -> None:
     section = SealSection(mode="peers")
     async with local_node(tmp_path, seal=section) as node, AsyncClient(node.profile()) as kms:
         await settled(kms)
@@ -148,7 +150,7 @@ async def test_a_single_node_in_mode_peers_has_no_root_after_a_restart(tmp_path:
         ledger = node.ledger()
     assert not (tmp_path / "data" / "roots.sealed").exists()
     async with local_node(tmp_path, seal=section, ledger=ledger) as node, AsyncClient(node.profile()) as kms:
-        with pytest.raises(e.RootNotReady):
+        with skipped_pauses(), pytest.raises(e.RootNotReady):
             await kms.encrypt("payments", b"x", timeout=patient(1))
 
 
