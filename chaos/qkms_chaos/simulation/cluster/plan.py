@@ -56,7 +56,7 @@ def draw_plan(rng: random.Random) -> Plan:
         qkd = draw_qkd_plan(rng)
     return Plan(
         nodes=nodes,
-        spares=1,
+        spares=2 if nodes == 1 else 1,
         policy=rng.choice(policies),
         seal=seal,
         round_trip_ms=rng.choice((0, 0, rng.randint(1, 40), rng.randint(40, 300), rng.randint(40, 300))),

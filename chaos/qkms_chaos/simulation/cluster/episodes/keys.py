@@ -30,7 +30,7 @@ async def change_policy(scene: Scene) -> None:
     await workload.is_ready.wait()
     await workload.changes.deny([scene.rng.choice(KEYS)])
     if scene.rng.random() < 0.7:
-        await scene.wait()
+        await asyncio.sleep(scene.seconds * scene.rng.uniform(0.5, 3))
         await workload.changes.deny([])
 
 

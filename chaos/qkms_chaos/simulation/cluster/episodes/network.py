@@ -61,3 +61,9 @@ async def disturb_kme(kind: str, scene: Scene) -> None:
     assert scene.cluster.qkd is not None
     async with scene.cluster.qkd.faults[kind](scene.host.name, scene.rng):
         await scene.wait()
+
+
+async def lose_collected_key(scene: Scene) -> None:
+    """Loses the response to the node's next collection of a QKD key, which its KME then has spent."""
+    assert scene.cluster.qkd is not None
+    scene.cluster.qkd.lose_next_response(scene.host.name, "collect")

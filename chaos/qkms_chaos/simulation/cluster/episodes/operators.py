@@ -14,9 +14,11 @@ UNSEAL_EVERY_S = 0.7
 
 
 async def rotate_root(scene: Scene) -> None:
-    """Requests a new root epoch."""
-    with suppress(QkmsError):
-        await scene.cluster.operator.rotate_root(timeout=CALL_S)
+    """Requests a new root epoch, or several in a row."""
+    for _ in range(scene.rng.choice((1, 1, 2, 3))):
+        with suppress(QkmsError):
+            await scene.cluster.operator.rotate_root(timeout=CALL_S)
+        await asyncio.sleep(scene.rng.uniform(0, scene.seconds / 2))
 
 
 async def set_recovery_key(scene: Scene) -> None:
@@ -90,7 +92,7 @@ async def seal(scene: Scene) -> None:
         if not allowed:
             return
         scene.stage.kept_sealed[host] += 1
-        while not scene.is_over and rng.random() < 0.7:
+        while not scene.is_over and rng.random() < 0.85:
             within_s = 10 ** rng.uniform(-2.5, -0.3)
             calls = [
                 call(rng.random() < 0.5, rng.uniform(0, within_s), rng.choice((0.03, 0.1, CALL_S))) for _ in "abc"

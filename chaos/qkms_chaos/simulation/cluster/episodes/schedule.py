@@ -9,7 +9,7 @@ from qkms_chaos.simulation.cluster.episodes import keys, machines, network, oper
 from qkms_chaos.simulation.cluster.episodes.scene import Scene
 from qkms_chaos.simulation.cluster.plan import Plan
 
-FAULTS_UNTIL_S = 24.0
+LAST_START_S = 22.0
 LEADER = -1
 
 Kinds = dict[str, tuple[float, Callable[[Scene], Awaitable[None]]]]
@@ -38,12 +38,12 @@ KME_FAULTS: Kinds = {
     for kind, weight in {
         "kme-outage": 1.5,
         "kme-crash": 1,
-        "kme-lost-response": 2.5,
-        "kme-repeated-response": 1,
+        "kme-lost-response": 1.5,
+        "kme-repeated-response": 1.5,
         "kme-empty": 1,
         "fibre-cut": 0.5,
     }.items()
-}
+} | {"lose-collected-key": (2, network.lose_collected_key)}
 WORK: Kinds = {
     "change-keys": (7, keys.change_keys),
     "change-policy": (2, keys.change_policy),
@@ -78,25 +78,22 @@ def draw_episodes(rng: random.Random, plan: Plan) -> list[Episode]:
     """Faults often overlap, on the same node or another, and most come with work that they can disturb."""
     faults = _draw_subset(rng, FAULTS | ({} if plan.policy == "pqc_only" else KME_FAULTS))
     work = _draw_subset(rng, WORK) | {"change-keys": WORK["change-keys"][0]}
-    first = 0.0 if rng.random() < 0.15 else 4.0 + plan.election_timeout_ms / 300
-    drawn: list[tuple[float, str, float, int]] = []
+    first = 0.0 if rng.random() < 0.15 else 4.0 + plan.election_timeout_ms / 300  # during the bootstrap, or after
+    grows = plan.nodes < 3 and rng.random() < 0.6
+    drawn = [(first, "add-member", 1.0, LEADER)] * plan.spares if grows else []
     start, member = first, LEADER
-    for _ in range(rng.randint(3, 10)):
-        is_close = bool(drawn) and rng.random() < 0.4
-        start = start + 10 ** rng.uniform(-2, 0.5) if is_close else rng.uniform(first, FAULTS_UNTIL_S - 2)
+    for number in range(rng.randint(3, 12)):
+        is_close = number > 0 and rng.random() < 0.45
+        start = start + 10 ** rng.uniform(-2, 0.5) if is_close else rng.uniform(first, LAST_START_S)
         if not is_close or rng.random() < 0.7:
             member = LEADER if rng.random() < 0.3 else rng.randrange(len(plan.machines))
-        kind, seconds = (
-            _choose(rng, faults),
-            rng.choice((rng.uniform(0.05, 2), rng.uniform(2, 8), rng.uniform(2, 8))),
-        )
+        kind, seconds = _choose(rng, faults), rng.uniform(0.05, 2) if rng.random() < 0.3 else rng.uniform(2, 8)
         drawn.append((start, kind, seconds, member))
         for _ in range(rng.choice((0, 1, 1, 2))):
-            shift = rng.choice((-1, 1, 1)) * 10 ** rng.uniform(-2.5, 0)
-            needs_keys = kind in KME_FAULTS and rng.random() < 0.6
-            target = member if rng.random() < 0.5 else rng.randrange(len(plan.machines))
+            begin = max(0.0, start + rng.choice((-1, 1, 1)) * 10 ** rng.uniform(-2.5, 0))
+            job = "rotate-root" if kind in KME_FAULTS and rng.random() < 0.6 else _choose(rng, work)
             drawn.append(
-                (max(0.0, start + shift), "rotate-root" if needs_keys else _choose(rng, work), seconds / 2, target)
+                (begin, job, seconds / 2, member if rng.random() < 0.5 else rng.randrange(len(plan.machines)))
             )
     return [Episode(number, *episode) for number, episode in enumerate(sorted(drawn))]
 

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 USUAL_S, SLOW_S = 0.002, 0.3
-SLOW_SHARE = 0.03
+SLOW_SHARE = 0.12
 
 
 class Threads:

@@ -70,7 +70,9 @@ class Service:
         )
         while True:
             [use] = self.rng.choices(uses, (30, 18, 18, 10, 10, 8, 0.5))
-            await use(self.rng.choice(self.database.keys))
+            key = self.rng.choice(self.database.keys)
+            is_denied = key in self.cluster.truth.latest.denied
+            await (self.trespass if is_denied and self.rng.random() < 0.4 else use)(key)
             await asyncio.sleep(self.rng.uniform(0, 2 * pause_s))
 
     async def encrypt(self, key: str, *, by_default: bool = False) -> bool:
@@ -114,6 +116,14 @@ class Service:
     async def burst(self, key: str) -> bool:
         """Makes so many calls at once that the SDK sends some over a stream."""
         return all(await asyncio.gather(*(self.encrypt(key) for _ in range(STREAM_THRESHOLD + 3))))
+
+    async def trespass(self, key: str) -> bool:
+        """Tries to change a key that it has been denied."""
+        use = self.begin("change", key)
+        done = await self._call(use, self.client.enable_key(key))
+        if done and not isinstance(done, QkmsError):
+            judge_result(self.cluster, use, 0, done.header)
+        return done is not None
 
     def begin(self, action: Action, key: str, version: int = 0, consistency: Consistency | None = None) -> Use:
         """Describes a call that begins now."""
