@@ -3,6 +3,7 @@
 import re
 import socket
 import ssl
+import time
 import tomllib
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -119,8 +120,11 @@ def without_earlier_connections(target):
 def test_silent_connections_change_nothing(target):
     with target.memory_cap(60), ExitStack() as held:
         for name in (*OWN, "raft", "enrol", "rpc"):
-            for _ in range(1_100):
+            for number in range(1_100):
                 held.enter_context(target.connect(name))
+                if name == "raft" and number % 16 == 0:
+                    # Its backlog is short, and the kernel repeats a dropped SYN only after a second.
+                    time.sleep(0.03)
 
         def evicted():
             scrape = target.request("metrics", "/metrics").text

@@ -125,11 +125,11 @@ async def test_a_stopped_node_is_skipped(cluster: ScriptedCluster) -> None:
     assert len(cluster.nodes["node-2"].requests(GET)) == 2
 
 
-async def test_with_all_nodes_stopped_a_mutation_is_unavailable(cluster: ScriptedCluster) -> None:
+async def test_with_all_nodes_stopped_a_mutation_is_unavailable(cluster: ScriptedCluster, skipped_pauses) -> None:
     for node_id in cluster.nodes:
         await cluster.stop(node_id)
     async with AsyncClient(cluster.profile(timeout_s=0.5)) as client:
-        with pytest.raises(errors.Unavailable):
+        with skipped_pauses(), pytest.raises(errors.Unavailable):
             await rotate(client)
 
 

@@ -72,7 +72,7 @@ def test_a_change_that_takes_longer_is_reported_as_recorded(qkms: Line) -> None:
     refused = qkms("add", "node-5", *where)
     assert (refused.exit_code, "no node can enrol node-5" in refused.output) == (2, True)
     assert "node-5" not in qkms("members").output
-    waiting = qkms("add", "node-5", *where, "--server", "10.0.0.1:9203", "--timeout", str(patient(1)))
+    waiting = qkms("add", "node-5", *where, "--server", "10.0.0.1:9203", "--timeout", str(patient(0.4)))
     assert waiting.exit_code == 4
     assert "still waiting for node-5 to be admitted" in waiting.output
     assert qkms("promote", "node-5").exit_code == 3
@@ -105,7 +105,7 @@ ADD = ("--raft-address", "127.0.0.1:5", "--rpc-address", "127.0.0.1:6", "--serve
 
 
 def test_add_shows_the_token_if_the_admission_times_out(qkms: Line) -> None:
-    late = qkms("add", "node-6", *ADD, "--timeout", str(patient(1)), "--json")
+    late = qkms("add", "node-6", *ADD, "--timeout", str(patient(0.4)), "--json")
     qkms("remove", "node-6")
     assert late.exit_code == 4
     assert json.loads(late.stdout)["token"].startswith("node-6.")
