@@ -76,9 +76,11 @@ coverage: .venv/.synced ## require that the tests of keys, ledger and policy cov
 chaos: .venv/.synced toxiproxy ## run every chaos scenario once, on every network this machine supports
 	@$(RUN) qkms-chaos run-all
 
-soak: .venv/.synced toxiproxy ## run 25,000 simulations, the longest tests, and full-length scenarios
+soak: .venv/.synced toxiproxy ## run 27,000 simulations, the longest tests, and full-length scenarios
 	$(RUN) qkms-chaos simulate --profile all --nodes 3 --seeds 0:1540
 	$(RUN) qkms-chaos simulate --profile all --nodes 5 --seeds 0:385
+	$(RUN) qkms-chaos simulate --cluster --seeds 0:2000 --all-states
+	$(RUN) qkms-chaos planted --cluster
 	$(RUN) pytest -m soak
 	$(RUN) qkms-chaos run backlog-catch-up --seconds 300 --dir var/soak/backlog-$$(date +%s)
 	$(RUN) qkms-chaos run mixed --minutes 30 --dir var/soak/mixed-$$(date +%s)

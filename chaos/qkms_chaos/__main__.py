@@ -31,7 +31,7 @@ EXIT_INTERRUPTED = 130
 
 @click.group("qkms-chaos", cls=Program, styled=True, context_settings={"help_option_names": ["-h", "--help"]})
 def main() -> None:
-    """Run local qkms clusters, inject faults, simulate consensus and measure performance.
+    """Run local qkms clusters, inject faults, simulate and measure performance.
 
     \b
     examples:

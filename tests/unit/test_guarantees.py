@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from qkms_chaos.simulation.cluster.checks import INVARIANTS
+
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/internals/guarantees.md").read_text()
 SECURITY = (ROOT / "SECURITY.md").read_text()
@@ -59,6 +61,12 @@ def test_missing_test_is_reported(name):
 def test_named_scenarios_exist():
     sources = "".join(path.read_text() for path in (ROOT / "chaos/qkms_chaos/scenarios").glob("*.py"))
     assert [name for name in re.findall(r"scenario `(.*?)`", PAGE) if f'"{name}": ' not in sources] == []
+
+
+def test_named_invariants_exist_and_the_manual_lists_all():
+    assert set(re.findall(r"invariant `(.*?)`", PAGE)) <= set(INVARIANTS)
+    manual = (ROOT / "docs/internals/simulation.md").read_text()
+    assert dict(re.findall(r"^\| `([a-z-]+)` \| (.*) \|$", manual, re.MULTILINE)) == INVARIANTS
 
 
 def test_every_guarantee_names_what_holds_it():

@@ -1,0 +1,130 @@
+"""Runs of the general workload: a handful of seeds pass, repeat exactly, and notice a broken product."""
+
+import json
+import re
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from msgspec.structs import replace
+
+from qkms_chaos.simulation import cluster as package
+from qkms_chaos.simulation.cluster.campaign import build_replay_command, shrink
+from qkms_chaos.simulation.cluster.checks import INVARIANTS
+from qkms_chaos.simulation.cluster.rare_states import RARE_STATES
+from qkms_chaos.simulation.cluster.run import Task, run
+from qkms_chaos.simulation.command import simulate
+from qkms_node.audit.call_log import CallLog
+from qkms_node.ledger import apply
+from qkms_node.service.keys.versions import Versions
+from qkms_node.service.ledger.freshness import Freshness
+from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.root_epochs.redistribution import Redistribution
+from qkms_node.service.root_store import roots
+from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
+
+SOURCE = "".join(path.read_text() for path in Path(package.__file__).parent.rglob("*.py"))
+
+
+@pytest.mark.parametrize("seed", range(4, 10))
+def test_the_invariants_hold(seed):
+    assert run(Task(seed)).breach is None
+
+
+def test_a_seed_repeats_its_run_in_another_process():
+    printed = CliRunner().invoke(simulate, ["--cluster", "--seeds", "11", "--json", "--workers", "1"])
+    assert printed.exit_code == 0
+    assert json.loads(printed.output)["digest"] == run(Task(11)).digest != run(Task(11, only=())).digest
+
+
+def answer_before_the_record(monkeypatch):
+    write = CallLog.write
+    monkeypatch.setattr(CallLog, "write", lambda log, records, wait=True: write(log, records, wait=False))
+
+
+def forget_requests(monkeypatch):
+    monkeypatch.setattr(apply, "_replay", lambda *_: None)
+
+
+def store_roots_in_clear(monkeypatch):
+    monkeypatch.setattr(KeyFileSeal, "seal", lambda _, payload: payload)
+    monkeypatch.setattr(KeyFileSeal, "open", lambda _, data: data)
+
+
+def name_another_qkd_key(monkeypatch):
+    make = Redistribution.make_envelope
+    monkeypatch.setattr(Redistribution, "make_envelope", lambda *args: replace(make(*args), qkd_key_id="other"))
+
+
+def keep_versions_when_sealed(monkeypatch):
+    monkeypatch.setattr(Versions, "wipe", lambda _: None)
+
+
+def ignore_staleness(monkeypatch):
+    monkeypatch.setattr(Freshness, "within", lambda *_: True)
+
+
+def lose_count_in_snapshots(monkeypatch):
+    restore = LedgerStore.restore
+
+    def restore_wrongly(store, chunks):
+        install = restore(store, chunks)
+        return lambda: (install(), setattr(store._state, "revision", store.revision - 1))[0]
+
+    monkeypatch.setattr(LedgerStore, "restore", restore_wrongly)
+
+
+def keep_ended_roots(monkeypatch):
+    async def erase(*_):
+        pass
+
+    monkeypatch.setattr(roots.RootStore, "erase", erase)
+
+
+@pytest.mark.parametrize(
+    ("damage", "invariant"),
+    [
+        (answer_before_the_record, "audited"),
+        (forget_requests, "one-effect"),
+        (store_roots_in_clear, "no-secret-on-disk"),
+        (name_another_qkd_key, "honest-grade"),
+        (keep_versions_when_sealed, "sealed-holds-nothing"),
+        (ignore_staleness, "staleness-bound"),
+        (lose_count_in_snapshots, "ledgers-agree"),
+        (keep_ended_roots, "recovers"),
+    ],
+)
+@pytest.mark.slow
+def test_an_invariant_notices_a_broken_product(monkeypatch, damage, invariant):
+    damage(monkeypatch)
+    breaches = (run(Task(seed)).breach for seed in range(60))
+    assert any(breach and breach.invariant == invariant for breach in breaches)
+
+
+def test_a_failure_is_shrunk_to_the_episodes_that_it_needs(monkeypatch):
+    answer_before_the_record(monkeypatch)
+    failed = run(Task(4))
+    with ThreadPoolExecutor(1) as pool:  # in this process, where the product is broken
+        short = shrink(pool, failed)
+    assert (len(failed.episodes) > 1, short.episodes, short.breach.invariant) == (True, [], "audited")
+    assert short.timeline[-1][1:3] == ("breach", "audited")
+    assert build_replay_command(short.task) == "qkms-chaos simulate --cluster --seeds 4 --only none --timeline"
+
+
+def test_a_campaign_that_must_reach_every_rare_state_names_those_it_missed():
+    printed = CliRunner().invoke(simulate, ["--cluster", "--seeds", "4", "--only", "none", "--all-states"])
+    assert printed.exit_code == 1
+    assert re.search(r"a node is rebuilt +│ +never", printed.output)
+    assert "0 of 1 runs failed" in printed.output
+
+
+@pytest.mark.parametrize("options", [["--cluster", "--nodes", "5"], ["--cluster", "--steps", "9"], ["--json"]])
+def test_an_option_of_the_other_simulation_is_refused(options):
+    printed = CliRunner().invoke(simulate, options)
+    assert (printed.exit_code, "cannot be used" in printed.output) == (2, True)
+
+
+def test_the_lists_of_invariants_and_rare_states_are_complete():
+    assert set(re.findall(r'breach\(\s*"([a-z-]+)"', SOURCE)) == set(INVARIANTS)
+    assert set(re.findall(r'reach\("([^"]+)"', SOURCE.replace("breach(", ""))) <= set(RARE_STATES)
