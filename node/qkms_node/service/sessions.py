@@ -7,6 +7,7 @@ participant calls. It is never stored and never sent between nodes. The cluster 
 from functools import partial
 
 from qkms_node.access.guard import Guard
+from qkms_node.errors import QkmsError
 from qkms_node.keys.root import session_psk
 from qkms_node.ledger.commands import (
     AnswerSession,
@@ -16,6 +17,7 @@ from qkms_node.ledger.commands import (
     Outcome,
     Request,
 )
+from qkms_node.ledger.roots.records import EpochState
 from qkms_node.ledger.sessions.records import AnswerRecord, OfferRecord, SessionRecord, SessionState
 from qkms_node.service.access.authorization import EXACT, admit, authorize_twice
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
@@ -98,5 +100,12 @@ class Sessions:
 
     def _psk(self, session: SessionRecord) -> bytes:
         with self._store.view() as state:
-            root = self._roots.root(state.roots[session.epoch])
+            record = state.roots[session.epoch]
+            if record.state is EpochState.DESTROYED:  # final, unlike ROOT_NOT_READY
+                raise QkmsError(
+                    "SESSION_STATE",
+                    f"sessions/{session.session_id} has ended, and its root epoch {session.epoch} is destroyed",
+                    state=session.state.name,
+                )
+            root = self._roots.root(record)
         return session_psk(root, session.suite, session.session_id, session.initiator, session.responder)
