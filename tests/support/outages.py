@@ -34,7 +34,7 @@ async def wait_for_rest(sim):
 
     def read_ledgers():
         nodes = (sim.hosts[name].node for name in sim.plan.machines[: sim.plan.nodes])
-        return {node and (node.base.store.revision, node.base.store.digest()) for node in nodes}
+        return {node and node.base.store.digest()[1:] for node in nodes}
 
     def is_at_rest():
         latest = sim.truth.latest
