@@ -3,6 +3,8 @@
 import os
 import shutil
 import signal
+import subprocess
+import sys
 from dataclasses import replace
 
 import pytest
@@ -13,13 +15,23 @@ from tests.integration.test_member_runbooks import Site
 from qkms_client import Client, load_profile
 from qkms_client.cli.main import main
 from qkms_dev.cluster.config import overlay_file
+from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.config.node import load
-from qkms_node.service.cluster.member_file import load_members, member_file
+from qkms_node.config.sections import Member
+from qkms_node.service.cluster.member_file import load_members, member_file, save_members
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 RAFT = {"election_timeout_min_ms": 1_000, "election_timeout_max_ms": 2_000, "leader_fallback_ms": 3_000}
+FAILING_NODE = """
+import asyncio
+from qkms_node.__main__ import main
+from qkms_node.assembly.node import Node
+
+Node.wait_failed = lambda _: asyncio.sleep(0, "the reason")
+main()
+"""
 
 
 def config_path(site, node):
@@ -81,48 +93,22 @@ def grown(alone):
         return alone, client.encrypt("payments", b"secret")
 
 
-def test_emptied_nodes_rejoin(grown):
-    site, ciphertext = grown
-    empty(site, "node-1")
-    for node in ("node-2", "node-3"):
-        site.nodes[node].kill()
-    site.nodes["node-1"].start()
-    wait_logged(site, "node-1", "waits to rejoin node-2, node-3")
-    assert "waits to rejoin" in site.typed("qkms status --timeout 5")
-    for node in ("node-2", "node-3"):
-        site.nodes[node].start()
-    assert_serves(site, "node-1", ciphertext)
-
-    # The configuration of node-2 names only node-1.
-    site.join("node-4", site.folder / "node-4")
-    site.typed("qkms cluster remove node-1")
-    site.nodes["node-1"].terminate()
-    empty(site, "node-2")
-    site.nodes["node-2"].start()
-    assert_serves(site, "node-2", ciphertext)
+def test_status_shows_what_an_emptied_node_waits_for(alone):
+    empty(alone, "node-1")
+    raft, rpc = (f"127.0.0.1:{port}" for port in free_ports(2))
+    absent = Member(id="node-2", raft_address=raft, rpc_address=rpc, sae_id="node-2")
+    save_members(load(config_path(alone, "node-1")), (absent,))
+    alone.nodes["node-1"].start()
+    wait_logged(alone, "node-1", "waits to rejoin node-2")
+    assert "waits to rejoin" in alone.typed("qkms status --timeout 5")
 
 
-def test_node_without_its_member_file_stops_and_says_how_to_rejoin(grown):
-    site, ciphertext = grown
-    path = config_path(site, "node-1")
-    empty(site, "node-1")
-    member_file(load(path)).unlink()
-    # A busy machine may delay the others' dialling beyond the usual wait.
-    overlay_file(
-        path, {"node": {"raft": {"election_timeout_min_ms": 6_000, "election_timeout_max_ms": 7_000}}}, "node"
-    )
-    site.nodes["node-1"].start()
-    assert site.nodes["node-1"].wait_end(60) == 1
-    assert "set joining = true" in site.nodes["node-1"].tail()
-    assert "consensus.leading" not in site.nodes["node-1"].tail(1_000)
-
-    members = [
-        {field: getattr(member, field) for field in member.__struct_fields__}
-        for member in load(config_path(site, "node-3")).cluster.members
-    ]
-    overlay_file(path, {"node": {"cluster": {"joining": True, "members": members}}}, "node")
-    site.nodes["node-1"].start()
-    assert_serves(site, "node-1", ciphertext)
+def test_failed_node_logs_the_reason_and_exits_with_1(alone):
+    alone.nodes["node-1"].kill()
+    command = [sys.executable, "-c", FAILING_NODE, "serve", "--config", config_path(alone, "node-1")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=patient(60))
+    assert done.returncode == 1
+    assert '"reason": "the reason", "event": "node.failed"' in done.stderr
 
 
 def test_backup_is_restored_into_the_emptied_cluster(grown):

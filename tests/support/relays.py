@@ -109,10 +109,6 @@ class Relays:
         """Cuts all connections to and from `member`."""
         self._each(lambda caller, target: member in (caller, target), Relay.cut)
 
-    def silence(self, member: str) -> None:
-        """Drops everything that `member` sends; it still hears the others."""
-        self._each(lambda caller, _: caller == member, Relay.cut)
-
     def heal(self, *, reset: bool = False) -> None:
         """Heals the network; `reset`: resets existing connections."""
         self._each(lambda *_: True, lambda relay: relay.heal(reset=reset))

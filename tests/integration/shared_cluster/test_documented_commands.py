@@ -51,7 +51,7 @@ from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluste
 ONLY_PARSED = {
     "make": "installs, measures or tests; checked against the Makefile",
     "pip install": "changes the environment that runs the tests",
-    "qkms cluster promote": "waits for a machine that joins: test_members_join_and_leave.py",
+    "qkms cluster promote": "waits for a machine that joins: test_member_runbooks.py",
     "qkms console": "runs until Ctrl-C: test_console.py",
     "qkms dev": "runs until Ctrl-C",
     "qkms keys watch": "runs until Ctrl-C",
@@ -62,7 +62,7 @@ ONLY_PARSED = {
     "qkms-kme serve": "runs until Ctrl-C",
     "qkms-kme simulate": "computes for some seconds",
     "qkms-node init": "bootstraps another cluster: test_bootstrap.py",
-    "qkms-node join": "is for another machine, with a token: test_members_join_and_leave.py",
+    "qkms-node join": "is for another machine, with a token: test_member_runbooks.py",
     "qkms-node serve": "runs until Ctrl-C",
 }
 RUN_ALL_THE_SAME = ("qkms-chaos list",)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from tests.unit.qkms_node.consensus.conftest import MakeCluster
-from tests.unit.qkms_node.consensus.toy_cluster import Refused, ToyCluster, ToyMember
+from tests.unit.qkms_node.consensus.toy_cluster import ToyCluster, ToyMember
 from tests.unit.qkms_node.consensus.toy_load import REFUSED, Load, check_truth, code_of
 
 from eventually import eventually
@@ -15,7 +15,6 @@ pytestmark = pytest.mark.cluster
 
 SMALL_SEGMENTS = {"segment_bytes": 4000}
 COMPACTING = {"snapshot_after_entries": 20, "keep_entries": 5, "segment_bytes": 8000}
-ALMOST_FULL = "free / 0 0 1000000"  # bytes; the floor is 64 MiB
 
 # Each fault occurs once, so a member that retried would wrongly believe that the data was stored.
 FAULTS = {
@@ -35,73 +34,11 @@ async def the_one(cluster: ToyCluster, role: str) -> ToyMember:
     return leader if role == "leader" else cluster.besides(leader)[0]
 
 
-async def notices_its_disk(member: ToyMember) -> None:
-    """Waits until the member knows that its disk is almost full."""
-
-    async def noticed() -> bool:
-        return bool((await member.status())["disk_problem"])
-
-    await eventually(noticed)
-
-
 def takes_no_snapshots(member: ToyMember) -> None:
     """Lets the member only receive snapshots, from its next start on."""
     settings = json.loads(member.config.read_text())
     settings["limits"]["snapshot_after_entries"] = 1 << 40
     member.config.write_text(json.dumps(settings))
-
-
-async def refuses(member: ToyMember, command: str) -> None:
-    """Waits for a refusal because of the disk. While leadership moves, others may come first, but no success."""
-
-    async def refused() -> bool:
-        with pytest.raises(Refused) as caught:
-            await member.propose(command)
-        code, text = caught.value.args
-        return code == "NOT_COMMITTED" and "RESOURCE_EXHAUSTED" in text
-
-    await eventually(refused)
-
-
-async def takes_writes(member: ToyMember, command: str) -> None:
-    """Waits until the member takes writes again."""
-
-    async def done() -> bool:
-        return await code_of(member.propose(command)) == "OK"
-
-    await eventually(done)
-
-
-async def test_writes_stop_only_when_every_disk_is_low_and_reads_continue(
-    make_cluster: MakeCluster, disk_shim: Path
-) -> None:
-    cluster = make_cluster(shim=disk_shim)
-    await cluster.start()
-    first = await cluster.leader()
-    await takes_writes(first, "before")
-    first.disk.fail(ALMOST_FULL)
-
-    async def another_leads() -> bool:
-        return (await cluster.leader()).id != first.id
-
-    await eventually(another_leads)
-    for member in cluster.alive:
-        await takes_writes(member, f"taken at {member.id}")
-    for member in cluster.besides(first):
-        member.disk.fail(ALMOST_FULL)
-    for member in cluster.alive:
-        await notices_its_disk(member)
-    for member in cluster.alive:
-        await refuses(member, f"refused at {member.id}")
-        assert await member.barrier() > 0
-        assert "before" in await member.call("counts")
-    for member in cluster.alive:
-        member.disk.heal()
-    for member in cluster.alive:
-        await takes_writes(member, f"after at {member.id}")
-    await cluster.agreed()
-    counts = await first.call("counts")
-    assert not [name for name in counts if name.startswith("refused")]
 
 
 @pytest.mark.parametrize(

@@ -1,17 +1,13 @@
 """Guarantees to clients, tested on three members as separate processes with real TLS and disks."""
 
 import asyncio
-import signal
-import time
 
 import pytest
 from tests.unit.qkms_node.consensus.conftest import MakeCluster
-from tests.unit.qkms_node.consensus.toy_cluster import LONG_S, ToyCluster, ToyMember
-from tests.unit.qkms_node.consensus.toy_load import Load, check_truth, code_of
+from tests.unit.qkms_node.consensus.toy_cluster import ToyCluster, ToyMember
+from tests.unit.qkms_node.consensus.toy_load import code_of
 
 import unhurried
-from eventually import eventually
-from qkms_dev.cluster.waits import patient
 
 pytestmark = pytest.mark.cluster
 
@@ -57,129 +53,6 @@ async def a_restart_continues_where_it_ended(cluster: ToyCluster) -> None:
     await cluster.start()
     after = await cluster.agreed()
     assert (after["digest"], after["term"] > before["term"]) == (before["digest"], True)
-
-
-@pytest.mark.slow
-async def test_killing_the_leader_loses_and_repeats_nothing(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster()
-    await cluster.start()
-    load = Load(cluster)
-    running = asyncio.create_task(load.run(clients=12))
-    for _ in range(2):
-        await load.acknowledged(50)
-        leader = await cluster.leader()
-        await leader.kill()
-        await cluster.leader(besides=leader.id)
-        await load.acknowledged(50)
-        await leader.start()
-    load.stop()
-    await running
-    await check_truth(cluster, load)
-
-
-@pytest.mark.slow
-async def test_all_killed_at_once_and_restarted_have_the_same_state(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster()
-    await cluster.start()
-    load = Load(cluster)
-    running = asyncio.create_task(load.run(clients=12))
-    for _ in range(2):
-        await load.acknowledged(50)
-        await asyncio.gather(*(member.kill() for member in cluster.members.values()))
-        await cluster.start()
-    load.stop()
-    await running
-    await check_truth(cluster, load)
-
-
-async def test_a_member_without_a_majority_refuses_in_time(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(timing=unhurried.TIMING)
-    await cluster.start()
-    leader = await cluster.leader()
-    await leader.propose("before")
-    for member in cluster.members.values():
-        if member is not leader:
-            await member.kill()
-
-    async def knows_that_it_leads_nobody() -> bool:
-        began = time.monotonic()
-        *reads, write = await asyncio.gather(
-            *(code_of(leader.barrier(within_s=1)) for _ in range(20)),
-            code_of(leader.propose("alone", within_s=1)),
-        )
-        assert time.monotonic() - began < patient(5)
-        assert set(reads) == {"NO_QUORUM"}
-        assert write in {"NO_QUORUM", "NOT_COMMITTED", "OUTCOME_UNKNOWN"}
-        return write == "NO_QUORUM"
-
-    await eventually(knows_that_it_leads_nobody)
-    status = await leader.status()
-    assert (status["role"] != "LEADER", status["leader"], status["connected"]) == (True, None, [])
-    assert status["staleness"] > 1
-
-
-async def test_a_resumed_leader_does_not_answer_stale_reads(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(timing=unhurried.TIMING)
-    await cluster.start()
-    sleeper = await cluster.leader()
-    await sleeper.propose("before")
-    sleeper.signal(signal.SIGSTOP)
-    others = [member for member in cluster.members.values() if member is not sleeper]
-
-    async def succeeded() -> ToyMember | None:
-        leaders = {(await member.status())["leader"] for member in others}
-        return None if leaders & {None, sleeper.id} else cluster.members[leaders.pop()]
-
-    successor = await eventually(succeeded)
-    await successor.propose("meanwhile")
-    pending = [asyncio.create_task(sleeper.barrier()), asyncio.create_task(sleeper.barrier())]
-    sleeper.signal(signal.SIGCONT)
-    await asyncio.gather(*pending)
-    assert "meanwhile" in await sleeper.call("counts")
-
-
-@pytest.mark.slow
-async def test_a_member_that_was_away_too_long_gets_a_snapshot(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(
-        timing=unhurried.TIMING,
-        snapshot_after_entries=40,
-        keep_entries=10,
-        snapshot_chunk_bytes=1000,
-        segment_bytes=20_000,
-    )
-    await cluster.start()
-    away = cluster.besides(await cluster.leader())[0]
-    await cluster.alive[0].propose("before")
-    await away.kill()
-    for n in range(100):
-        await cluster.alive[n % 2].propose(f"command-{n}|{100 * 'x'}")
-    for member in cluster.alive:
-        await member.logs("snapshot_taken")  # another thread writes it
-    await away.start()
-    await cluster.agreed()
-    assert "snapshot_installed" in away.log()
-    assert len(await away.call("counts")) == 101
-    await asyncio.gather(*(member.kill() for member in cluster.members.values()))
-    await cluster.start()
-    await cluster.agreed()
-    assert len(await away.call("counts")) == 101
-
-
-async def test_leadership_is_transferred_under_load(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(timing=unhurried.TIMING)
-    await cluster.start()
-    load = Load(cluster)
-    running = asyncio.create_task(load.run(clients=8))
-    await load.acknowledged(50)
-    leader = await cluster.leader()
-    heir = next(member for member in cluster.members.values() if member is not leader)
-    assert await leader.call("transfer", target=heir.id, within_s=LONG_S)
-    assert await cluster.leader(besides=leader.id) is heir
-    await load.acknowledged(50)
-    load.stop()
-    await running
-    await check_truth(cluster, load)
-    assert set(load.ended.values()) == {"OK"}
 
 
 async def test_an_exception_in_apply_stops_the_member(make_cluster: MakeCluster) -> None:

@@ -110,26 +110,8 @@ class ToyMember:
     async def barrier(self, within_s: float = LONG_S) -> int:
         return int(await self.call("barrier", within_s=within_s))
 
-    async def change(self, kind: str, member: str, address: str | None = None) -> list[str]:
-        """The voters after the change, tried until it is possible."""
-
-        async def done() -> list[str] | None:
-            try:
-                voters = await self.call("change", kind=kind, member=member, address=address, within_s=LONG_S)
-            except Refused as refused:
-                if refused.args[0] in ("NOT_COMMITTED", "OUTCOME_UNKNOWN"):
-                    return None
-                raise
-            return list(voters)
-
-        return await eventually(done)
-
     async def status(self) -> dict[str, Any]:
         return dict(await self.call("status"))
-
-    def signal(self, number: int) -> None:
-        assert self._process is not None
-        self._process.send_signal(number)
 
     def log(self) -> str:
         """The log of all processes of this member."""
@@ -201,14 +183,14 @@ class ToyCluster:
     def alive(self) -> list[ToyMember]:
         return [member for member in self.members.values() if member.alive]
 
-    async def leader(self, besides: str | None = None) -> ToyMember:
+    async def leader(self) -> ToyMember:
         """Returns the member that all running members follow."""
 
         async def found() -> ToyMember | None:
             statuses = await asyncio.gather(*(member.status() for member in self.alive))
             leaders = {status["leader"] for status in statuses}
             leader = leaders.pop() if len(leaders) == 1 else None
-            return None if leader in (None, besides) else self.members[leader]
+            return None if leader is None else self.members[leader]
 
         return await eventually(found)
 

@@ -41,14 +41,10 @@ class Load:
 
     async def acknowledged(self, more: int) -> None:
         """Waits for `more` further acknowledgements."""
-        await self.ends("OK", more)
-
-    async def ends(self, ending: str, more: int) -> None:
-        """Waits until `more` further proposals have ended with `ending`."""
-        goal = self.endings[ending] + more
+        goal = self.endings["OK"] + more
 
         async def reached() -> bool:
-            return self.endings[ending] >= goal
+            return self.endings["OK"] >= goal
 
         await eventually(reached)
 

@@ -18,7 +18,6 @@ from typing import Any
 import structlog
 
 from qkms_node.consensus.engine import Limits, SyncObjReplica, Timing, Tls
-from qkms_node.consensus.model.change_rules import Change
 from qkms_node.consensus.model.replica import ConsensusError
 
 FILLERS = 64
@@ -84,16 +83,10 @@ class Tally:
 def report_status(replica: SyncObjReplica, tally: Tally) -> dict[str, Any]:
     status = replica.status()
     return {
-        "role": status.role.name,
         "term": status.term,
         "leader": status.leader_id,
         "commit": status.commit_index,
         "applied": status.applied_index,
-        "staleness": status.staleness_s,
-        "connected": sorted(status.connected),
-        "voters": sorted(status.configuration.voters),
-        "learners": sorted(status.configuration.learners),
-        "disk_problem": status.disk_problem,
         "digest": base64.b64encode(tally.digest).decode(),
     }
 
@@ -108,15 +101,10 @@ async def answer(replica: SyncObjReplica, tally: Tally, call: dict[str, Any]) ->
             return report_status(replica, tally)
         case "counts":
             return tally.counts
-        case "change":
-            change = Change(call["kind"], call["member"], call["address"])
-            return sorted((await replica.change_members(change, call["within_s"])).voters)
         case "kept":
             return tally.kept_digest()
         case "fill":
             return await fill(replica, **call["what"])
-        case "transfer":
-            return await replica.transfer_leadership(call["target"], call["within_s"])
     raise AssertionError(call)
 
 
@@ -160,7 +148,6 @@ def make(path: Path, tally: Tally) -> SyncObjReplica:
         state_machine=tally,
         timing=Timing(**settings["timing"]),
         limits=Limits(**settings["limits"]),
-        joining=settings.get("joining", False),
     )
 
 

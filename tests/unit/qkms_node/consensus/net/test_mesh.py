@@ -29,6 +29,7 @@ class Recorder:
     def __init__(self, mesh: Mesh) -> None:
         self.mesh = mesh
         self.up: set[str] = set()
+        self.unknown: set[str] = set()
         self.losses = 0
         self.messages: list[tuple[str, Message]] = []
         mesh.attach(self)
@@ -37,7 +38,7 @@ class Recorder:
         self.up.add(peer)
 
     def on_unknown(self, peer: str) -> None:
-        pass
+        self.unknown.add(peer)
 
     def on_disconnected(self, peer: str) -> None:
         self.up.discard(peer)
@@ -99,6 +100,15 @@ def test_a_member_that_restarts_is_connected_again(authority: Any, three_members
             run([one, two], lambda: "node-2" in one.up and "node-1" in two.up)
             two.mesh.send("node-1", [Probe(1, 1)])
             run([one, two], lambda: one.messages == [("node-2", Probe(1, 1))])
+
+
+def test_a_removed_member_is_disconnected_and_reported_when_it_dials_again(authority, three_members):
+    one, two = (start(three_members, me, authority.node(me))[0] for me in ("node-1", "node-2"))
+    with closing(one, two):
+        run([one, two], lambda: one.up and two.up)
+        one.mesh.admit({"node-3": three_members["node-3"]})
+        run([one, two], lambda: one.unknown == {"node-2"} and not two.up)
+        assert not one.up
 
 
 def test_a_peer_that_does_not_read_is_disconnected_at_the_queue_limit(
