@@ -26,3 +26,7 @@ class Databases:
             connection.row_factory = sqlite3.Row
             self._connections[path] = connection
         return self._connections[path]
+
+    def delete(self, folder: Path) -> None:
+        """Deletes the databases in `folder`."""
+        self._connections = {path: each for path, each in self._connections.items() if path.parent != folder}

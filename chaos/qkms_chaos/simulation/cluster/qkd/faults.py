@@ -12,6 +12,7 @@ from qkms_chaos.simulation.cluster.qkd.plan import name_kme
 from qkms_chaos.simulation.cluster.qkd.site import DEAD, EXHAUSTED, REDELIVER, Condition, Site
 from qkms_chaos.simulation.cluster.qkd.wire import Wire
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
+from qkms_qkd.kme.faults import Faults
 
 Fault = Callable[[str, random.Random], AbstractAsyncContextManager[None]]
 
@@ -40,25 +41,26 @@ class QkdFaults:
     def _isolate(self, node: str, rng: random.Random) -> AbstractAsyncContextManager[None]:
         site, how = self._sites[name_kme(node)], rng.choice(["unreachable", "silent"])
         parties = rng.choice([[node], [node, *site.peers]])
-        return self._hold([(site, (how, other)) for other in parties])
+        return self.hold([(site, (how, other)) for other in parties])
 
     @asynccontextmanager
     async def _crash(self, node: str, rng: random.Random) -> AsyncIterator[None]:
         if rng.random() < 0.5:
             self._wire.key_requested.clear()
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._wire.key_requested.wait(), AIM_S)
+                async with asyncio.timeout(AIM_S):
+                    await self._wire.key_requested.wait()
                 await asyncio.sleep(rng.uniform(0, _REQUEST_S))
-        async with self._hold([(self._sites[name_kme(node)], DEAD)]):
+        async with self.hold([(self._sites[name_kme(node)], DEAD)]):
             yield
 
     def _lose_responses(self, node: str, rng: random.Random) -> AbstractAsyncContextManager[None]:
         site = self._sites[name_kme(node)]
         parties = rng.choice([[node], [node, *site.peers], site.peers])
-        return self._hold([(site, ("lossy", other)) for other in parties])
+        return self.hold([(site, ("lossy", other)) for other in parties])
 
     def _repeat_responses(self, node: str, _: random.Random) -> AbstractAsyncContextManager[None]:
-        return self._hold([(self._sites[name_kme(node)], REDELIVER)])
+        return self.hold([(self._sites[name_kme(node)], REDELIVER)])
 
     @asynccontextmanager
     async def _empty(self, node: str, rng: random.Random) -> AsyncIterator[None]:
@@ -66,7 +68,7 @@ class QkdFaults:
         site = self._sites[name_kme(node)]
         if rng.random() < 0.5:
             site.discard_keys()
-        async with self._hold([(site, EXHAUSTED)]):
+        async with self.hold([(site, EXHAUSTED)]):
             yield
 
     def _cut_fibres(self, node: str, rng: random.Random) -> AbstractAsyncContextManager[None]:
@@ -74,10 +76,18 @@ class QkdFaults:
         site = self._sites[name_kme(node)]
         peers = [rng.choice(site.peers)] if site.peers and rng.random() < 0.5 else site.peers
         near = [(site, ("cut", peer)) for peer in peers]
-        return self._hold([*near, *((self._sites[peer], ("cut", site.name)) for peer in peers)])
+        return self.hold([*near, *((self._sites[peer], ("cut", site.name)) for peer in peers)])
 
     @asynccontextmanager
-    async def _hold(self, conditions: Sequence[tuple[Site, Condition]]) -> AsyncIterator[None]:
+    async def disturb(self, one: Site, other: Site, faults: Faults) -> AsyncIterator[None]:
+        """Puts an eavesdropper or a misalignment on a link. Blocks for the same link must not overlap."""
+        one.link_faults[other.name] = other.link_faults[one.name] = faults
+        async with self.hold([(one, ("disturbed", other.name)), (other, ("disturbed", one.name))]):
+            yield
+
+    @asynccontextmanager
+    async def hold(self, conditions: Sequence[tuple[Site, Condition]]) -> AsyncIterator[None]:
+        """Puts sites in these conditions during the block."""
         self._change(conditions, +1)
         try:
             await self._settle()

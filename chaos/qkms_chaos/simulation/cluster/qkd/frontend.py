@@ -7,6 +7,7 @@ from urllib.parse import unquote
 
 import msgspec
 
+from qkms_chaos.simulation.cluster.qkd.defects import Defects
 from qkms_chaos.simulation.cluster.qkd.plan import QkdPlan
 from qkms_chaos.simulation.cluster.qkd.quirks import apply_quirks
 from qkms_chaos.simulation.cluster.qkd.site import Site
@@ -32,6 +33,7 @@ class Frontend:
         self._truth = truth
         self._api = SKIP if plan.protocol == "skip" else ETSI014
         self._rng = runtime.make_rng("kme delays")
+        self._defects = Defects()
 
     async def send(
         self, site: Site, method: str, path: str, query: Sequence[tuple[str, str]], body: bytes
@@ -73,7 +75,9 @@ class Frontend:
             self._runtime.reach("a KME is asked for a spent key")
         if self._plan.delay_s:
             await asyncio.sleep(self._rng.uniform(0, self._plan.delay_s))
-        return apply_quirks(self._plan, route.operation, response, is_spent), keys
+        response = apply_quirks(self._plan, route.operation, response, is_spent)
+        sent = self._defects.apply(site, route.operation, request.path, response)
+        return sent, keys if sent is response else []
 
     def _record_draw(self, master: str, slave: str, keys: _Keys, may_repeat: bool) -> None:
         if any(key_id in self._truth.deliveries for key_id, _ in keys):

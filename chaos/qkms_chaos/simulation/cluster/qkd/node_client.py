@@ -55,7 +55,8 @@ class NodeClient:
             ) from None
         except ConnectionError as error:
             raise LinkError(self.kme_id, "KME_UNREACHABLE", f"{operation} failed: {error}") from error
-        return HttpResponse(response.status, "application/json" if response.body else "", response.body)
+        content_type = response.headers.get("Content-Type", "application/json" if response.body else "")
+        return HttpResponse(response.status, content_type, response.body)
 
     async def close(self) -> None:
         """Refuses further requests."""

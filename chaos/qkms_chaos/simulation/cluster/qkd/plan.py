@@ -7,7 +7,7 @@ from itertools import combinations, pairwise
 from pathlib import Path
 from typing import Literal
 
-from qkms_node.config.qkd import PrefetchSection, QkdSection
+from qkms_node.config.qkd import KmeSection, PrefetchSection, QkdSection
 from qkms_qkd.kme.config.network_file import NetworkFile, RelayingSection, SiteLinkSection, SiteSection
 from qkms_qkd.kme.config.settings import KeysSection, TlsSection
 
@@ -39,6 +39,8 @@ class QkdPlan:
     """Refusals have a vendor's words and lack our stable codes."""
     delay_s: float = 0.0
     """The longest time that a KME takes for a response to its node."""
+    kmes_per_site: Literal[1, 2] = 1
+    """Second KMEs form a network of their own. Nodes prefer the first; seeds draw no second."""
 
     def __post_init__(self) -> None:
         if self.protocol == "skip" and self.topology != "mesh":
@@ -75,14 +77,14 @@ def draw_qkd_plan(rng: random.Random) -> QkdPlan:
     )
 
 
-def name_kme(node: str) -> str:
-    """Returns the id of this node's KME, which is also its host name and the name of its process."""
-    return f"kme-{node}"
+def name_kme(node: str, rank: int = 0) -> str:
+    """Returns the id of this node's KME, or with rank 1 of its second. It is also the name of host and process."""
+    return f"kme-{node}{'b' * rank}"
 
 
-def build_network_file(plan: QkdPlan, nodes: Sequence[str]) -> NetworkFile:
-    """Returns the configuration of all KMEs. Nothing listens on its addresses or opens its paths."""
-    kmes = [name_kme(node) for node in nodes]
+def build_network_file(plan: QkdPlan, nodes: Sequence[str], rank: int) -> NetworkFile:
+    """Returns the configuration of all KMEs of one rank. Nothing listens on its addresses or opens its paths."""
+    kmes = [name_kme(node, rank) for node in nodes]
     is_mesh = plan.topology == "mesh"
     pairs = list(combinations(kmes, 2) if is_mesh else pairwise(kmes))
     if plan.topology == "ring" and len(kmes) > 2:
@@ -128,11 +130,17 @@ def _count_sharing_pairs(plan: QkdPlan, size: int) -> int:
 def build_section(plan: QkdPlan, node: str, size: int, ca: Path) -> QkdSection:
     """Returns [qkd] of a node in a network of `size` sites. Larger networks poll less often, to save CPU time."""
     return QkdSection(
-        kme_id=name_kme(node),
-        kme_url=f"https://{name_kme(node)}",
-        protocol=plan.protocol,
-        ca=ca,
-        take_turns=plan.take_turns,
+        kmes=tuple(
+            KmeSection(
+                kme_id=name_kme(node, rank),
+                priority=rank,
+                kme_url=f"https://{name_kme(node, rank)}",
+                protocol=plan.protocol,
+                ca=ca,
+                take_turns=plan.take_turns,
+            )
+            for rank in range(plan.kmes_per_site)
+        ),
         allow_relays=plan.topology != "mesh",
         poll_ms=max(2_000, 1_000 * size),
         prefetch=PrefetchSection(low=1, high=_PREFETCHED) if plan.prefetch else None,

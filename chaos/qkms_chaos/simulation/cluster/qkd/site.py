@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from msgspec.structs import replace
+
 import qkms_qkd.kme.network.relaying  # noqa: F401  # a KME imports it late, which would change a process's first run
 from qkms_chaos.simulation.cluster.runtime.process import Process
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime, describe_exception
@@ -38,6 +40,9 @@ class Site:
         self.peers = [link.peer for link in settings.links]
         self.conditions: Counter[Condition] = Counter()
         """The number of active faults that cause each condition. Call `update` after a change."""
+        self.link_faults: dict[str, Faults] = {}
+        """The faults of the link to each peer while the condition is "disturbed"."""
+        self.folder = settings.kme.folder()
         self.requests: dict[asyncio.Future[Any], None] = {}
         """The pending responses, whose connections break if the KME dies."""
         self._runtime = runtime
@@ -77,7 +82,7 @@ class Site:
     def _start(self) -> None:
         settings = self._settings
         self.process = self._runtime.start_process(self.name)
-        database = Database(settings.kme.folder(), self._wrapping_key, self.peers, settings.keys.size_bits)
+        database = Database(self.folder, self._wrapping_key, self.peers, settings.keys.size_bits)
         transports = {peer: self._connect(self, peer) for peer in self.peers}
         self.kme = Kme(settings, database, Worker(database), transports)
         self._pool = Pool(database)
@@ -100,8 +105,12 @@ class Site:
         active = self.conditions
         return (
             KmeFaults(exhausted=bool(active[EXHAUSTED]), redeliver=bool(active[REDELIVER])),
-            {peer: Faults(cut=bool(active["cut", peer])) for peer in self.peers},
+            {peer: self._get_link_faults(peer) for peer in self.peers},
         )
+
+    def _get_link_faults(self, peer: str) -> Faults:
+        faults = self.link_faults[peer] if self.conditions["disturbed", peer] else Faults()
+        return replace(faults, cut=bool(self.conditions["cut", peer]))
 
     async def _apply_faults(self) -> None:
         while True:
