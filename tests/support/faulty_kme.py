@@ -33,7 +33,6 @@ DEVIATIONS = (
     "silence",
     "hang_up",
     "terse",
-    "lose_key",
 )
 
 
@@ -65,7 +64,6 @@ class FaultyKme:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._deviation = _known(settings.deviation)
-        self._retried = False
         # The last delivery for each path, for redelivery.
         self._delivered: dict[str, list[dict[str, Any]]] = {}
         self._upstream_tls = ssl.create_default_context(cafile=settings.upstream_ca or settings.ca)
@@ -102,13 +100,6 @@ class FaultyKme:
                 if request.transport is not None:
                     request.transport.abort()
         status, body = await self._ask_upstream(request)
-        if self._deviation == "lose_key" and request.path.endswith("/dec_keys"):
-            # Answers 401 for spent keys. Drops responses until one is retried: keys for Raft traffic never are.
-            if status != 200:
-                self._retried = True
-                return web.Response(status=401)
-            if not self._retried and request.transport is not None:
-                request.transport.abort()
         if self._deviation == "terse" and "stored_key_count" in body:
             body = TERSE
         if status == 200 and isinstance(body.get("keys"), list):

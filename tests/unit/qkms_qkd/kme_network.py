@@ -95,7 +95,7 @@ METROPOLITAN = "length_km = 25.0\npulse_rate_hz = 1.0e8\nblock_s = 0.05\n"
 class KmeNetwork:
     """KMEs in one folder: a full mesh, or only the links in `joined`. `relaying` goes into [network].
 
-    `patience` extends their timeouts towards each other, by default as much as every other wait.
+    Their timeouts towards each other are extended as much as every other wait.
     """
 
     def __init__(
@@ -110,7 +110,6 @@ class KmeNetwork:
         joined: Sequence[tuple[str, str]] | None = None,
         relaying: str | None = None,
         max_stored: int = 200,
-        patience: float | None = None,
     ) -> None:
         self.folder = folder
         self.authority = TestAuthority(folder / "pki")
@@ -126,7 +125,6 @@ class KmeNetwork:
         self._joined = [frozenset(pair) for pair in (joined or combinations(self.names, 2))]
         self._relaying = relaying
         self._max_stored = max_stored
-        self._patience = patience or patient(1.0)
         self._processes: dict[str, int] = {}
         self._admin: dict[str, httpx.Client] = {}
         self.operator = self.authority.issue("operator", "admin")
@@ -141,7 +139,7 @@ class KmeNetwork:
         for name in names:
             log = self.log_file(name)
             self._processes[name] = kme_host().start(
-                "serve", "--config", self.config(name), out=log, log=log, patience=self._patience
+                "serve", "--config", self.config(name), out=log, log=log, patience=patient(1.0)
             )
         eventually("the KMEs are ready", lambda: all(self._ready(name, seen[name]) for name in names))
 

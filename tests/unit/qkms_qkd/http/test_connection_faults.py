@@ -51,7 +51,9 @@ async def test_a_connection_closed_during_the_response(kme: ScriptedKme) -> None
         return web.Response()
 
     kme.respond = hang_up
-    assert (await failure(kme.link.draw())).code in ("KME_BAD_ANSWER", "KME_UNREACHABLE")
+    error = await failure(kme.link.draw())
+    # The client sees either the end of the stream or a reset.
+    assert error.code == ("KME_BAD_ANSWER" if "incomplete" in error.message else "KME_UNREACHABLE")
 
 
 @pytest.mark.usefixtures("time_to_refuse")

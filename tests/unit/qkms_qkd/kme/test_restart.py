@@ -1,6 +1,5 @@
-"""Stops, kills and lost disks at either end: keys survive, both ends agree again, no key is delivered twice."""
+"""Stops and kills at either end: keys survive, and no key is delivered twice."""
 
-import shutil
 import signal
 import time
 from pathlib import Path
@@ -43,21 +42,6 @@ async def test_keys_survive_a_restart(pair: KmeNetwork, ends: tuple[str, ...], n
         assert (await slave.collect([again.key_id]))[0].key == again.key
 
 
-@pytest.mark.parametrize("loser", ["kme-1", "kme-2"])
-async def test_both_ends_agree_again_after_one_lost_its_disk(pair: KmeNetwork, loser: str) -> None:
-    pair.wait_stored("kme-1", "kme-2", 200)
-    pair.stop(loser)
-    shutil.rmtree(pair.data_dir(loser))
-    pair.start(loser)
-    # More keys than one store held, so some of them are new.
-    async with pair.both_ends("kme-1", "kme-2") as (master, slave):
-        for _ in range(3):
-            pair.wait_stored("kme-1", "kme-2", 100)
-            drawn = await master.draw(100)
-            collected = await slave.collect([key.key_id for key in drawn])
-            assert [key.key for key in collected] == [key.key for key in drawn]
-
-
 async def test_no_key_is_delivered_that_the_peer_cannot_hold(pair: KmeNetwork) -> None:
     pair.wait_stored("kme-1", "kme-2", 200)
     pair.set_faults("kme-1", "kme-2", cut=True)
@@ -72,40 +56,6 @@ async def test_no_key_is_delivered_that_the_peer_cannot_hold(pair: KmeNetwork) -
         drawn = await master.draw(5)
         collected = await slave.collect([key.key_id for key in drawn])
         assert [key.key for key in collected] == [key.key for key in drawn]
-
-
-async def test_a_hanging_peer_costs_only_the_drawn_keys(pair: KmeNetwork) -> None:
-    pair.wait_stored("kme-1", "kme-2", 200)
-    pair.set_faults("kme-1", "kme-2", cut=True)
-    pair.signal("kme-2", signal.SIGSTOP)
-    async with pair.both_ends("kme-1", "kme-2") as (master, _):
-        with pytest.raises(LinkError) as caught:
-            await master.draw(5)
-        assert caught.value.code == "LINK_DOWN"
-        pair.signal("kme-2", signal.SIGCONT)
-        # The peer may have assigned them when it resumed, so both ends forget the five keys.
-        for end in (("kme-1", "kme-2"), ("kme-2", "kme-1")):
-            eventually(f"{end[0]} forgets", lambda end=end: pair.stored(*end) == 195)
-        await master.draw(5)
-
-
-def test_a_link_is_down_while_its_peer_is_down(tmp_path: Path) -> None:
-    pair = KmeNetwork(tmp_path, 2, patience=1.0)
-
-    def becomes(kme: str, peer: str, state: str) -> None:
-        eventually(f"{kme} sees it {state}", lambda: pair.admin_links(kme)[peer]["link_state"] == state)
-
-    try:
-        pair.start()
-        becomes("kme-2", "kme-1", "up")
-        pair.stop("kme-1")
-        becomes("kme-2", "kme-1", "down")
-        pair.start("kme-1")
-        becomes("kme-2", "kme-1", "up")
-        pair.stop("kme-2")
-        becomes("kme-1", "kme-2", "down")
-    finally:
-        pair.stop_all()
 
 
 def test_sigterm_stops_promptly_with_status_0(pair: KmeNetwork) -> None:

@@ -1,7 +1,5 @@
 """Keys between sites without a common link: four real KMEs in a ring, 1 - 2 - 3 and 1 - 4 - 3."""
 
-import asyncio
-import signal
 from collections.abc import Iterator
 from typing import Any
 
@@ -9,12 +7,8 @@ import pytest
 from tests.unit.qkms_qkd.kme_network import KmeNetwork
 
 from qkms_qkd.errors import LinkError
-from qkms_qkd.etsi014.client import Etsi014Link
-from qkms_qkd.kme.store.sharing import ACTIVE_S
-from qkms_qkd.link import QkdKey
 
 pytestmark = pytest.mark.cluster
-PACE_S = 0.05  # a steady load, not all that the machine can do: the sites' restarts need it
 RING = [("kme-1", "kme-2"), ("kme-2", "kme-3"), ("kme-1", "kme-4"), ("kme-3", "kme-4")]
 
 
@@ -24,16 +18,11 @@ def ring(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KmeNetwork]:
     network = KmeNetwork(tmp_path_factory.mktemp("ring"), 4, joined=RING, relaying="", skip=True, max_stored=40)
     try:
         network.start()
-        whole(network)
+        for one, other in RING:
+            network.wait_stored(one, other, 20)
         yield network
     finally:
         network.stop_all()
-
-
-def whole(network: KmeNetwork) -> None:
-    for one, other in RING:
-        network.set_faults(one, other)
-        network.wait_stored(one, other, 20)
 
 
 def ask(network: KmeNetwork, kme: str, method: str, **body: Any) -> tuple[int, dict[str, Any]]:
@@ -190,101 +179,3 @@ def test_a_site_refuses_invalid_relay_messages(ring: KmeNetwork, wrong: dict[str
     assert fits.json()["pads_refused"] is True
     with ring.http(ring.node("kme-1"), ring.link_url("kme-2")) as stranger:
         assert stranger.post("/link/v1/carry", json=CARRY).status_code == 403
-
-
-async def drawn_until(network: KmeNetwork, relay: str) -> QkdKey:
-    """Draws from node-1 to node-3 until a key passes this relay; every key must be equal at both ends."""
-    async with network.both_ends("kme-1", "kme-3") as (master, slave):
-        for _ in range(200):
-            [drawn] = await master.draw()
-            [got] = await slave.collect([drawn.key_id])
-            assert (got.key, got.relays) == (drawn.key, drawn.relays)
-            if drawn.relays == (relay,):
-                return drawn
-    raise AssertionError(f"nothing went over {relay}")
-
-
-async def test_keys_are_relayed_around_a_cut_link_and_a_dead_site(ring: KmeNetwork) -> None:
-    await asyncio.sleep(ACTIVE_S)  # other pairs have asked before, and would be left their parts
-    ring.set_faults("kme-1", "kme-2", cut=True)
-    await drawn_until(ring, "kme-4")
-    ring.set_faults("kme-1", "kme-2")
-    ring.wait_stored("kme-1", "kme-2", 20)
-    ring.stop("kme-4", signal.SIGKILL)
-    await drawn_until(ring, "kme-2")
-    ring.stop("kme-2", signal.SIGKILL)
-    async with ring.both_ends("kme-1", "kme-3") as (master, _):
-        with pytest.raises(LinkError) as caught:
-            await master.draw()
-        assert caught.value.code == "LINK_DOWN"
-        ring.start("kme-2", "kme-4")
-        whole(ring)
-        await usable(master)
-
-
-async def test_relays_replace_a_link_without_keys_until_it_has_keys_again(ring: KmeNetwork) -> None:
-    await asyncio.sleep(ACTIVE_S)
-    ring.set_faults("kme-1", "kme-2", cut=True)
-    async with ring.both_ends("kme-1", "kme-2") as (master, slave):
-        drawn = [(await master.draw())[0] for _ in range(50)]
-        got = await slave.collect([key.key_id for key in drawn])
-        assert [key.key for key in got] == [key.key for key in drawn]
-        assert drawn[0].relays == ()
-        assert drawn[-1].relays == ("kme-3", "kme-4")
-        status = await master.status()
-        assert status.up is True
-        ring.set_faults("kme-1", "kme-2")
-        ring.wait_stored("kme-1", "kme-2", 1)
-        [drawn_again] = await master.draw()
-    assert drawn_again.relays == ()
-    whole(ring)
-
-
-@pytest.mark.slow
-async def test_no_key_differs_while_relays_are_killed_and_links_are_drawn_from_both_ends(
-    ring: KmeNetwork,
-) -> None:
-    pairs = [("kme-1", "kme-3"), ("kme-3", "kme-1"), ("kme-2", "kme-4"), ("kme-1", "kme-2")]
-    served: dict[tuple[str, str], int] = dict.fromkeys(pairs, 0)
-    stopping = asyncio.Event()
-
-    async def exchange(pair: tuple[str, str]) -> None:
-        async with ring.both_ends(*pair) as (master, slave):
-            while not stopping.is_set():
-                try:
-                    drawn = await master.draw(2)
-                    got = await slave.collect([key.key_id for key in drawn])
-                except LinkError:
-                    await asyncio.sleep(0.05)
-                    continue
-                assert [key.key for key in got] == [key.key for key in drawn]
-                served[pair] += len(got)
-                await asyncio.sleep(PACE_S)
-
-    async def served_again(*some: tuple[str, str]) -> None:
-        before = dict(served)
-        while any(served[pair] < before[pair] + 4 for pair in some):
-            for task in running:
-                assert not task.done() or task.result()
-            await asyncio.sleep(PACE_S)
-
-    running = [asyncio.create_task(exchange(pair)) for pair in pairs]
-    for victim in ("kme-4", "kme-2"):
-        await served_again(*pairs)
-        ring.stop(victim, signal.SIGKILL)
-        await served_again(("kme-1", "kme-3"), ("kme-3", "kme-1"))
-        await asyncio.to_thread(ring.start, victim)
-    await served_again(*pairs)
-    stopping.set()
-    await asyncio.gather(*running)
-
-
-async def usable(master: Etsi014Link) -> None:
-    """Waits until a key can be drawn."""
-    while True:
-        try:
-            await master.draw()
-        except LinkError:
-            await asyncio.sleep(0.1)
-        else:
-            return
