@@ -55,14 +55,22 @@ class RefusalCheck:
                 raise
             # The call may have run a barrier of its own.
             current = self._freshness.within(time.monotonic() - started) or await self._freshness.catch_up()
-            if not current:
-                refusal.metadata[REFUSED_AT_REVISION] = str(revision)
-                raise self.bound(refusal) from None
             if self._store.revision == revision:
-                raise
+                raise (refusal if current else self._qualify(refusal, revision)) from None
         if (audited := trail.get()) is not None:
             audited.decisions.clear()
-        return await call()
+        revision = self._store.revision
+        try:
+            return await call()
+        except QkmsError as refusal:
+            if current or not is_revisable(refusal):
+                raise
+            raise self._qualify(refusal, revision) from None
+
+    def _qualify(self, refusal: QkmsError, revision: int) -> QkmsError:
+        """The error for a refusal that no quorum has confirmed."""
+        refusal.metadata[REFUSED_AT_REVISION] = str(revision)
+        return self.bound(refusal)
 
     def bound(self, refusal: QkmsError) -> QkmsError:
         """Returns the refusal, or TOO_STALE if it follows from a ledger beyond the staleness bound.
