@@ -11,6 +11,7 @@ from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.ledger.commands import Outcome, Request
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.audit.anchoring import FOLDER, Anchorer, signed
+from qkms_node.service.audit.audit_key import FILE_NAME as KEY_FILE
 from qkms_node.service.audit.reader import CALLS, Filter, Page, Window, call_page, mutation_page
 from qkms_node.service.audit.verifier import Verdict, describe_read_error, verify_calls, verify_mutations
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
@@ -117,14 +118,21 @@ class Audit:
             if oldest == [segments(self._folder, chain)[:1] for chain in (MUTATIONS, CALLS)]:
                 return verdicts
 
+    def _find_key_id(self, registered: list[AuditKeyRecord]) -> str:
+        """The id of the present audit key; empty if there is none. A sealed node cannot read its key file."""
+        if self._anchorer.key is not None:
+            return self._anchorer.key.public.key_id
+        own = sorted((key.register_ms, key.key_id) for key in registered if key.node_id == self.node_id)
+        return own[-1][1] if own and (self._folder / KEY_FILE).exists() else ""
+
     def _verify_once(self) -> list[Verdict]:
         with self._store.view() as state:
             records = list(state.audit_keys.values())
             anchors = [signed(anchor) for anchor in state.anchors.values() if anchor.node_id == self.node_id]
         keys = {key.key_id: AuditPublicKey(key.ed25519_public, key.mldsa65_public) for key in records}
-        if (own := self._anchorer.key) is not None:
-            # Chains that were moved aside have anchors under other keys, which were moved with them.
-            anchors = [anchor for anchor in anchors if anchor.key_id == own.public.key_id]
+        # Chains that were lost or moved aside have anchors under other keys, which went with them.
+        own = self._find_key_id(records)
+        anchors = [anchor for anchor in anchors if anchor.key_id == own]
         cluster = self._config.cluster.id
         return [
             verify_mutations(self._folder, self._window()),

@@ -92,6 +92,8 @@ class Recovery:
             yield f"holds the epochs {base.roots.open_epochs()}, not {[root.epoch for root in truth.roots_in_use]}"
         if waiting := background.describe_waiting():
             yield f"waits: {waiting}"
+        if background.anchorer.failure and not host.went_back_to:
+            yield f"cannot audit: {background.anchorer.failure}"
         for key, number, wrapped in background.versions._opened:
             version = truth.latest.versions[key, number]
             if version.wrapped != wrapped or version.state not in DECRYPTS:

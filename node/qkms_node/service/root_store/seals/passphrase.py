@@ -12,7 +12,7 @@ from qkms.crypto.passphrase import CHECK_BYTES, ENCODED_BYTES, SALT_BYTES, Argon
 from qkms.errors import InvalidInput, PassphraseRejected
 from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
-from qkms_node.service.root_store.seals.seal import SealError, SealRejected
+from qkms_node.service.root_store.seals.seal import SealError, SealRejected, SealReplaced
 
 FORMAT = b"\x02"
 _HEADER = 1 + ENCODED_BYTES + CHECK_BYTES
@@ -62,6 +62,8 @@ class PassphraseSeal:
 
     def open(self, data: bytes) -> bytes:
         """See Seal.open."""
+        if data.startswith(FORMAT) and not data.startswith(self._header):
+            raise SealReplaced("it was sealed before the passphrase was set for the present root store")
         try:
             return unseal_local(self._key, data[_HEADER:], cluster_id=self._cluster_id, node_id=self._node_id)
         except LocalSealRejected as error:
