@@ -18,7 +18,7 @@ from qkms_client.types.access import Rule
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 EXAMPLES = ROOT / "examples" / "monitoring"
 PROMETHEUS = Identity("service", "prometheus")

@@ -90,6 +90,7 @@ def state_of(folder: Path) -> tuple[int, list[object]]:
         return agreed.revision, [root, agreed.key_count, keys, versions]
 
 
+@pytest.mark.slow
 def test_up_reports_its_state_stops_on_sigterm_and_resumes(folder: Path, tmp_path: Path) -> None:
     first, second = tmp_path / "first.txt", tmp_path / "second.txt"
     with up(folder, first) as driver:

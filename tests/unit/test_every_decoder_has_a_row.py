@@ -95,7 +95,7 @@ ELSEWHERE = {
 }
 # Benchmarks, simulations, faults and encryptors read data written by themselves, the kernel, or a node under test.
 TOOLS = (
-    *("qkms_chaos.bench", "qkms_chaos.simulation"),
+    *("qkms_chaos.bench", "qkms_chaos.simulation", "qkms_chaos.planted"),
     *("qkms_chaos.capture", "qkms_dev.cluster.config", "qkms_dev.cluster.frontends"),
     "qkms_chaos.workload.encryptors",
 )

@@ -16,7 +16,7 @@ from playwright.sync_api import expect, sync_playwright
 from qkms_client import Rule
 from qkms_dev.cluster.waits import patient
 
-pytestmark = [pytest.mark.cluster, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 PICTURES = os.environ.get("QKMS_PICTURES")
 QUIET = (
     *("--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),

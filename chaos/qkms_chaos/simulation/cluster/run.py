@@ -18,12 +18,13 @@ from qkms_chaos.simulation.cluster.episodes.scene import Scene, Stage
 from qkms_chaos.simulation.cluster.episodes.schedule import KINDS, LEADER, Episode, draw_episodes
 from qkms_chaos.simulation.cluster.episodes.tolerance import Tolerance
 from qkms_chaos.simulation.cluster.plan import Plan, draw_plan
-from qkms_chaos.simulation.cluster.runtime.runtime import Breach, Event, Runtime
+from qkms_chaos.simulation.cluster.runtime.runtime import Breach, Event, Runtime, describe_exception
 from qkms_chaos.simulation.cluster.workload.workload import Workload
 from qkms_client import QkmsError
 
 AFTERMATH_S = 2.5
 """How long the services go on after the last episode."""
+LONGEST_S = 900.0
 
 
 @dataclass(frozen=True)
@@ -77,9 +78,14 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
     async def main() -> None:
         nonlocal recovered_in_s
         try:
-            recovered_in_s = await _simulate(Cluster(runtime, plan), episodes, stack)
+            async with asyncio.timeout(LONGEST_S):
+                recovered_in_s = await _simulate(Cluster(runtime, plan), episodes, stack)
+        except TimeoutError:
+            runtime.breach("recovers", f"the run has not ended after {LONGEST_S:g} s")
         except QkmsError as error:
             runtime.breach("recovers", f"an operator's call never succeeds: {error}")
+        except Exception as error:
+            runtime.breach("no-crash", f"a client raised {describe_exception(error)}")
 
     with ExitStack() as stack:
         runtime.run(main)

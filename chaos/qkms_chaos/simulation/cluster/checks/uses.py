@@ -95,8 +95,7 @@ def judge_error(cluster: Cluster, use: Use, error: QkmsError) -> bool:
     least = use.seen if use.consistency is None else 0
     recent = cluster.truth.list_since(use.start - cluster.plan.max_staleness_ms / 1000 - _SLACK_S)
     if not any(facts.revision >= least and error.reason in list_refusals(facts, use) for facts in recent):
-        invariant = "ciphertexts-decrypt" if error.reason.startswith("CIPHERTEXT") else "errors-are-true"
-        cluster.runtime.breach(invariant, f"{use}: {error.endpoint} refused it with {error}")
+        cluster.runtime.breach("errors-are-true", f"{use}: {error.endpoint} refused it with {error}")
     return True
 
 

@@ -95,7 +95,9 @@ class Workload:
 
     async def _check_keys(self, service: Service) -> None:
         for key in KEYS:
-            if not await service.encrypt(key, by_default=True):
+            before = service.unanswered
+            await service.encrypt(key, by_default=True)
+            if service.unanswered > before:
                 self._cluster.runtime.breach("recovers", f"{service.site} does not serve keys/{key}")
 
     async def _lift_restrictions(self) -> None:
