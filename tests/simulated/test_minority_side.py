@@ -50,7 +50,7 @@ async def test_a_key_is_served_with_its_age_until_the_bound_and_again_with_a_quo
         with pytest.raises(e.TooStale):
             await encrypt(survivor)
     await wait_for_rest(sim)
-    assert (await sim.insist(lambda: encrypt(survivor), 5)).header.leader_known
+    assert (await sim.retry(lambda: encrypt(survivor), 5)).header.leader_known
 
 
 @each_role

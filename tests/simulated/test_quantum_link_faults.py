@@ -131,7 +131,7 @@ async def test_an_eavesdropper_on_a_tenth_of_the_pulses_raises_an_alarm_at_both_
         assert not (await read_link(sim, leader, third)).alarms
     await asyncio.sleep(2 * NOTICE_S)
     sim.hosts[peer].kill()
-    history = await sim.insist(lambda: sim.operator.list_link_alarms(peer, history=True))
+    history = await sim.retry(lambda: sim.operator.list_link_alarms(peer, history=True))
     assert list_rises(history, leader) == [AlarmSeverity.MAJOR, AlarmSeverity.CLEARED]
 
 

@@ -63,7 +63,7 @@ async def wait_for_root(sim, epoch=1):
             return state.active_epoch if host.node.base.holds_root(state) else 0
 
     for host in sim.members if sim.plan.seal == "typed passphrase" else ():
-        await sim.insist(lambda host=host: sim.unseal(host.name))
+        await sim.retry(lambda host=host: sim.unseal(host.name))
     assert await sim.wait_until(is_held), f"the members do not all hold an epoch from {epoch} on"
     await asyncio.sleep(0.5)  # until the SDK can see it at every node
 

@@ -38,7 +38,7 @@ from qkms_node.service.work.process import WorkerProcesses
 from qkms_node.service.work.queue import usable_cores
 
 POLL_S = 0.1
-PATIENCE_S = 120.0
+RECOVERY_TIMEOUT_S = 120.0
 """The virtual time within which a cluster without faults must get to wherever it is going."""
 _SMALL = partial(Limits, segment_bytes=128 * KIB, snapshot_chunk_bytes=16 * KIB, free_floor_bytes=16 * KIB)
 
@@ -145,7 +145,7 @@ class Cluster:
         secret = PASSPHRASE if self.plan.seal == "typed passphrase" else b""
         await self.operator.unseal(name, secret, timeout=timeout_s)
 
-    async def wait_until(self, condition: Callable[[], object], seconds: float = PATIENCE_S) -> bool:
+    async def wait_until(self, condition: Callable[[], object], seconds: float = RECOVERY_TIMEOUT_S) -> bool:
         """Returns True as soon as the condition holds, and False after `seconds`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -153,7 +153,7 @@ class Cluster:
                     await asyncio.sleep(POLL_S)
         return bool(condition())
 
-    async def insist(self, call: Callable[[], Awaitable[T]], seconds: float = PATIENCE_S) -> T:
+    async def retry(self, call: Callable[[], Awaitable[T]], seconds: float = RECOVERY_TIMEOUT_S) -> T:
         """Repeats a call of the SDK until it succeeds. Raises its last error after `seconds`."""
         deadline = self.runtime.now + seconds
         while True:

@@ -49,7 +49,7 @@ def write_config(plan: Plan, name: str, members: Iterable[str], qkd: QkdSection 
         tls=tls,
         seal=_write_seal(plan, etc),
         qkd=qkd,
-        root=RootSection(policy=plan.policy),
+        root=RootSection(policy=plan.policy, rotation_period_ms=plan.root_period_ms),
         access=sections.AccessSection(rules=(sections.Rule(principals=(OPERATOR.uri,), actions=("*",)),)),
         audit=sections.AuditSection(rotate_bytes=16_384, anchor_every_ms=plan.anchor_every_ms),
         limits=sections.LimitsSection(default_max_staleness_ms=plan.max_staleness_ms),

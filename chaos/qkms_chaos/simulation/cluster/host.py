@@ -1,6 +1,8 @@
 """The machine of one node, with a supervisor that starts the node again whenever it has ended."""
 
 import asyncio
+import errno
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -118,7 +120,7 @@ class Host:
             await node.stop()
         except Exception as error:
             problem = describe_exception(error)
-        if problem and not self.met_full_disk:
+        if problem and not (self.met_full_disk and os.strerror(errno.ENOSPC) in problem):
             self._runtime.breach("no-crash", f"{self.name} stopped by itself: {problem}")
         elif problem:
             self._runtime.reach("a node stops on a full disk")

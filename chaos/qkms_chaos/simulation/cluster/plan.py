@@ -24,6 +24,7 @@ class Plan:
     keep_entries: int = 0
     max_staleness_ms: int = 30_000
     anchor_every_ms: int = 60_000
+    root_period_ms: int = 0
     sync_ms: float = 0.0
     qkd: QkdPlan = field(default_factory=QkdPlan)
 
@@ -67,4 +68,5 @@ def draw_plan(rng: random.Random) -> Plan:
         anchor_every_ms=rng.choice((5_000, 60_000, 60_000)),
         sync_ms=rng.choice((0.0, 0.1, 0.7)),
         qkd=qkd,
+        root_period_ms=15_000 if rng.random() < 0.08 else 0,
     )

@@ -11,7 +11,7 @@ RARE_STATES = (
     "a member is removed",
     "a seal overlaps an unseal",
     "an outcome is unknown",
-    "a retry is answered from memory",
+    "a retried request is replayed",
     "a stale node serves",
     "a lease outlives its revision",
     "a watch gives up",

@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import re
 from collections import Counter
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -13,10 +14,10 @@ from qkms_chaos.simulation.cluster.checks.recovery import Recovery
 from qkms_chaos.simulation.cluster.checks.sealing import Sealing
 from qkms_chaos.simulation.cluster.checks.secrecy import Secrecy
 from qkms_chaos.simulation.cluster.cluster import Cluster
+from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
+from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
 from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
-from qkms_chaos.simulation.cluster.episodes.scene import Scene, Stage
 from qkms_chaos.simulation.cluster.episodes.schedule import KINDS, LEADER, Episode, draw_episodes
-from qkms_chaos.simulation.cluster.episodes.tolerance import Tolerance
 from qkms_chaos.simulation.cluster.plan import Plan, draw_plan
 from qkms_chaos.simulation.cluster.runtime.runtime import Breach, Event, Runtime, describe_exception
 from qkms_chaos.simulation.cluster.workload.workload import Workload
@@ -25,6 +26,8 @@ from qkms_client import QkmsError
 AFTERMATH_S = 2.5
 """How long the services go on after the last episode."""
 LONGEST_S = 900.0
+_HASHES = re.compile("[0-9a-f]{16,}")
+"""Some depend on keys from OpenSSL, which differ between runs."""
 
 
 @dataclass(frozen=True)
@@ -89,7 +92,7 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
 
     with ExitStack() as stack:
         runtime.run(main)
-    digest = hashlib.sha256(repr([event[:3] for event in runtime.timeline]).encode()).hexdigest()[:12]
+    digest = hashlib.sha256(_HASHES.sub("", repr(runtime.timeline)).encode()).hexdigest()[:12]
     seconds, timeline = runtime.timeline[-1][0], runtime.timeline if trace else []
     return Outcome(
         task, plan, episodes, runtime.first_breach, seconds, recovered_in_s, runtime.reached, digest, timeline
@@ -98,10 +101,10 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
 
 async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack) -> float:
     runtime, checks, workload = cluster.runtime, Checks(cluster), Workload(cluster, stack)
-    stage = Stage(cluster, workload, Tolerance(cluster))
+    shared = RunContext(cluster, workload, FaultBudget(cluster))
     await cluster.start()
-    unsealing = asyncio.create_task(keep_unsealed(stage))
-    await asyncio.gather(workload.start(), *(_play(stage, episode) for episode in episodes))
+    unsealing = asyncio.create_task(keep_unsealed(shared))
+    await asyncio.gather(workload.start(), *(_play(shared, episode) for episode in episodes))
     runtime.trace("world", "the episodes are over")
     healed = runtime.now
     await asyncio.sleep(AFTERMATH_S)
@@ -115,12 +118,12 @@ async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack)
     return recovered_in_s
 
 
-async def _play(stage: Stage, episode: Episode) -> None:
-    cluster, runtime = stage.cluster, stage.cluster.runtime
+async def _play(shared: RunContext, episode: Episode) -> None:
+    cluster, runtime = shared.cluster, shared.cluster.runtime
     await asyncio.sleep(episode.start)
     members = cluster.members
     host = (episode.member == LEADER and cluster.leader) or members[episode.member % len(members)]
     runtime.trace("world", f"episode {episode.number} begins", f"{episode.kind} {host.name}")
-    scene = Scene(stage, host, episode.seconds, runtime.make_rng(f"episode {episode.number}"))
-    await KINDS[episode.kind][1](scene)
+    context = EpisodeContext(shared, host, episode.seconds, runtime.make_rng(f"episode {episode.number}"))
+    await KINDS[episode.kind][1](context)
     runtime.trace("world", f"episode {episode.number} ends", f"{episode.kind} {host.name}")

@@ -97,7 +97,7 @@ class Truth:
         runtime, before = self._runtime, self.latest
         runtime.trace("ledger", type(command).__name__, _describe(outcome))
         if isinstance(command, Mutation) and outcome.replayed:
-            runtime.reach("a retry is answered from memory")
+            runtime.reach("a retried request is replayed")
         elif isinstance(command, Mutation) and outcome.changed:
             request = command.request.request_id
             if request in self.effects:

@@ -11,7 +11,7 @@ INVARIANTS = {
     "ledgers-agree": "all nodes get the same outcomes and the same state",
     "qkd-key-once": "no QKD key or pad is used twice",
     "honest-grade": "a grade claims no more than the links delivered",
-    "sealed-holds-nothing": "a sealed node holds no secret, and stays sealed until it is unsealed",
+    "sealed-holds-nothing": "a sealed node holds no root, key version or QKD key, and does not open by itself",
     "no-secret-on-disk": "no root or key version is on a disk or in a log in clear",
     "audited": "the record of a served call is durable before its response, and the chains verify",
     "no-crash": "no program has an internal error, or stops by itself unless its disk is full",

@@ -13,8 +13,7 @@ from qkms_chaos.simulation.cluster.rpc.call import ServerCall
 from qkms_chaos.simulation.cluster.runtime.process import Process
 from qkms_chaos.simulation.disk import Disk, Inode
 
-_UNRECORDED = ("/GetStatus", "/WatchKeys")
-"""The status is served even if the audit fails, and a watch has one record for all its responses."""
+_WATCH = "KeyService/WatchKeys"
 
 
 class _Record(msgspec.Struct):
@@ -35,7 +34,7 @@ class _Account:
             self.read[inode] = end
             for line in inode.platter[begin:end].splitlines():
                 record = msgspec.json.decode(line, type=_Record)
-                self.records[record.method] += record.code == "OK"
+                self.records[record.method] += record.code == ("STREAMING" if record.method == _WATCH else "OK")
 
 
 class Audit:
@@ -44,6 +43,7 @@ class Audit:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._accounts: dict[Process, _Account] = {}
+        self._watches: set[ServerCall] = set()  # that have responded, and so claimed their one record
         cluster.transport.observers.append(self)
 
     def call_began(self, node: str, call: ServerCall) -> None:
@@ -58,6 +58,10 @@ class Audit:
     def responded(self, node: str, call: ServerCall, response: bytes) -> None:
         process = self._cluster.runtime.current
         account = self._accounts[process]
+        if call in self._watches:
+            return
+        if call.method.endswith(_WATCH):
+            self._watches.add(call)
         for method in _list_served(call.method, response):
             if not account.records[method]:
                 account.update(process.machine.disk)
@@ -74,7 +78,7 @@ def _list_served(path: str, response: bytes) -> Iterator[str]:
             kind = getattr(answer, answer.WhichOneof("answer") or "status").DESCRIPTOR.name
             if kind != "Status":
                 yield f"{SERVICE.rpartition('.')[2]}/{kind.removesuffix('Response')}"
-    elif not path.endswith(_UNRECORDED):
+    elif not path.endswith("/GetStatus"):  # which is served even if the audit fails
         yield path.rpartition(".")[2]
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from qkms_chaos.simulation.cluster.cluster import PATIENCE_S, Cluster
+from qkms_chaos.simulation.cluster.cluster import RECOVERY_TIMEOUT_S, Cluster
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import AnchorAudit, AnyCommand, Outcome
@@ -26,7 +26,7 @@ class Recovery:
         """Returns when the cluster is at rest; reports a breach if that takes too long."""
         if not await self._cluster.wait_until(lambda: not any(self._list_problems())):
             problems = "; ".join(self._list_problems())
-            self._cluster.runtime.breach("recovers", f"after {PATIENCE_S:g} s without a fault: {problems}")
+            self._cluster.runtime.breach("recovers", f"after {RECOVERY_TIMEOUT_S:g} s without a fault: {problems}")
 
     async def verify(self) -> None:
         """Compares the ledgers of the members, and has each verify its audit."""

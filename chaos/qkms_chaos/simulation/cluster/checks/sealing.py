@@ -57,8 +57,8 @@ class Sealing:
         host = self._cluster.hosts[runtime.current.name]
         if self._unsealing[runtime.current]:
             runtime.reach("a seal overlaps an unseal")
-        else:
-            self._sealed.setdefault(host, (host.disk_number, runtime.now))
+        elif self._sealed.get(host, (-1, 0))[0] != host.disk_number:
+            self._sealed[host] = host.disk_number, runtime.now
 
     def _poll(self) -> None:
         runtime = self._cluster.runtime

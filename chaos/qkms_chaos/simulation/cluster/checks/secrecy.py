@@ -1,10 +1,11 @@
-"""Searches the disks and the logs of a run for every root and every key version that a node has made."""
+"""Searches all that a run has written to disks and logs for the roots and key versions that nodes have made."""
 
 from base64 import b64encode
 from collections.abc import Callable
 from typing import Any
 
 from qkms_chaos.simulation.cluster.cluster import Cluster
+from qkms_chaos.simulation.disk import Disk, Inode
 from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret, VersionSecret
 from qkms_node.keys.version import wrap_version
@@ -18,18 +19,24 @@ class Secrecy:
         self._secrets: dict[bytes, str] = {}
         for function in (commitment, wrap_version):
             cluster.runtime.substitute(function, self._watch(function))
+        self._written: set[bytes] = set()
+        write = Disk.write
+
+        def watch_write(disk: Disk, inode: Inode, offset: int, data: bytes) -> None:
+            self._written.add(data)
+            write(disk, inode, offset, data)
+
+        cluster.runtime.patch(Disk, "write", watch_write)
 
     def search(self) -> None:
         """Reports a breach if a secret is anywhere in clear."""
         runtime = self._cluster.runtime
-        places = {"the logs": "\n".join(details for *_, details in runtime.timeline).encode()}
-        for host in self._cluster.hosts.values():
-            places |= {name: data.rstrip(b"\0") for name, data in host.disk.image().items()}
+        logs = "\n".join(details for *_, details in runtime.timeline).encode()
+        binary, text = b"".join(self._written), b"".join(data for data in self._written if data.isascii())
         for secret, kind in self._secrets.items():
-            forms = (secret, secret.hex().encode(), b64encode(secret), repr(secret)[2:-1].encode())
-            for place, data in places.items():
-                if any(form in data for form in (forms if place == "the logs" else forms[:1])):
-                    runtime.breach("no-secret-on-disk", f"a {kind} is in {place} in clear")
+            spellings = (secret.hex().encode(), b64encode(secret)[:40], repr(secret)[2:-1].encode())
+            if secret in binary or any(spelled in text or spelled in logs for spelled in spellings):
+                runtime.breach("no-secret-on-disk", f"a {kind} was written to a disk or a log in clear")
 
     def _watch(self, function: Callable[..., bytes]) -> Callable[..., bytes]:
         def watch(*arguments: Any, **named: Any) -> bytes:

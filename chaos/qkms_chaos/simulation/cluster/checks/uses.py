@@ -91,9 +91,12 @@ def judge_error(cluster: Cluster, use: Use, error: QkmsError) -> bool:
     """Checks an error, and returns whether it is final. One that asks for a retry is always acceptable."""
     if verdict(error) is not Verdict.REFUSED:
         return False
-    # A node refuses what its own ledger denies before it waits for the revision that the caller names.
-    least = use.seen if use.consistency is None else 0
-    recent = cluster.truth.list_since(use.start - cluster.plan.max_staleness_ms / 1000 - _SLACK_S)
+    least, bound_s = use.least_revision, cluster.plan.max_staleness_ms / 1000
+    if error.reason != "PERMISSION_DENIED":
+        bound_s = min(bound_s, _find_bound_s(cluster, use))
+    elif use.consistency is not None:  # a node denies a call before it waits for the level that the caller names
+        least = 0
+    recent = cluster.truth.list_since(use.start - bound_s - _SLACK_S)
     if not any(facts.revision >= least and error.reason in list_refusals(facts, use) for facts in recent):
         cluster.runtime.breach("errors-are-true", f"{use}: {error.endpoint} refused it with {error}")
     return True

@@ -1,1 +1,1 @@
-"""What happens to a simulated cluster: faults, and the work of operators. Each episode undoes its fault."""
+"""What happens to a simulated cluster: faults, and the work of operators."""

@@ -3,67 +3,67 @@
 import asyncio
 from functools import partial
 
-from qkms_chaos.simulation.cluster.episodes.scene import Scene
+from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.rpc.call import ClientCall
 from qkms_chaos.simulation.cluster.rpc.transport import draw_moment, reset
 
 
-async def isolate(scene: Scene) -> None:
+async def isolate(episode: EpisodeContext) -> None:
     """Cuts one site off, with the services at it."""
-    with scene.cluster.isolate(scene.host.name):
-        await scene.wait()
+    with episode.cluster.isolate(episode.host.name):
+        await episode.wait()
 
 
-async def partition(scene: Scene) -> None:
+async def partition(episode: EpisodeContext) -> None:
     """Splits the sites in two, or blocks some directions of one site only."""
-    rng, name = scene.rng, scene.host.name
-    others = [other for other in scene.cluster.hosts if other != name]
+    rng, name = episode.rng, episode.host.name
+    others = [other for other in episode.cluster.hosts if other != name]
     some = rng.sample(others, rng.randint(1, max(1, len(others) - 1)))
     outgoing, incoming = [(name, other) for other in some], [(other, name) for other in some]
     across = [pair for a in (name, *some[1:]) for b in others if b not in some[1:] for pair in ((a, b), (b, a))]
     pairs = rng.choice((across, across, outgoing, incoming, outgoing + incoming))
-    scene.say("blocked", " ".join(f"{a}>{b}" for a, b in pairs))
-    with scene.cluster.block(pairs):
-        await scene.wait()
+    episode.trace("blocked", " ".join(f"{a}>{b}" for a, b in pairs))
+    with episode.cluster.block(pairs):
+        await episode.wait()
 
 
-async def reset_connections(scene: Scene) -> None:
+async def reset_connections(episode: EpisodeContext) -> None:
     """Breaks the node's Raft connections again and again, with what is in transit."""
-    while not scene.is_over:
-        scene.cluster.network.reset(scene.host.name, scene.rng.choice(scene.cluster.plan.machines))
-        await asyncio.sleep(scene.rng.uniform(0, 0.5))
+    while not episode.is_over:
+        episode.cluster.network.reset(episode.host.name, episode.rng.choice(episode.cluster.plan.machines))
+        await asyncio.sleep(episode.rng.uniform(0, 0.5))
 
 
-async def break_calls(scene: Scene) -> None:
+async def break_calls(episode: EpisodeContext) -> None:
     """Resets calls at all nodes, which cancels their handlers at any await, or loses their responses."""
 
     def disturb(_: str, call: ClientCall) -> None:
-        if scene.rng.random() < 0.4:
-            scene.cluster.runtime.agenda.after(draw_moment(scene.rng), partial(reset, call))
+        if episode.rng.random() < 0.4:
+            episode.cluster.runtime.agenda.after(draw_moment(episode.rng), partial(reset, call))
 
-    scene.cluster.transport.disturbers.append(disturb)
-    await scene.wait()
-    scene.cluster.transport.disturbers.remove(disturb)
+    episode.cluster.transport.disturbers.append(disturb)
+    await episode.wait()
+    episode.cluster.transport.disturbers.remove(disturb)
 
 
-async def cancel_calls(scene: Scene) -> None:
+async def cancel_calls(episode: EpisodeContext) -> None:
     """Makes the services cancel their calls of the SDK at any await."""
-    services = list(scene.stage.workload.services)
+    services = list(episode.run.workload.services)
     for service in services:
-        service.impatient += 1
-    await scene.wait()
+        service.cancelling += 1
+    await episode.wait()
     for service in services:
-        service.impatient -= 1
+        service.cancelling -= 1
 
 
-async def disturb_kme(kind: str, scene: Scene) -> None:
+async def disturb_kme(kind: str, episode: EpisodeContext) -> None:
     """Injects one of the QKD network's faults at the node's site."""
-    assert scene.cluster.qkd is not None
-    async with scene.cluster.qkd.faults[kind](scene.host.name, scene.rng):
-        await scene.wait()
+    assert episode.cluster.qkd is not None
+    async with episode.cluster.qkd.faults[kind](episode.host.name, episode.rng):
+        await episode.wait()
 
 
-async def lose_collected_key(scene: Scene) -> None:
+async def lose_collected_key(episode: EpisodeContext) -> None:
     """Loses the response to the node's next collection of a QKD key, which its KME then has spent."""
-    assert scene.cluster.qkd is not None
-    scene.cluster.qkd.lose_next_response(scene.host.name, "collect")
+    assert episode.cluster.qkd is not None
+    episode.cluster.qkd.lose_next_response(episode.host.name, "collect")

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from functools import partial
 
 from qkms_chaos.simulation.cluster.episodes import keys, machines, network, operators
-from qkms_chaos.simulation.cluster.episodes.scene import Scene
+from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.plan import Plan
 
 LAST_START_S = 22.0
 LEADER = -1
 
-Kinds = dict[str, tuple[float, Callable[[Scene], Awaitable[None]]]]
+Kinds = dict[str, tuple[float, Callable[[EpisodeContext], Awaitable[None]]]]
 """By name: the weight, and the function that plays it."""
 
 FAULTS: Kinds = {

@@ -8,10 +8,10 @@ from urllib.parse import unquote
 import msgspec
 
 from qkms_chaos.simulation.cluster.qkd.defects import Defects
+from qkms_chaos.simulation.cluster.qkd.key_log import KeyLog
 from qkms_chaos.simulation.cluster.qkd.plan import QkdPlan
 from qkms_chaos.simulation.cluster.qkd.quirks import apply_quirks
 from qkms_chaos.simulation.cluster.qkd.site import Site
-from qkms_chaos.simulation.cluster.qkd.truth import Truth
 from qkms_chaos.simulation.cluster.qkd.wire import Wire
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_qkd.etsi014.messages import KeyContainer, KeyIds
@@ -26,11 +26,11 @@ _Keys = list[tuple[str, bytes]]
 class Frontend:
     """The SAE APIs of all KMEs, in the protocol and with the quirks of `plan`."""
 
-    def __init__(self, runtime: Runtime, plan: QkdPlan, wire: Wire, truth: Truth) -> None:
+    def __init__(self, runtime: Runtime, plan: QkdPlan, wire: Wire, key_log: KeyLog) -> None:
         self._runtime = runtime
         self._plan = plan
         self._wire = wire
-        self._truth = truth
+        self._key_log = key_log
         self._api = SKIP if plan.protocol == "skip" else ETSI014
         self._rng = runtime.make_rng("kme delays")
         self._defects = Defects()
@@ -45,7 +45,7 @@ class Frontend:
         response, keys = await self._wire.exchange(
             site, site, operation, lambda: self._handle(site, route, request)
         )
-        self._truth.record_arrival(site.node, keys, self._runtime.now)
+        self._key_log.record_arrival(site.node, keys, self._runtime.now)
         return response
 
     def _find_route(self, method: str, path: str) -> tuple[Route, str]:
@@ -69,7 +69,7 @@ class Frontend:
             if route.operation == "draw":
                 self._record_draw(site.node, other, keys, may_repeat)
             else:
-                self._truth.record_collection(other, site.node, keys, may_repeat)
+                self._key_log.record_collection(other, site.node, keys, may_repeat)
         is_spent = route.operation == "collect" and not keys and self._names_spent_key(request)
         if is_spent:
             self._runtime.reach("a KME is asked for a spent key")
@@ -80,9 +80,9 @@ class Frontend:
         return sent, keys if sent is response else []
 
     def _record_draw(self, master: str, slave: str, keys: _Keys, may_repeat: bool) -> None:
-        if any(key_id in self._truth.deliveries for key_id, _ in keys):
+        if any(key_id in self._key_log.deliveries for key_id, _ in keys):
             self._runtime.reach("a KME delivers a key again")
-        self._truth.record_draw(master, slave, keys, may_repeat)
+        self._key_log.record_draw(master, slave, keys, may_repeat)
 
     def _read_keys(self, response: Response) -> _Keys:
         if self._api is SKIP:
@@ -93,6 +93,6 @@ class Frontend:
 
     def _names_spent_key(self, request: Request) -> bool:
         if self._api is SKIP:
-            return self._truth.was_collected(request.name)
+            return self._key_log.was_collected(request.name)
         named = msgspec.json.decode(request.body, type=KeyIds).key_IDs
-        return any(self._truth.was_collected(each.key_ID) for each in named)
+        return any(self._key_log.was_collected(each.key_ID) for each in named)

@@ -10,6 +10,7 @@ from qkms.pki.development import DevelopmentPki
 from qkms_chaos.simulation.cluster.qkd.databases import Databases
 from qkms_chaos.simulation.cluster.qkd.faults import QkdFaults
 from qkms_chaos.simulation.cluster.qkd.frontend import Frontend
+from qkms_chaos.simulation.cluster.qkd.key_log import Delivery, KeyLog
 from qkms_chaos.simulation.cluster.qkd.node_client import NodeClient
 from qkms_chaos.simulation.cluster.qkd.peer_transport import PeerTransport
 from qkms_chaos.simulation.cluster.qkd.plan import (
@@ -21,7 +22,6 @@ from qkms_chaos.simulation.cluster.qkd.plan import (
     name_kme,
 )
 from qkms_chaos.simulation.cluster.qkd.site import DEAD, Condition, Site
-from qkms_chaos.simulation.cluster.qkd.truth import Delivery, Truth
 from qkms_chaos.simulation.cluster.qkd.wire import OPERATIONS, Wire
 from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_node.config.qkd import QkdSection
@@ -58,13 +58,13 @@ class QkdNetwork:
         self._ca = pki.certificate_path
         self._databases = Databases()
         self._sites: dict[str, Site] = {}
-        self._truth = Truth()
+        self._key_log = KeyLog()
         self._wire = Wire(runtime, runtime.make_rng("kme wire"))
         self._faults = QkdFaults(runtime, self._wire, self._sites)
         self.faults = self._faults.by_name
-        self.deliveries: Mapping[str, Delivery] = self._truth.deliveries
+        self.deliveries: Mapping[str, Delivery] = self._key_log.deliveries
         """Every key that a KME has handed out, by the key id that nodes see."""
-        frontend = Frontend(runtime, plan, self._wire, self._truth)
+        frontend = Frontend(runtime, plan, self._wire, self._key_log)
         runtime.substitute(KmeHttpClient, partial(NodeClient, frontend, self._sites))
         runtime.substitute(open_database, self._databases.open)
         runtime.patch(quantum_link, "_IDLE_S", HEARTBEAT_S)
@@ -73,7 +73,7 @@ class QkdNetwork:
 
     async def start(self) -> None:
         """Starts the KMEs, and waits until their stores are full."""
-        connect = partial(PeerTransport, self._wire, self._truth, self._sites)
+        connect = partial(PeerTransport, self._wire, self._key_log, self._sites)
         for rank in range(self.plan.kmes_per_site):
             file = build_network_file(self.plan, self._nodes, rank)
             for node in self._nodes:
@@ -131,5 +131,5 @@ class QkdNetwork:
 
     def check(self) -> None:
         """Reports a breach if KMEs have used key material twice, or given the two ends different keys."""
-        for violation in self._truth.violations:
+        for violation in self._key_log.violations:
             self._runtime.breach("qkd-key-once", violation)

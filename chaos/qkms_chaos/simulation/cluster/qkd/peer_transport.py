@@ -5,8 +5,8 @@ from collections.abc import Mapping
 
 import msgspec
 
+from qkms_chaos.simulation.cluster.qkd.key_log import KeyLog
 from qkms_chaos.simulation.cluster.qkd.site import Site
-from qkms_chaos.simulation.cluster.qkd.truth import Truth
 from qkms_chaos.simulation.cluster.qkd.wire import Wire
 from qkms_qkd.kme.link.channel import ChannelError
 from qkms_qkd.kme.messages.link import Offer
@@ -17,9 +17,9 @@ from qkms_qkd.serving.messages import Response
 class PeerTransport:
     """From `origin` to the KME `peer` among `sites`. Satisfies `channel.Transport`."""
 
-    def __init__(self, wire: Wire, truth: Truth, sites: Mapping[str, Site], origin: Site, peer: str) -> None:
+    def __init__(self, wire: Wire, key_log: KeyLog, sites: Mapping[str, Site], origin: Site, peer: str) -> None:
         self._wire = wire
-        self._truth = truth
+        self._key_log = key_log
         self._sites = sites
         self._origin = origin
         self._peer = peer
@@ -28,9 +28,9 @@ class PeerTransport:
         """Returns the HTTP status and the body of the response. Raises ChannelError."""
         target = self._sites[self._peer]
         if operation == "offer":
-            self._truth.record_offer(msgspec.json.decode(body, type=Offer))
+            self._key_log.record_offer(msgspec.json.decode(body, type=Offer))
         elif operation == "carry":
-            self._truth.record_transfer(msgspec.json.decode(body, type=Transfer))
+            self._key_log.record_transfer(msgspec.json.decode(body, type=Transfer))
 
         async def handle() -> Response:
             return await target.kme.link_api.handle(target.kme.links[self._origin.name], operation, body)

@@ -47,7 +47,12 @@ def replace_randomness(patches: Patches, make_rng: Callable[[str], random.Random
     patches.patch(syncobj, "random", make_rng("library"))
     _replace(patches, os, "urandom", secrets.randbytes)
     patches.patch(random, "_urandom", os.urandom)
-    patches.patch(random.Random, "seed", lambda rng, a=None: seed(rng, seeds.random() if a is None else a))
+    thread = get_ident()
+
+    def seed_from_run(rng: random.Random, a: Any = None, version: int = 2) -> None:
+        seed(rng, seeds.random() if a is None and get_ident() == thread else a, version)
+
+    patches.patch(random.Random, "seed", seed_from_run)
 
 
 def _replace(patches: Patches, module: object, name: str, simulated: Callable[..., Any]) -> None:

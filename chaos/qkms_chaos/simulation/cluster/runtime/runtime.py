@@ -139,13 +139,14 @@ class Runtime:
             [self._log], structlog.make_filtering_bound_logger("info"), cache_logger_on_first_use=False
         )
         sys.set_asyncgen_hooks(None, self._close_generator)
+        if gc.isenabled():
+            patches.callback(gc.enable)
         gc.disable()  # a collection runs finalizers at a moment that depends on earlier runs
         asyncio._set_running_loop(self.loop)
         try:
             yield
         finally:
             asyncio._set_running_loop(None)
-            gc.enable()
             sys.set_asyncgen_hooks(*hooks)
             structlog.configure(**logging)
 

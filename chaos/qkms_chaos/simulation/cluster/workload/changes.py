@@ -12,7 +12,7 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.workload.service import Service
 from qkms_client import QkmsError, Rule
 from qkms_client.errors import OutcomeUnknown
-from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.keys.records import KeyRecord, VersionState
 
 POLICY = "services"
 ALLOWED = Rule(("crypto.*", "keys.*", "sessions.*"))
@@ -20,8 +20,8 @@ _DENIABLE = (
     *("crypto.*", "keys.export", "keys.get", "keys.rotate", "keys.disable", "keys.enable"),
     *("keys.compromise", "keys.destroy", "keys.stage", "keys.abort"),
 )
-_CONFLICTS = frozenset({"ILLEGAL_TRANSITION", "VERSION_CONFLICT", "VERSION_IS_PRIMARY", "KEY_DISABLED"})
-"""Refusals of the ledger itself. Those of versions are checked on other keys, by `workload.histories`."""
+_OF_VERSIONS = frozenset({"ILLEGAL_TRANSITION", "VERSION_IS_PRIMARY"})
+"""Refusals that `workload.histories` checks, on another key."""
 
 
 class Changes:
@@ -78,9 +78,10 @@ class Changes:
     async def _change(self, service: Service, key: str, change: Callable[..., Awaitable[Any]]) -> None:
         """Sends a request again, as users are told to, while its outcome is unknown."""
         request, use = str(uuid.uuid4()), service.begin("change", key)
+        before = self._cluster.truth.latest.keys.get(key)
         for attempt in range(3):
             try:
-                async with service.limit_patience():
+                async with service.cancel_randomly():
                     done = await change(request_id=request)
             except (TimeoutError, OutcomeUnknown):
                 self._cluster.runtime.reach("an outcome is unknown")
@@ -88,8 +89,18 @@ class Changes:
             except QkmsError as error:
                 if not attempt:
                     self.refused[request] = str(error)
-                if error.reason not in _CONFLICTS:
+                during = [facts.keys.get(key) for facts in self._cluster.truth.list_since(use.start)]
+                if not any(_explains(error.reason, before, then) for then in during):
                     judge_error(self._cluster, use, error)
             else:
                 judge_result(self._cluster, use, 0, done.header)
             return
+
+
+def _explains(reason: str, before: KeyRecord | None, then: KeyRecord | None) -> bool:
+    """True if the ledger may refuse a change with this code, once the key has gone from `before` to `then`."""
+    if before is None or then is None:
+        return False
+    if reason == "VERSION_CONFLICT":
+        return then.primary != before.primary
+    return then.disabled if reason == "KEY_DISABLED" else reason in _OF_VERSIONS

@@ -46,7 +46,7 @@ class Database:
 class Service:
     """A process at the node `site`. It calls only that node if it is `bound`, and otherwise any.
 
-    While `impatient` is positive, it cancels some of its calls at a random await. `unanswered`: the number of
+    While `cancelling` is positive, it cancels some of its calls at a random await. `unanswered`: the number of
     calls that ended with neither a result nor a final error.
     """
 
@@ -57,7 +57,7 @@ class Service:
         self.rng: random.Random = cluster.runtime.make_rng(self.name)
         self.cluster = cluster
         self.database = database
-        self.impatient = 0
+        self.cancelling = 0
         self.unanswered = 0
         nodes = [site] if bound else self.rng.sample(cluster.plan.machines, len(cluster.plan.machines))
         timeout_s = (1.5 if bound else 3.0) + 6 * cluster.plan.round_trip_ms / 1000
@@ -78,7 +78,7 @@ class Service:
             [use] = self.rng.choices(uses, (30, 18, 18, 10, 10, 8, 0.5))
             key = self.rng.choice(self.database.keys)
             is_denied = key in self.cluster.truth.latest.denied
-            await (self.trespass if is_denied and self.rng.random() < 0.4 else use)(key)
+            await (self.write_denied if is_denied and self.rng.random() < 0.4 else use)(key)
             await asyncio.sleep(self.rng.uniform(0, 2 * pause_s))
 
     async def encrypt(self, key: str, *, by_default: bool = False) -> None:
@@ -117,7 +117,7 @@ class Service:
         """Makes so many calls at once that the SDK sends some over a stream."""
         await asyncio.gather(*(self.encrypt(key) for _ in range(STREAM_THRESHOLD + 3)))
 
-    async def trespass(self, key: str) -> None:
+    async def write_denied(self, key: str) -> None:
         """Tries to change a key that it has been denied."""
         use = self.begin("change", key)
         if done := await self._call(use, self.client.enable_key(key)):
@@ -127,9 +127,9 @@ class Service:
         """Describes a call that begins now."""
         return Use(self.name, action, key, version, consistency, self.cluster.runtime.now, self.client.revision)
 
-    def limit_patience(self) -> asyncio.Timeout:
-        """Cancels the block at a random await, for some calls while the service is impatient."""
-        return asyncio.timeout(draw_moment(self.rng) if self.impatient and self.rng.random() < 0.5 else None)
+    def cancel_randomly(self) -> asyncio.Timeout:
+        """Cancels the block at a random await, for some calls while the service is `cancelling`."""
+        return asyncio.timeout(draw_moment(self.rng) if self.cancelling and self.rng.random() < 0.5 else None)
 
     async def _encrypt(
         self, key: str, consistency: Consistency | None, encrypt: Callable[..., Awaitable[Encrypted]]
@@ -156,7 +156,7 @@ class Service:
     async def _call(self, use: Use, call: Awaitable[T]) -> T | None:
         """Returns the result; None after an error, which it judges."""
         try:
-            async with self.limit_patience():
+            async with self.cancel_randomly():
                 return await call
         except TimeoutError:
             self.unanswered += 1

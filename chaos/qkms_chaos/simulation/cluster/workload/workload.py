@@ -41,9 +41,9 @@ class Workload:
         """Returns when the services run. Raises QkmsError if the cluster does not accept the setup."""
         cluster, operator, rng = self._cluster, self._cluster.operator, self._rng
         principals = ("spiffe://qkms.dev/service/*",)
-        await cluster.insist(partial(operator.create_policy, POLICY, [ALLOWED], request_id=uuid4()))
+        await cluster.retry(partial(operator.create_policy, POLICY, [ALLOWED], request_id=uuid4()))
         role = partial(operator.create_role, POLICY, principals=principals, policies=[POLICY], request_id=uuid4())
-        await asyncio.gather(cluster.insist(role), *(cluster.insist(self._draw_key(key)) for key in KEYS))
+        await asyncio.gather(cluster.retry(role), *(cluster.retry(self._draw_key(key)) for key in KEYS))
         self.revision = operator.revision
         sites = [*((name, True) for name in cluster.hosts), (rng.choice(cluster.plan.machines), False)]
         self.services = [
@@ -61,7 +61,7 @@ class Workload:
             task.cancel()
         for name, key in self._cluster.truth.latest.keys.items():
             if key.rotation_period_ms:
-                await self._cluster.insist(
+                await self._cluster.retry(
                     partial(self._cluster.operator.update_key, name, rotation_period=timedelta())
                 )
 
@@ -105,9 +105,14 @@ class Workload:
         await asyncio.gather(*(operator.enable_key(key) for key in KEYS if facts.keys[key].disabled))
         suspended = [at for at, version in facts.versions.items() if version.state is VersionState.SUSPENDED]
         await asyncio.gather(*(operator.enable_version(*at) for at in suspended if at[0] in KEYS))
+        facts = self._cluster.truth.latest
+        closed = [
+            key for key in KEYS if facts.versions[key, facts.keys[key].primary].state is not VersionState.ACTIVE
+        ]
+        await asyncio.gather(*map(operator.rotate_key, closed))
 
     async def _check_ciphertexts(self, service: Service, all_of_them: bool) -> None:
-        """One node decrypts all; the others, one of each version."""
+        """Every node encrypts with every key. One decrypts all ciphertexts; the others, one of each version."""
         versions, stored = self._cluster.truth.latest.versions, self._database.ciphertexts
         usable = (VersionState.ACTIVE, VersionState.DEACTIVATED)
         chosen = stored if all_of_them else list({(each.key, each.version): each for each in stored}.values())
@@ -116,6 +121,10 @@ class Workload:
             OPERATOR, [service.site], revision=self._cluster.operator.revision
         ) as client:
             results = await client.batch(batch.decrypt(each.key, each.data, context=CONTEXT) for each in chosen)
+            keys = self._cluster.truth.latest.keys
+            for key, made in zip(keys, await client.batch(batch.encrypt(key, b"") for key in keys), strict=True):
+                if isinstance(made, QkmsError):
+                    self._cluster.runtime.breach("recovers", f"{service.site} does not serve keys/{key}: {made}")
         for each, result in zip(chosen, results, strict=True):
             if isinstance(result, QkmsError) or result.plaintext != each.plaintext:
                 self._cluster.runtime.breach(

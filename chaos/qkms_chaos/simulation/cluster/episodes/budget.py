@@ -10,17 +10,17 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.host import Host
 
 
-class Tolerance:
-    """`doomed`: the one node that may lose its roots at any moment, and so does not count as a holder."""
+class FaultBudget:
+    """`at_risk`: the one node that may lose its roots at any moment, and so does not count as a holder."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self.doomed: Host | None = None
+        self.at_risk: Host | None = None
 
     def may_lose_roots(self, host: Host) -> bool:
         """True if other members hold every root, and one of them can seed the next."""
         truth = self._cluster.truth
-        others = [other for other in self._cluster.members if other not in (host, self.doomed)]
+        others = [other for other in self._cluster.members if other not in (host, self.at_risk)]
         if not any(other.name in truth.voters for other in others):
             return False
         return all(any(other.holds(root) for other in others) for root in truth.roots_in_use)
@@ -32,29 +32,29 @@ class Tolerance:
     def may_lose_log(self, host: Host) -> bool:
         """True if the other voters are a majority that has every committed entry."""
         cluster, leader = self._cluster, self._cluster.leader
-        if leader is None or leader.node is None or self.doomed is not None or not self.may_lose_roots(host):
+        if leader is None or leader.node is None or self.at_risk is not None or not self.may_lose_roots(host):
             return False
         voters = set(leader.node.base.replica.status().configuration.voters)
         is_settled = voters == set(cluster.truth.voters) and not any(cluster.hosts[v].is_newcomer for v in voters)
         return is_settled and (len(voters) > 2 or host.name not in voters)
 
     @contextmanager
-    def doom(self, host: Host) -> Iterator[bool]:
+    def reserve_loss(self, host: Host) -> Iterator[bool]:
         """Yields True if the node may lose its roots at any moment of the block."""
-        if self.doomed is not None or not self.may_lose_roots(host):
+        if self.at_risk is not None or not self.may_lose_roots(host):
             yield False
             return
-        self.doomed = host
+        self.at_risk = host
         try:
             yield True
         finally:
-            self.doomed = None
+            self.at_risk = None
 
     @contextmanager
-    def endanger(self, host: Host) -> Iterator[bool]:
+    def reserve_end(self, host: Host) -> Iterator[bool]:
         """Yields True if the node may end, or be sealed, at any moment of the block."""
         if self._cluster.plan.seal != "peers":
             yield True
             return
-        with self.doom(host) as allowed:
+        with self.reserve_loss(host) as allowed:
             yield allowed

@@ -6,13 +6,13 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from qkms_chaos.simulation.cluster.cluster import Cluster
-from qkms_chaos.simulation.cluster.episodes.tolerance import Tolerance
+from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_chaos.simulation.cluster.workload.workload import Workload
 
 
 @dataclass
-class Stage:
+class RunContext:
     """What all episodes of a run share.
 
     `kept_sealed`: nodes that operators do not unseal now. `busy`: machines that are joining, leaving or rebuilt.
@@ -20,22 +20,22 @@ class Stage:
 
     cluster: Cluster
     workload: Workload
-    tolerance: Tolerance
+    budget: FaultBudget
     kept_sealed: Counter[Host] = field(default_factory=Counter)
     busy: set[Host] = field(default_factory=set)
 
 
 @dataclass
-class Scene:
+class EpisodeContext:
     """One episode: it concerns `host`, and lasts `seconds`."""
 
-    stage: Stage
+    run: RunContext
     host: Host
     seconds: float
     rng: random.Random
 
     def __post_init__(self) -> None:
-        self.cluster, self.tolerance = self.stage.cluster, self.stage.tolerance
+        self.cluster, self.budget = self.run.cluster, self.run.budget
         self._end = self.cluster.runtime.now + self.seconds
 
     @property
@@ -47,6 +47,6 @@ class Scene:
         """Returns when its time has passed."""
         await asyncio.sleep(self._end - self.cluster.runtime.now)
 
-    def say(self, what: str, details: object = "") -> None:
+    def trace(self, what: str, details: object = "") -> None:
         """Adds a line to the timeline."""
         self.cluster.runtime.trace("world", what, details)

@@ -26,7 +26,7 @@ class Delivery:
     slave_s: float | None = None
 
 
-class Truth:
+class KeyLog:
     """Records keys and pads. `may_repeat` means that the KME was told to repeat responses."""
 
     def __init__(self) -> None:
