@@ -6,7 +6,7 @@ from typing import Any
 
 from qkms.pki.authority import Authority
 from qkms.tls.reload import Reloader
-from qkms_node.assembly.foundation import Foundation, now_ms, steady_ms
+from qkms_node.assembly.foundation import Foundation, monotonic_ms, now_ms
 from qkms_node.assembly.signers import NodeSigners
 from qkms_node.config.node import Config
 from qkms_node.pki.ca import load_ca
@@ -56,16 +56,16 @@ class Background:
         redistribution = Redistribution(
             *(config.cluster.id, config.node.id, store, roots, links, proposer), retry_s, time.monotonic
         )
-        seeder = Seeder(config, store, roots, links, redistribution, proposer, now_ms, steady_ms)
+        seeder = Seeder(config, store, roots, links, redistribution, proposer, now_ms, monotonic_ms)
         base.metrics.collect_from(RootPolicyState(config.root.policy, seeder.is_below_policy))
         self.recovery = Recovery(config, base.guard, store, roots, proposer, redistribution)
         self.versions = Versions(store, roots, freshness)
         base.metrics.collect_from(CacheState(self.versions.cache_use))
         self._factory = VersionFactory(store, roots, base.work)
         self.materials = Materials(store, roots, self._factory, proposer, freshness)
-        self._rotator = Rotator(replica, store, self.materials, proposer, steady_ms)
+        self._rotator = Rotator(replica, store, self.materials, proposer, monotonic_ms)
         self.anchorer = Anchorer(config, store, roots, proposer, freshness, base.calls, base.spool)
-        rewrapper = Rewrapper(store, roots, proposer, steady_ms)
+        rewrapper = Rewrapper(store, roots, proposer, monotonic_ms)
         self._root_steps = self.voter, seeder, redistribution, rewrapper
         self.seeder = seeder
         validator = VersionValidator(config.node.id, store, roots, self.materials, proposer)

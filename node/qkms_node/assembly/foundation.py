@@ -16,6 +16,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import AnyCommand
 from qkms_node.ledger.state import State
 from qkms_node.service.audit.anchoring import FOLDER as AUDIT_FOLDER
+from qkms_node.service.audit.audit_key import FILE_NAME as AUDIT_KEY_FILE
 from qkms_node.service.audit.reader import CALLS
 from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.cluster.members import Members
@@ -58,7 +59,7 @@ class Foundation:
         self.spans = make_spans(config)
         self.replica = MeasuredReplica(make_replica(self.store), self.metrics, self.spans)
         self.metrics.collect_from(AuditState(self.calls, self.spool, self.store.view))
-        factory = SealFactory(config.seal, config.cluster.id, config.node.id)
+        factory = SealFactory(config.seal, config.cluster.id, config.node.id, audit_folder / AUDIT_KEY_FILE)
         self.roots = RootStore(config.node.data_dir, factory, config.cluster.id, config.node.id)
         self.metrics.collect_from(
             NodeState(
@@ -120,7 +121,7 @@ def make_spans(config: Config) -> Spans:
     return OtlpSpans(tracing.endpoint, tracing.sample_ratio, config.node.id, config.cluster.id)
 
 
-def steady_ms() -> int:
+def monotonic_ms() -> int:
     """Milliseconds of the monotonic clock, for timeouts and delays."""
     return int(time.monotonic() * 1000)
 

@@ -49,7 +49,8 @@ class Refusals:
 
     def due(self, now_ms: int, at_once: bool = False) -> list[dict[str, Any]]:
         """Returns the counts as records, one for each kind of call, if the period has ended."""
-        if not self._end_ms or not (at_once or now_ms >= self._end_ms):
+        was_set_back = now_ms < self._end_ms - 2 * PERIOD_MS
+        if not self._end_ms or not (at_once or now_ms >= self._end_ms or was_set_back):
             return []
         told = [
             {"time_ms": now_ms, "principal": caller, "method": method, "code": code, "count": number}

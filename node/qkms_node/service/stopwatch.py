@@ -8,18 +8,26 @@ from collections.abc import Callable, Hashable
 
 
 class Stopwatch:
-    """`steady_ms`: a monotonic clock."""
+    """`monotonic_ms`: a monotonic clock."""
 
-    def __init__(self, steady_ms: Callable[[], int]) -> None:
-        self._steady_ms = steady_ms
+    def __init__(self, monotonic_ms: Callable[[], int]) -> None:
+        self._monotonic_ms = monotonic_ms
         self._subject: Hashable = None
         self._since_ms = 0
+
+    def start(self, subject: Hashable) -> None:
+        """Starts it for `subject`."""
+        self._subject, self._since_ms = subject, self._monotonic_ms()
+
+    def measures(self, subject: Hashable) -> bool:
+        """Whether it was last started for `subject`."""
+        return subject == self._subject
 
     def read_ms(self, subject: Hashable = True) -> int:
         """Returns the time since the first reading for `subject`. Another subject starts it again."""
         if subject != self._subject:
-            self._subject, self._since_ms = subject, self._steady_ms()
-        return self._steady_ms() - self._since_ms
+            self.start(subject)
+        return self._monotonic_ms() - self._since_ms
 
     def reset(self) -> None:
         """Lets the next reading start it again."""

@@ -1,16 +1,14 @@
 """A node's audit key pair: Ed25519 and ML-DSA-65, created at the first start and sealed beside the audit files.
 
 Both sign each anchor, so a forger must break both. The private keys (32-byte seeds) are sealed like the root
-store. In mode peers, which stores nothing, each start creates a new key; in mode passphrase, each new root store
-does. Anyone who controls the node can sign with its key: a signature proves only that records were not changed
-after they were anchored.
+store. In mode peers, which stores nothing, each start creates a new key. Anyone who controls the node can sign
+with its key: a signature proves only that records were not changed after they were anchored.
 """
 
 import secrets
 from pathlib import Path
 
 import msgspec
-import structlog
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey
 
@@ -18,9 +16,7 @@ from qkms.audit import AuditPublicKey, Head, SignedHead, statement
 from qkms.fs.atomic import replace_durably
 from qkms_node.errors import QkmsError
 from qkms_node.service.root_store.roots import RootStore
-from qkms_node.service.root_store.seals.seal import SealRejected, SealReplaced
-
-log = structlog.get_logger(__name__)
+from qkms_node.service.root_store.seals.seal import SealRejected
 
 FILE_NAME = "key.sealed"
 SEED_BYTES = 32
@@ -60,21 +56,19 @@ async def load_audit_key(folder: Path, roots: RootStore, cluster_id: str, node_i
     Raises QkmsError AUDIT_KEY_UNKNOWN or SEALED, SealError, OSError.
     """
     path = folder / FILE_NAME
-    if roots.stores and path.exists():
-        try:
-            seeds = msgspec.msgpack.decode(await roots.decrypt_local(path.read_bytes(), "audit"), type=_Seeds)
-            return AuditKey(seeds, cluster_id, node_id)
-        except SealReplaced as error:
-            log.warning("audit.key_made_anew", file=str(path), reason=str(error))
-        except (SealRejected, msgspec.MsgspecError, ValueError) as error:
-            # Not chained: the text of the error might contain the seeds.
-            raise QkmsError(
-                "AUDIT_KEY_UNKNOWN",
-                f"{path} cannot be decrypted with this node's seal ({type(error).__name__}); restore the seal's "
-                "key, or move the audit folder aside to start a new chain under a new key",
-            ) from None
-    seeds = _Seeds(secrets.token_bytes(SEED_BYTES), secrets.token_bytes(SEED_BYTES))
-    if roots.stores:
+    if not path.exists() or not roots.stores:
+        generated = _Seeds(secrets.token_bytes(SEED_BYTES), secrets.token_bytes(SEED_BYTES))
+        if not roots.stores:
+            return AuditKey(generated, cluster_id, node_id)
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        replace_durably(path, await roots.encrypt_local(msgspec.msgpack.encode(seeds), "audit"))
-    return AuditKey(seeds, cluster_id, node_id)
+        replace_durably(path, await roots.encrypt_local(msgspec.msgpack.encode(generated), "audit"))
+    try:
+        seeds = msgspec.msgpack.decode(await roots.decrypt_local(path.read_bytes(), "audit"), type=_Seeds)
+        return AuditKey(seeds, cluster_id, node_id)
+    except (SealRejected, msgspec.MsgspecError, ValueError) as error:
+        # Not chained: the text of the error might contain the seeds.
+        raise QkmsError(
+            "AUDIT_KEY_UNKNOWN",
+            f"{path} cannot be decrypted with this node's seal ({type(error).__name__}); restore the seal's key, "
+            "or move the audit folder aside to start a new chain under a new key",
+        ) from None

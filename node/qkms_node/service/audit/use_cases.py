@@ -11,7 +11,6 @@ from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
 from qkms_node.ledger.commands import Outcome, Request
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.audit.anchoring import FOLDER, Anchorer, signed
-from qkms_node.service.audit.audit_key import FILE_NAME as KEY_FILE
 from qkms_node.service.audit.reader import CALLS, Filter, Page, Window, call_page, mutation_page
 from qkms_node.service.audit.verifier import Verdict, describe_read_error, verify_calls, verify_mutations
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
@@ -119,11 +118,11 @@ class Audit:
                 return verdicts
 
     def _find_key_id(self, registered: list[AuditKeyRecord]) -> str:
-        """The id of the present audit key; empty if there is none. A sealed node cannot read its key file."""
+        """The id of the present audit key. A node that cannot open it takes the one that it registered last."""
         if self._anchorer.key is not None:
             return self._anchorer.key.public.key_id
         own = sorted((key.register_ms, key.key_id) for key in registered if key.node_id == self.node_id)
-        return own[-1][1] if own and (self._folder / KEY_FILE).exists() else ""
+        return own[-1][1] if own else ""
 
     def _verify_once(self) -> list[Verdict]:
         with self._store.view() as state:

@@ -79,15 +79,15 @@ class Rotator:
         store: LedgerStore,
         materials: Materials,
         proposer: Proposer,
-        steady_ms: Callable[[], int],
+        monotonic_ms: Callable[[], int],
     ) -> None:
         self._replica = replica
         self._store = store
         self._materials = materials
         self._proposer = proposer
-        self._steady_ms = steady_ms
+        self._monotonic_ms = monotonic_ms
         self._retry_ms: dict[str, int] = {}
-        self._search = Search(store, lambda: steady_ms() / 1000)
+        self._search = Search(store, lambda: monotonic_ms() / 1000)
 
     async def run(self) -> None:
         """Runs forever; idle while another node leads."""
@@ -126,11 +126,11 @@ class Rotator:
 
     def _ready(self, state: State, key_ids: Iterable[str]) -> Iterator[KeyRecord]:
         """The keys that can be rotated now and have not failed lately."""
-        root, steady_ms = state.roots.get(state.active_epoch), self._steady_ms()
+        root, monotonic_ms = state.roots.get(state.active_epoch), self._monotonic_ms()
         for key_id in key_ids if root is not None else ():
             key = state.keys[key_id]
             required = Grade(key.required_grade) if key.required_grade else None
-            if self._retry_ms.get(key_id, 0) > steady_ms or key.disabled or key.staged:
+            if self._retry_ms.get(key_id, 0) > monotonic_ms or key.disabled or key.staged:
                 continue
             if state.versions[key_id, key.primary].state in STOPPED:
                 continue
@@ -140,7 +140,7 @@ class Rotator:
     async def _rotate(self, due: Due) -> None:
         key = due.key
         # Set this before the attempt: a failure is a log entry too, and wakes this loop again.
-        self._retry_ms[key.key_id] = self._steady_ms() + RETRY_MS
+        self._retry_ms[key.key_id] = self._monotonic_ms() + RETRY_MS
         try:
             new = await self._materials.generate(PRINCIPAL, key.key_id, key.version_count + 1, key.algorithm)
             command = RotateKey(due.request, key.key_id, key.primary, new, due.due_ms, due.for_qkd)
@@ -150,7 +150,7 @@ class Rotator:
             return
         if outcome.code:
             if outcome.code in PERSISTENT:
-                self._retry_ms[key.key_id] = self._steady_ms() + PERSISTENT_RETRY_MS
+                self._retry_ms[key.key_id] = self._monotonic_ms() + PERSISTENT_RETRY_MS
             self._log_wait(due, outcome.code, outcome.message)
             return
         self._retry_ms.pop(key.key_id, None)

@@ -85,9 +85,11 @@ class MaintenanceLoop:
             with self._store.view() as state:
                 mark = _mark(state)
             try:
-                async with asyncio.timeout(None) as self._pass:
+                async with (current := asyncio.timeout(None)) as self._pass:
                     self.problem = await self._run_pass()
             except TimeoutError:
+                if not current.expired():
+                    raise
                 self.problem = ""
             finally:
                 self._pass = None

@@ -49,13 +49,13 @@ class Rewrapper:
     """Takes the next rewrapping step. Call it while this node leads and holds the active root."""
 
     def __init__(
-        self, store: LedgerStore, roots: RootStore, proposer: Proposer, steady_ms: Callable[[], int]
+        self, store: LedgerStore, roots: RootStore, proposer: Proposer, monotonic_ms: Callable[[], int]
     ) -> None:
         self._store = store
         self._roots = roots
         self._proposer = proposer
-        self._steady_ms = steady_ms
-        self._active = Stopwatch(steady_ms)
+        self._monotonic_ms = monotonic_ms
+        self._active = Stopwatch(monotonic_ms)
         self._epoch = 0
         self._queue: list[VersionId] = []
         self._damaged: set[VersionId] = set()
@@ -77,13 +77,13 @@ class Rewrapper:
         if self._epoch != active.epoch:
             self._epoch, self._queue, self._check_ms = active.epoch, [], 0
         if not self._queue:
-            if self._steady_ms() < self._check_ms:
+            if self._monotonic_ms() < self._check_ms:
                 return
             self._queue = await self._find_outdated(active)
         if self._queue:
             await self._move_batch(active)
         else:
-            self._check_ms = self._steady_ms() + self._pause_ms
+            self._check_ms = self._monotonic_ms() + self._pause_ms
             await self._destroy_unused(retired)
 
     def _describe_damage(self) -> str:
@@ -116,7 +116,7 @@ class Rewrapper:
             log.info("root.rewrapped", epoch=active.epoch, left=len(self._queue), note=outcome.note)
         if not self._queue:
             # This node could not rewrap the remaining versions: pause before searching again.
-            self._check_ms = 0 if moved else self._steady_ms() + self._pause_ms
+            self._check_ms = 0 if moved else self._monotonic_ms() + self._pause_ms
 
     def _rewrap(self, version_id: VersionId, active: RootRecord) -> Rewrapped | None:
         key_id, number = version_id

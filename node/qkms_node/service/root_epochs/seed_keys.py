@@ -33,14 +33,14 @@ class SeedKeys:
         links: Links,
         redistribution: Redistribution,
         proposer: Proposer,
-        steady_ms: Callable[[], int],
+        monotonic_ms: Callable[[], int],
     ) -> None:
         self._policy = policy
         self._store = store
         self._links = links
         self._redistribution = redistribution
         self._proposer = proposer
-        self._steady_ms = steady_ms
+        self._monotonic_ms = monotonic_ms
         self._failing_since_ms: int | None = None
         self._retry_ms = 0
         self._failures = 0
@@ -67,7 +67,7 @@ class SeedKeys:
         if problems and self._is_refused(peers):
             await self._refuse(_join_problems(problems))
             return None
-        if self._steady_ms() < self._retry_ms:
+        if self._monotonic_ms() < self._retry_ms:
             self.waiting = self.trouble
             return None
         drawn: dict[str, AdmittedKey] = {}
@@ -94,9 +94,9 @@ class SeedKeys:
         self.trouble = self.waiting = trouble
         self._failures += 1
         backoff_ms = self._policy.retry_ms * 2 ** min(self._failures - 1, MAX_DOUBLINGS)
-        self._retry_ms = self._steady_ms() + backoff_ms
+        self._retry_ms = self._monotonic_ms() + backoff_ms
         if self._failing_since_ms is None:
-            self._failing_since_ms = self._steady_ms()
+            self._failing_since_ms = self._monotonic_ms()
 
     def recover(self) -> None:
         """Resets the failure state."""
@@ -116,7 +116,7 @@ class SeedKeys:
             return False
         if self._policy.on_exhaustion != "fall_back" and self._lacks_only_keys(peers):
             return False
-        return self._steady_ms() - self._failing_since_ms >= self._policy.fallback_after_ms
+        return self._monotonic_ms() - self._failing_since_ms >= self._policy.fallback_after_ms
 
     def _is_requested(self) -> bool:
         with self._store.view() as state:

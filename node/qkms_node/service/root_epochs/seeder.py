@@ -50,7 +50,7 @@ NEWCOMER_MS = 3_000
 class Seeder:
     """Takes the leader's next step. Call `step` while this node leads.
 
-    `now_ms`: the wall clock. `steady_ms`: a monotonic clock.
+    `now_ms`: the wall clock. `monotonic_ms`: a monotonic clock.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class Seeder:
         redistribution: Redistribution,
         proposer: Proposer,
         now_ms: Callable[[], int],
-        steady_ms: Callable[[], int],
+        monotonic_ms: Callable[[], int],
     ) -> None:
         self._config = config
         self._members = Members(config)
@@ -70,10 +70,10 @@ class Seeder:
         self._store = store
         self._roots = roots
         self._redistribution = redistribution
-        self._keys = SeedKeys(config.root, store, links, redistribution, proposer, steady_ms)
+        self._keys = SeedKeys(config.root, store, links, redistribution, proposer, monotonic_ms)
         self._proposer = proposer
         self._now_ms = now_ms
-        self._staged, self._members_missing, self._links_good = (Stopwatch(steady_ms) for _ in range(3))
+        self._staged, self._members_missing, self._links_good = (Stopwatch(monotonic_ms) for _ in range(3))
         self.waiting = ""
 
     async def step(self) -> None:
@@ -120,8 +120,10 @@ class Seeder:
         if is_epoch_required(state):
             return True
         assert active is not None
-        period_ms = self._config.root.rotation_period_ms
-        if period_ms and self._now_ms() - active.activate_ms >= period_ms:
+        period_ms, age_ms = self._config.root.rotation_period_ms, self._now_ms() - active.activate_ms
+        if self._staged.measures(active.epoch):  # a clock far ahead of the ledger's must not rotate without end
+            age_ms = min(age_ms, self._staged.read_ms(active.epoch))
+        if period_ms and age_ms >= period_ms:
             return True
         return self._lacks_qkd(state) and self._are_links_stable(self._voting_peers(state))
 
@@ -202,7 +204,7 @@ class Seeder:
                 fallback=self._keys.trouble if self._keys.preferred and peers and not psks else "",
             )
         )
-        self._staged.read_ms(epoch)
+        self._staged.start(epoch)
         log.info("root.staged", epoch=epoch, grade=grade.name, note=outcome.note)
 
     def _may_seed_without_missing(self, peers: dict[str, NodeRecord], voters: tuple[str, ...]) -> bool:

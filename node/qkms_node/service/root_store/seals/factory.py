@@ -19,9 +19,15 @@ from qkms_node.service.root_store.seals.seal import Seal, SealError, SealRejecte
 
 
 class SealFactory:
-    """Creates the seal of one node each time its root store is opened."""
+    """Creates the seal of one node each time its root store is opened.
 
-    def __init__(self, section: SealSection, cluster_id: str, node_id: str) -> None:
+    `outlasting`: another sealed file, which must still open after the root store was lost.
+    """
+
+    def __init__(
+        self, section: SealSection, cluster_id: str, node_id: str, outlasting: Path | None = None
+    ) -> None:
+        self._outlasting = outlasting
         self._section = section
         self._cluster_id = cluster_id
         self._node_id = node_id
@@ -73,11 +79,18 @@ class SealFactory:
                     memory_kib=section.argon2_memory_kib,
                     passes=section.argon2_passes,
                     lanes=section.argon2_lanes,
+                    earlier=self._read_outlasting() if stored is None else b"",
                 )
             case "pkcs11":
                 return self._token(secret, abandoned, may_create_key=stored is None)
             case "peers":
                 raise AssertionError("nothing is sealed in mode peers")
+
+    def _read_outlasting(self) -> bytes:
+        try:
+            return self._outlasting.read_bytes() if self._outlasting else b""
+        except OSError:
+            return b""
 
     def _token(self, pin: bytes, abandoned: threading.Event | None, *, may_create_key: bool) -> Seal:
         try:

@@ -12,7 +12,7 @@ from qkms.crypto.passphrase import CHECK_BYTES, ENCODED_BYTES, SALT_BYTES, Argon
 from qkms.errors import InvalidInput, PassphraseRejected
 from qkms_node.keys.local import LocalSealRejected, seal_local, unseal_local
 from qkms_node.keys.secret import LocalSealKey
-from qkms_node.service.root_store.seals.seal import SealError, SealRejected, SealReplaced
+from qkms_node.service.root_store.seals.seal import SealError, SealRejected
 
 FORMAT = b"\x02"
 _HEADER = 1 + ENCODED_BYTES + CHECK_BYTES
@@ -22,7 +22,8 @@ class PassphraseSeal:
     """Seals with a passphrase. `stored`: the data on disk; None: sets a new passphrase. Raises SealError,
     SealRejected.
 
-    Takes the time and memory that the Argon2 parameters specify.
+    Takes the time and memory that the Argon2 parameters specify. `earlier`: data that a lost store has sealed. A
+    new store takes its salt, so that the same passphrase opens it again.
     """
 
     def __init__(
@@ -35,12 +36,13 @@ class PassphraseSeal:
         memory_kib: int,
         passes: int,
         lanes: int,
+        earlier: bytes = b"",
     ) -> None:
         self._cluster_id = cluster_id
         self._node_id = node_id
         try:
             if stored is None:
-                parameters = Argon2Parameters(secrets.token_bytes(SALT_BYTES), memory_kib, passes, lanes)
+                parameters = Argon2Parameters(_choose_salt(earlier), memory_kib, passes, lanes)
                 keys = passphrase_keys(passphrase, parameters)
             else:
                 parameters, check = read_header(stored)
@@ -62,8 +64,6 @@ class PassphraseSeal:
 
     def open(self, data: bytes) -> bytes:
         """See Seal.open."""
-        if data.startswith(FORMAT) and not data.startswith(self._header):
-            raise SealReplaced("it was sealed before the passphrase was set for the present root store")
         try:
             return unseal_local(self._key, data[_HEADER:], cluster_id=self._cluster_id, node_id=self._node_id)
         except LocalSealRejected as error:
@@ -72,6 +72,13 @@ class PassphraseSeal:
     def wipe(self) -> None:
         """See Seal.wipe."""
         self._key.wipe()
+
+
+def _choose_salt(earlier: bytes) -> bytes:
+    try:
+        return read_header(earlier)[0].salt
+    except (SealError, InvalidInput):
+        return secrets.token_bytes(SALT_BYTES)
 
 
 def read_header(stored: bytes) -> tuple[Argon2Parameters, bytes]:

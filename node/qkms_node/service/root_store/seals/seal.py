@@ -25,10 +25,6 @@ class SealRejected(SealError):
     code = "SEAL_REJECTED"
 
 
-class SealReplaced(SealRejected):
-    """The data was sealed for an earlier root store, and its key went with that store."""
-
-
 class Seal(Protocol):
     """Seals and opens the root store's content."""
 
