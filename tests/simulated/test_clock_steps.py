@@ -34,3 +34,10 @@ async def test_a_retry_that_was_planned_under_a_wrong_clock_is_not_postponed(sim
         await asyncio.sleep(5)
         set_clocks(sim, 0)
     await wait_for_root(sim, 2)
+
+
+@simulated(nodes=2, policy="pqc_only", root_period_ms=600_000)
+async def test_a_leader_whose_clock_is_more_than_a_period_ahead_does_not_rotate_the_root_without_end(sim):
+    sim.leader.machine.clock_error_s = HOUR_S  # of two clocks neither is the majority's, so it goes on leading
+    await asyncio.sleep(10)
+    assert sim.truth.active_epoch <= 2

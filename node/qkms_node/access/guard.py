@@ -18,6 +18,7 @@ from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.access.policy import Call, Decision, Explanation, Reason, Rule, Rules, decide, explain, holds
 from qkms_node.access.rate import Buckets
 from qkms_node.access.rules import ConfiguredRule, compile_configured, compile_rules
+from qkms_node.audit.trail import MAX_DECISIONS as MAX_NOTED
 from qkms_node.audit.trail import NotedDecision, Trail, trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.state import State
@@ -120,6 +121,11 @@ class Guard:
         """Like `require`, for a call admitted before the wait for a fresh ledger: takes no second token."""
         self._decide(principal, action, key_id, context, grade, implied_by)
 
+    def confirm(self) -> None:
+        """Like `still`, for everything that the current call was allowed: the ledger may have changed since."""
+        for question in call.granted if (call := trail.get()) is not None else ():
+            self._decide(*question)
+
     def allows(self, principal: str, action: str, key_id: str = "", grade: int = 0) -> bool:
         """Whether `principal` may do `action` to `key_id`. For filtering what to show; leaves no trail."""
         rules, primary_grade, now_ms = self._current(principal, key_id)
@@ -150,6 +156,8 @@ class Guard:
         decision, noted = self._decisions.get(question) or self._evaluate(question, now_ms)
         if (call := trail.get()) is not None:
             call.note(noted, context)
+            if decision.allowed and len(call.granted) < MAX_NOTED and question not in call.granted:
+                call.granted += (question,)
         if self._logs_decisions:
             log.debug(
                 "access.decision",

@@ -13,7 +13,7 @@ from qkms_node.audit.spool import Spool
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.errors import QkmsError
-from qkms_node.ledger.commands import AnyCommand
+from qkms_node.ledger.commands import AnyCommand, ClientCommand
 from qkms_node.ledger.state import State
 from qkms_node.service.audit.anchoring import FOLDER as AUDIT_FOLDER
 from qkms_node.service.audit.audit_key import FILE_NAME as AUDIT_KEY_FILE
@@ -87,6 +87,8 @@ class Foundation:
         self.refusals = RefusalCheck(self.freshness, self.store)
 
     def _check(self, command: AnyCommand) -> AnyCommand:
+        if isinstance(command, ClientCommand):
+            self.guard.confirm()  # a use case may have waited, for example until this node caught up
         self.versions.check(command)
         return self.capacity.check(command)
 

@@ -37,6 +37,8 @@ class Trail:
     """How often the caller has used a leased key since its last report, by its own account."""
     charged: tuple[Hashable, ...] = ()
     """The decisions that have been counted against a rate limit: a call that runs again pays once."""
+    granted: tuple[Any, ...] = ()
+    """What the guard has allowed, so that it can decide again before the call writes."""
     results: "dict[Hashable, Future[Any]] | None" = None
     """What the call has waited for (`service.work.waiting`)."""
 

@@ -59,6 +59,7 @@ class RefusalCheck:
                 raise (refusal if current else self._qualify(refusal, revision)) from None
         if (audited := trail.get()) is not None:
             audited.decisions.clear()
+            audited.granted = ()
         revision = self._store.revision
         try:
             return await call()

@@ -47,3 +47,10 @@ def test_records_and_counts_add_up_to_all_calls(calls: list[tuple[str, str]]) ->
     for told in refusals.due(0, at_once=True):
         found[told["principal"], told["code"]] += told["count"]
     assert +found == Counter(calls)
+
+
+def test_a_period_ends_when_the_clock_is_set_back() -> None:
+    refusals = Refusals()
+    for _ in range(ONE_BY_ONE + 1):
+        refusals.counts(record(100 * PERIOD_MS))
+    assert refusals.due(PERIOD_MS) == [record(PERIOD_MS) | {"count": 1}]
