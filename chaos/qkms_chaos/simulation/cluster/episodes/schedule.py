@@ -16,7 +16,7 @@ Kinds = dict[str, tuple[float, Callable[[EpisodeContext], Awaitable[None]]]]
 """By name: the weight, and the function that plays it."""
 
 FAULTS: Kinds = {
-    "isolate": (5, network.isolate),
+    "isolate": (6, network.isolate),
     "partition": (2, network.partition),
     "reset-connections": (0.7, network.reset_connections),
     "break-calls": (1, network.break_calls),
@@ -82,14 +82,15 @@ def draw_episodes(rng: random.Random, plan: Plan) -> list[Episode]:
     grows = plan.nodes < 3 and rng.random() < 0.6
     drawn = [(first, "add-member", 1.0, LEADER)] * plan.spares if grows else []
     start, member = first, LEADER
-    for number in range(rng.randint(3, 12)):
+    # Some runs have few faults: in the others, a later episode may repair what an earlier one has broken.
+    for number in range(rng.randint(1, 3) if rng.random() < 0.35 else rng.randint(4, 12)):
         is_close = number > 0 and rng.random() < 0.45
         start = start + 10 ** rng.uniform(-2, 0.5) if is_close else rng.uniform(first, LAST_START_S)
         if not is_close or rng.random() < 0.7:
             member = LEADER if rng.random() < 0.3 else rng.randrange(len(plan.machines))
         kind, seconds = _choose(rng, faults), rng.uniform(0.05, 2) if rng.random() < 0.3 else rng.uniform(2, 8)
         drawn.append((start, kind, seconds, member))
-        for _ in range(rng.choice((0, 1, 1, 2))):
+        for _ in range(rng.choice((0, 1, 1, 2, 2))):
             begin = max(0.0, start + rng.choice((-1, 1, 1)) * 10 ** rng.uniform(-2.5, 0))
             job = "rotate-root" if kind in KME_FAULTS and rng.random() < 0.6 else _choose(rng, work)
             drawn.append(
