@@ -6,7 +6,7 @@ from directed import list_followers, simulated
 from qkms_chaos.simulation.cluster.checks.sealing import SETTLED_S
 
 
-@simulated()
+@simulated(heartbeat_ms=1_000)  # a node then waits for seconds before it gives up on its leader
 async def test_a_node_that_waits_for_its_confirmation_drops_the_qkd_key_when_it_is_sealed(sim):
     follower = sim.hosts[list_followers(sim)[0]]
     await sim.operator.rotate_root()

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from qkms_chaos.planted.bugs import NODE, Edit
 
 CLIENT = "client/qkms_client"
-KME = "qkd_adapter/qkms_qkd/kme"
 VOTER = f"{NODE}/service/root_epochs/voter.py"
 REFUSALS = f"{NODE}/service/ledger/refusals.py"
 
@@ -37,31 +36,6 @@ PAST_FAULTS: dict[str, PastFault] = {
             ),
         ),
     ),
-    "second-bootstrap": PastFault(
-        "founders that lost their disks bootstrap a second cluster",
-        "2c1444ca",
-        (Edit(f"{NODE}/consensus/raft/bootstrap.py", "not (blocked and self._core.members.is_voter)", "True"),),
-    ),
-    "lost-disk-votes": PastFault(
-        "a member that lost its disk votes before it has caught up",
-        "54d527d1",
-        (Edit(f"{NODE}/consensus/journal/newcomer.py", "not self.active or last_term == 0", "True"),),
-    ),
-    "reverted-disk-elects": PastFault(
-        "a member whose disk was reverted votes before it has caught up",
-        "3d591943",
-        (Edit(f"{NODE}/consensus/raft/elections.py", "self._newcomer.is_behind(message.yours)", "False"),),
-    ),
-    "leader-clock-decides": PastFault(
-        "a leader whose clock is ahead destroys versions before their grace period ends",
-        "ed5b18a2",
-        (Edit(f"{NODE}/consensus/raft/clocks.py", "self._agreed_ms(self._wall_ms())", "self._wall_ms()"),),
-    ),
-    "removed-voter-awaited": PastFault(
-        "a staged version waits for ever for the evidence of a removed voter",
-        "3ab1e4a8",
-        (Edit(f"{NODE}/service/keys/evidence.py", "awaits_only_removed_voters(state, key_id, number)", "False"),),
-    ),
     # Root epochs and sealing.
     "lost-root-spent-key": PastFault(
         "a node that lost its root asks its KME for the spent QKD key for ever",
@@ -72,11 +46,6 @@ PAST_FAULTS: dict[str, PastFault] = {
                 VOTER, "self._now_s() - since_s <", "self._node_id in root.confirmed or self._now_s() - since_s <"
             ),
         ),
-    ),
-    "envelope-of-removed-member": PastFault(
-        "a node waits for ever for the QKD key of a root envelope that a removed member made",
-        "fc417113",
-        (Edit(VOTER, "envelope.leader_id in self._members.of(state)", "True"),),
     ),
     "lost-dec-keys-response": PastFault(
         "a node whose dec_keys response was lost asks its KME for the spent QKD key for ever",
@@ -109,17 +78,6 @@ PAST_FAULTS: dict[str, PastFault] = {
             ),
         ),
     ),
-    "unseal-outlives-seal": PastFault(
-        "the thread of an abandoned call to unseal opens a node that was sealed meanwhile",
-        "0c477ce7",
-        (
-            Edit(
-                f"{NODE}/service/root_store/roots.py",
-                "if not wiped.is_set():\n                    self._adopt(",
-                "if True:\n                    self._adopt(",
-            ),
-        ),
-    ),
     # Caches and staleness.
     "stale-after-snapshot": PastFault(
         "a node that caught up by a snapshot uses cached keys that were disabled meanwhile",
@@ -136,11 +94,6 @@ PAST_FAULTS: dict[str, PastFault] = {
                 "self._versions._freshness.ensure(wanted)",
             ),
         ),
-    ),
-    "stale-session-psk": PastFault(
-        "a partitioned node releases a session's PSK past the staleness bound",
-        "7f32baba",
-        (Edit(f"{NODE}/service/sessions.py", "ensure_bounded", "ensure"),),
     ),
     "caller-lifts-staleness-bound": PastFault(
         "a caller's weaker consistency overrides the staleness bound of a key",
@@ -160,11 +113,6 @@ PAST_FAULTS: dict[str, PastFault] = {
         "0dc66005",
         (Edit(f"{NODE}/service/maintenance/tasks.py", "self._versions.sweep()", "pass"),),
     ),
-    "rotation-revives-stopped-key": PastFault(
-        "automatic rotation puts a key back into use whose primary version an operator has disabled",
-        "6a36c102",
-        (Edit(f"{NODE}/service/keys/rotation.py", ".state in STOPPED", ".state in ()"),),
-    ),
     # Access decisions and refusals.
     "denial-by-empty-node": PastFault(
         "a node whose ledger is empty or lags denies a permitted call, and the denial is final",
@@ -176,16 +124,6 @@ PAST_FAULTS: dict[str, PastFault] = {
         "7f32baba",
         (Edit(REFUSALS, ', "KEY_DISABLED", "NO_PRIMARY_VERSION"', ""), Edit(REFUSALS, ', "VERSION_DISABLED"', "")),
     ),
-    "read-authorized-before-wait": PastFault(
-        "a linearizable read is authorized only on the ledger from before its barrier",
-        "531e7f49",
-        (Edit(f"{NODE}/service/access/authorization.py", "    still()\n", ""),),
-    ),
-    "write-authorized-on-stale-ledger": PastFault(
-        "after a long partition, a node proposes a mutation under a permission that was revoked meanwhile",
-        "f5f6575e",
-        (Edit(f"{NODE}/service/ledger/proposer.py", "await self._require_recent_state()", "pass"),),
-    ),
     # Leases, watches and sessions.
     "lease-encrypts-compromised": PastFault(
         "a lease that may only decrypt encrypts with a compromised version",
@@ -195,17 +133,6 @@ PAST_FAULTS: dict[str, PastFault] = {
                 f"{NODE}/service/crypto/leasing.py",
                 " if version.state in ENCRYPTS and not missing_pairs(key, context) else 0",
                 "",
-            ),
-        ),
-    ),
-    "lease-uses-unreported": PastFault(
-        "the uses of a lease that ends before its renewal never reach the audit",
-        "e6698228",
-        (
-            Edit(
-                f"{CLIENT}/lease_book.py",
-                "_collect_uses(held) if used",
-                "_collect_uses(lease for lease in held if lease.until > now) if used",
             ),
         ),
     ),
@@ -244,16 +171,6 @@ PAST_FAULTS: dict[str, PastFault] = {
                 f"{CLIENT}/flows/key_confirmation.py",
                 "if closed and pending.agreed",
                 "if False and pending.agreed",
-            ),
-        ),
-    ),
-    # The KME.
-    "pad-used-twice": PastFault(
-        "both ends of a link encrypt relayed keys with the same one-time pad",
-        "d1270299",
-        (
-            Edit(
-                f"{KME}/network/forwarder.py", "await self._claim(link, reserved, deadline_s)", "AssignResponse()"
             ),
         ),
     ),

@@ -31,3 +31,5 @@ def test_the_table_has_every_bug_and_its_scenario() -> None:
     for name, bug in BUGS.items():
         [row] = [line for line in table.splitlines() if line.startswith(f"| `{name}` |")]
         assert row == f"| `{name}` | {bug.breaks} | `{bug.scenario}` |"
+    for name, fault in PAST_FAULTS.items():
+        assert f"| `{name}` | {fault.breaks} | {fault.fixed_in} |" in table
