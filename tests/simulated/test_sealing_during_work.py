@@ -3,6 +3,7 @@
 import asyncio
 
 from directed import list_followers, simulated
+from outages import paused
 from qkms_chaos.simulation.cluster.checks.sealing import SETTLED_S
 
 
@@ -12,7 +13,7 @@ async def test_a_node_that_waits_for_its_confirmation_drops_the_qkd_key_when_it_
     await sim.operator.rotate_root()
     while 2 not in follower.node.base.roots.open_epochs():  # noqa: ASYNC110
         await asyncio.sleep(0.0001)
-    with sim.isolate(follower.name):
+    with paused(sim, sim.leader.name):
         await sim.operator.seal(follower.name)
         await asyncio.sleep(2 * SETTLED_S)  # the invariant sealed-holds-nothing searches its memory
     assert follower.is_sealed
