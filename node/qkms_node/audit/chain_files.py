@@ -2,11 +2,14 @@
 
 Each line is one record. `write` returns when its lines are on disk. When a file exceeds its size limit, a new one
 is started. `open` reads the last file and continues after its last complete record: the remains of a write that
-was interrupted by a crash are truncated, because nobody was told that it succeeded. A damaged record followed by
-others is not the result of a crash: it is left as it is, and the chain cannot be opened. Not thread-safe.
+was interrupted by a crash are truncated, because nobody was told that it succeeded. A power loss may also store
+the later sectors of that write without an earlier one, which reads as zeros; such an end is moved to a file
+`.torn-*`. Any other damaged record that is followed by others is left as it is, and the chain cannot be opened.
+Not thread-safe.
 """
 
 import os
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,8 +17,10 @@ from pathlib import Path
 from typing import BinaryIO
 
 from qkms.audit import AuditBroken, Head, follow, head_of, number_of
+from qkms.fs.atomic import replace_durably
 
 _DIGITS = 12
+SECTOR_BYTES = 512
 LINE_BYTES = 1024 * 1024
 """Longer lines are truncated when read: no record is so long."""
 MARK_EVERY = 1_000
@@ -70,7 +75,10 @@ class ChainFiles:
             return
         path = files[-1]
         data = path.read_bytes()
-        self.head, self._size = _end_of(path, data, self._start)
+        hole = _find_hole(data)
+        self.head, self._size = _end_of(path, data[:hole], self._start)
+        if data[hole:].strip(b"\0"):
+            replace_durably(path.with_suffix(f".torn-{self.head.length + 1}"), data[self._size :])
         if not self._size and len(files) > 1:
             # The last file is new and has no record yet: the chain ends in the previous one.
             self.head, _ = _end_of(files[-2], files[-2].read_bytes(), self._start)
@@ -167,6 +175,14 @@ def _whole_lines(file: BinaryIO) -> Iterator[bytes]:
             rest = file.readline(LINE_BYTES + 1)
         if rest:
             yield kept[:-1]
+
+
+def _find_hole(data: bytes) -> int:
+    """Where the first unwritten sector begins, or else the end. No record has a zero byte."""
+    zeros = re.search(rb"\0+", data)
+    if zeros is None or (zeros.end() % SECTOR_BYTES and len(zeros[0]) < SECTOR_BYTES):
+        return len(data)
+    return zeros.start()
 
 
 def _end_of(path: Path, data: bytes, start: Head) -> tuple[Head, int]:

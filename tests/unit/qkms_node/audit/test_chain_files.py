@@ -120,3 +120,24 @@ def test_a_failed_write_leaves_no_trace_and_can_be_repeated(
     assert files.head.length == 2
     write(files, 1)
     assert check_chain(START, texts(tmp_path)).length == 3
+
+
+@pytest.mark.parametrize(("zeros_end", "is_a_sector"), [(1024, True), (1000, False)])
+def test_an_end_with_an_unwritten_sector_is_moved_aside(tmp_path: Path, zeros_end: int, is_a_sector: bool) -> None:
+    files = opened(tmp_path)
+    write(files, 30)
+    files.close()
+    [path] = segments(tmp_path, "calls")
+    data = path.read_bytes()
+    path.write_bytes(torn := data[:700] + bytes(zeros_end - 700) + data[zeros_end:])
+    if not is_a_sector:
+        with pytest.raises(AuditBroken):
+            opened(tmp_path)
+        assert path.read_bytes() == torn
+        return
+    again = opened(tmp_path)
+    [aside] = tmp_path.glob("*.torn-*")
+    assert path.read_bytes() + aside.read_bytes() == torn
+    assert again.head.length == data[:700].count(b"\n")
+    write(again, 1)
+    assert check_chain(START, texts(tmp_path)) == again.head
