@@ -52,9 +52,9 @@ def store_roots_in_clear(monkeypatch):
     monkeypatch.setattr(KeyFileSeal, "open", lambda _, data: data)
 
 
-def name_another_qkd_key(monkeypatch):
+def hide_relays(monkeypatch):
     make = Redistribution.make_envelope
-    monkeypatch.setattr(Redistribution, "make_envelope", lambda *args: replace(make(*args), qkd_key_id="other"))
+    monkeypatch.setattr(Redistribution, "make_envelope", lambda *args: replace(make(*args), relays=()))
 
 
 def keep_versions_when_sealed(monkeypatch):
@@ -88,7 +88,7 @@ def keep_ended_roots(monkeypatch):
         (answer_before_the_record, "audited"),
         (forget_requests, "one-effect"),
         (store_roots_in_clear, "no-secret-on-disk"),
-        (name_another_qkd_key, "honest-grade"),
+        (hide_relays, "honest-grade"),
         (keep_versions_when_sealed, "sealed-holds-nothing"),
         (ignore_staleness, "staleness-bound"),
         (lose_count_in_snapshots, "ledgers-agree"),
