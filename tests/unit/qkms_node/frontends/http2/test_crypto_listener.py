@@ -17,6 +17,7 @@ from qkms.v1 import crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_client import AsyncClient, Client, QkmsError, batch
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
+from qkms_node.service.work.queue import WorkQueue
 
 RULES = (
     Rule(principals=("*",), actions=("*",)),
@@ -126,9 +127,10 @@ async def test_many_calls_at_once(both: tuple[Any, Any]) -> None:
     assert [one.plaintext for one in opened] == [request.plaintext for request in requests]
 
 
-async def test_a_deadline_is_kept(both: tuple[Any, Any]) -> None:
+async def test_a_deadline_is_kept(both: tuple[Any, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(WorkQueue, "compute", lambda *_: asyncio.get_running_loop().create_future())  # never done
     with pytest.raises(grpc.aio.AioRpcError) as late:
-        await both[1].Sign(pb.SignRequest(name="keys/tokens", message=b"x"), timeout=1e-9)
+        await both[1].Sign(pb.SignRequest(name="keys/tokens", message=b"x"), timeout=0.1)
     assert late.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
 
 
