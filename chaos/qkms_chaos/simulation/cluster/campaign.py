@@ -50,7 +50,10 @@ def simulate_clusters(
             _print_states(console, reached, all_states)
             _print_failures(console, pool, failed)
             _print_summary(console, outcomes, len(failed))
-    return not failed and not (all_states and set(RARE_STATES) - reached.keys())
+    missed = [state for state in RARE_STATES if all_states and not reached[state]]
+    if missed:
+        click.echo(f"rare states that no run reached: {'; '.join(missed)}. Run more seeds", err=True)
+    return not failed and not missed
 
 
 def shrink(pool: Executor, failed: Outcome) -> Outcome:

@@ -59,7 +59,8 @@ class Checks:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         watch_logs(cluster)
-        self._running = Grades(cluster), Sealing(cluster), Audit(cluster)
+        for check in (Grades, Sealing, Audit):
+            check(cluster)  # it registers itself with the cluster
         self._secrecy = Secrecy(cluster)
         self.recovery = Recovery(cluster)
 

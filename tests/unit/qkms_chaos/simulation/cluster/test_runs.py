@@ -117,6 +117,7 @@ def test_a_campaign_that_must_reach_every_rare_state_names_those_it_missed():
     assert printed.exit_code == 1
     assert re.search(r"a node is rebuilt +│ +never", printed.output)
     assert "0 of 1 runs failed" in printed.output
+    assert re.search("no run reached: .*a node is rebuilt", printed.stderr)
 
 
 @pytest.mark.parametrize("options", [["--cluster", "--nodes", "5"], ["--cluster", "--steps", "9"], ["--json"]])
