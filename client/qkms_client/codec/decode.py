@@ -17,6 +17,7 @@ def header(message: common_pb2.ResponseHeader) -> t.Header:
         consistency=t.Level(message.consistency),
         node_id=message.node_id,
         leader_id=message.leader_id,
+        history=message.history,
     )
 
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
         EpochState,
         EventType,
         Grade,
+        HistoryCause,
         KeyState,
         Level,
         LinkAlarmKind,
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
         VersionState,
     )
     from qkms_client.types.header import Header
+    from qkms_client.types.history import BackupStatus, History
     from qkms_client.types.keys import Activation, ImportParameters, Key, KeyEvent, KeyVersion, Rotation, Staging
     from qkms_client.types.links import Link, LinkAlarm, LinkKme, LinkSample
     from qkms_client.types.sessions import Session
@@ -47,6 +49,7 @@ __all__ = [
     "Activation",
     "AlarmSeverity",
     "Algorithm",
+    "BackupStatus",
     "DeclaredTopology",
     "Encrypted",
     "EpochState",
@@ -54,6 +57,8 @@ __all__ = [
     "EventType",
     "Grade",
     "Header",
+    "History",
+    "HistoryCause",
     "ImportParameters",
     "Key",
     "KeyEvent",
@@ -92,7 +97,7 @@ __all__ = [
     "VersionState",
 ]
 
-_MODULES = ("enums", "header", "keys", "crypto", "sessions", "cluster", "links", "sites")
+_MODULES = ("enums", "header", "keys", "crypto", "sessions", "cluster", "links", "sites", "history")
 
 if not TYPE_CHECKING:  # type checkers would accept any name
 

@@ -10,6 +10,7 @@ from qkms_client.types.enums import (
     Role,
 )
 from qkms_client.types.header import Header
+from qkms_client.types.history import BackupStatus, History
 
 
 @dataclass(frozen=True)
@@ -135,7 +136,8 @@ class NodeStatus:
 
     `version`: the node's release. `cluster_version`: the version of commands and records that all members can
     read; 0 if the node runs release 0.1.0-preview. `root`: the active epoch or, while there is none, the last
-    attempt; see `active_root`.
+    attempt; see `active_root`. `history`: None unless the ledger was restored or a node continued alone.
+    `settings`: its values of the settings that should be equal on all nodes.
     """
 
     node_id: str
@@ -164,6 +166,9 @@ class NodeStatus:
     cluster_version: int = 0
     signs: bool = False
     header: Header | None = field(default=None, compare=False, repr=False)
+    history: History | None = None
+    backup: BackupStatus | None = None
+    settings: dict[str, str] = field(default_factory=dict, hash=False)
 
     @property
     def active_root(self) -> RootEpoch | None:

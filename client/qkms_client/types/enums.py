@@ -184,6 +184,14 @@ class LinkState(_Number):
     KME_ERROR = 4
 
 
+class HistoryCause(_Number):
+    """What started a history."""
+
+    UNSPECIFIED = 0
+    BACKUP_RESTORED = 1
+    CONTINUED_ALONE = 2
+
+
 class AlarmSeverity(_Number):
     """Perceived severity of ITU-T X.733, with the numbers of RFC 8632."""
 

@@ -8,7 +8,10 @@ from qkms_client.types.enums import Level
 
 @dataclass(frozen=True)
 class Header:
-    """The state that a response was read from. `staleness`: upper bound of its age; None: unknown."""
+    """The state that a response was read from. `staleness`: upper bound of its age; None: unknown.
+
+    `history`: grows with each restore or `continue-alone`, which may lose changes; 0 if there was none.
+    """
 
     revision: int
     term: int
@@ -17,3 +20,4 @@ class Header:
     consistency: Level
     node_id: str
     leader_id: str
+    history: int = 0

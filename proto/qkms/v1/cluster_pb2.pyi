@@ -120,6 +120,27 @@ EPOCH_DESTROYED: EpochState.ValueType  # 5
 """No longer used; every node erases its root."""
 Global___EpochState: _TypeAlias = EpochState  # noqa: Y015
 
+class _HistoryCause:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _HistoryCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HistoryCause.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    HISTORY_CAUSE_UNSPECIFIED: _HistoryCause.ValueType  # 0
+    BACKUP_RESTORED: _HistoryCause.ValueType  # 1
+    """A backup was restored."""
+    CONTINUED_ALONE: _HistoryCause.ValueType  # 2
+    """A survivor continued alone."""
+
+class HistoryCause(_HistoryCause, metaclass=_HistoryCauseEnumTypeWrapper): ...
+
+HISTORY_CAUSE_UNSPECIFIED: HistoryCause.ValueType  # 0
+BACKUP_RESTORED: HistoryCause.ValueType  # 1
+"""A backup was restored."""
+CONTINUED_ALONE: HistoryCause.ValueType  # 2
+"""A survivor continued alone."""
+Global___HistoryCause: _TypeAlias = HistoryCause  # noqa: Y015
+
 @_typing.final
 class Member(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -508,8 +529,103 @@ class RootEpoch(_message.Message):
 Global___RootEpoch: _TypeAlias = RootEpoch  # noqa: Y015
 
 @_typing.final
+class History(_message.Message):
+    """A new start of the ledger, after which earlier changes may be lost."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    START_TIME_FIELD_NUMBER: _builtins.int
+    BASE_REVISION_FIELD_NUMBER: _builtins.int
+    BASE_TIME_FIELD_NUMBER: _builtins.int
+    FIRST_VERSION_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    """As in ResponseHeader: its first revision, which is above every revision that was lost."""
+    cause: Global___HistoryCause.ValueType
+    base_revision: _builtins.int
+    """The last revision that was kept, and the ledger's time at it. Later changes are lost."""
+    first_version: _builtins.int
+    """The lowest number of a key version made in this history; above every number that was lost."""
+    @_builtins.property
+    def start_time(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def base_time(self) -> _timestamp_pb2.Timestamp: ...
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+        cause: Global___HistoryCause.ValueType = ...,
+        start_time: _timestamp_pb2.Timestamp | None = ...,
+        base_revision: _builtins.int = ...,
+        base_time: _timestamp_pb2.Timestamp | None = ...,
+        first_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["base_time", b"base_time", "start_time", b"start_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["base_revision", b"base_revision", "base_time", b"base_time", "cause", b"cause", "first_version", b"first_version", "id", b"id", "start_time", b"start_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___History: _TypeAlias = History  # noqa: Y015
+
+@_typing.final
+class BackupStatus(_message.Message):
+    """The backups of the cluster, as far as the responding node knows."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LAST_TIME_FIELD_NUMBER: _builtins.int
+    INTERVAL_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    failure: _builtins.str
+    """Why this node's last scheduled backup failed; empty if it did not."""
+    @_builtins.property
+    def last_time(self) -> _timestamp_pb2.Timestamp:
+        """When the newest backup was made, by any node or caller; absent if none is known."""
+
+    @_builtins.property
+    def interval(self) -> _duration_pb2.Duration:
+        """How often this node makes backups; absent if it makes none."""
+
+    def __init__(
+        self,
+        *,
+        last_time: _timestamp_pb2.Timestamp | None = ...,
+        interval: _duration_pb2.Duration | None = ...,
+        failure: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["interval", b"interval", "last_time", b"last_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure", "interval", b"interval", "last_time", b"last_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupStatus: _TypeAlias = BackupStatus  # noqa: Y015
+
+@_typing.final
 class NodeStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class SettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     NODE_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
@@ -536,6 +652,9 @@ class NodeStatus(_message.Message):
     SEAL_FIELD_NUMBER: _builtins.int
     EPOCH_USES_FIELD_NUMBER: _builtins.int
     RECOVERY_SET_ID_FIELD_NUMBER: _builtins.int
+    HISTORY_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     role: Global___Role.ValueType
@@ -590,6 +709,18 @@ class NodeStatus(_message.Message):
     def epoch_uses(self) -> _containers.RepeatedCompositeFieldContainer[Global___EpochUse]:
         """Root epochs in use, ascending; shows the progress of rewrapping."""
 
+    @_builtins.property
+    def history(self) -> Global___History:
+        """The current history; absent if the ledger was never restored and no node continued alone."""
+
+    @_builtins.property
+    def backup(self) -> Global___BackupStatus:
+        """Absent from nodes before 0.2.0."""
+
+    @_builtins.property
+    def settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """This node's values of the settings that should be equal on all nodes, by their names in node.toml."""
+
     def __init__(
         self,
         *,
@@ -618,10 +749,13 @@ class NodeStatus(_message.Message):
         seal: Global___SealStatus | None = ...,
         epoch_uses: _abc.Iterable[Global___EpochUse] | None = ...,
         recovery_set_id: _builtins.str = ...,
+        history: Global___History | None = ...,
+        backup: Global___BackupStatus | None = ...,
+        settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["certificate_expire_time", b"certificate_expire_time", "root", b"root", "seal", b"seal", "start_time", b"start_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "certificate_expire_time", b"certificate_expire_time", "history", b"history", "root", b"root", "seal", b"seal", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "backup", b"backup", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "history", b"history", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "settings", b"settings", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -128,6 +128,7 @@ class ResponseHeader(_message.Message):
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     LEADER_ID_FIELD_NUMBER: _builtins.int
+    HISTORY_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """Revision of the ledger that the response reflects. Grows by one with every effective mutation."""
     term: _builtins.int
@@ -140,6 +141,10 @@ class ResponseHeader(_message.Message):
     """Id of the responding node."""
     leader_id: _builtins.str
     """Id of the leader that this node knows; empty if unknown."""
+    history: _builtins.int
+    """Identifies the ledger's history: the revision at which the last restore or `continue-alone` took effect, or 0 if
+    there was none. When it grows, changes that the caller has seen may be lost: drop whatever was cached.
+    """
     @_builtins.property
     def staleness(self) -> _duration_pb2.Duration:
         """Upper bound on the age of that state. Absent if unknown, because the node
@@ -156,10 +161,11 @@ class ResponseHeader(_message.Message):
         consistency: Global___ConsistencyLevel.ValueType = ...,
         node_id: _builtins.str = ...,
         leader_id: _builtins.str = ...,
+        history: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["staleness", b"staleness"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "leader_id", b"leader_id", "leader_known", b"leader_known", "node_id", b"node_id", "revision", b"revision", "staleness", b"staleness", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "history", b"history", "leader_id", b"leader_id", "leader_known", b"leader_known", "node_id", b"node_id", "revision", b"revision", "staleness", b"staleness", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -14,6 +14,7 @@ first log entry or snapshot that it cannot read.
 | 5 | 0.1.0 | access tokens |
 | 6 | 0.2.0 | DeactivateVersion, SettleVersion, `Request.forget`, token limits and evictions; `schedule.cancel` |
 | 7 | 0.2.0 | sites, witnesses and the root policy; roots travel hop by hop; notes between members; two alarms |
+| 8 | 0.2.0 | histories, and gaps in version numbers; certificate revocations and the inventory; backup reports |
 """
 
 from qkms_node.ledger.commands import (
@@ -46,8 +47,9 @@ from qkms_node.ledger.roots.records import AlarmKind
 from qkms_node.ledger.state import State
 
 FIRST_RECORDED = 3
-SUPPORTED = 7
+SUPPORTED = 8
 SITES = 7
+RECOVERY = 8
 RESTORES = 5
 """The version that any restore needs. A backup of a higher version needs that one (`roots.restore`)."""
 

@@ -1,0 +1,34 @@
+"""Records of a cluster's past: its history, and the state of its backups."""
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from qkms_client.types.enums import HistoryCause
+
+
+@dataclass(frozen=True)
+class History:
+    """A new start of the ledger, by a restore or `continue-alone`.
+
+    `id`: its first revision. Changes after `base_revision`, which was current at `base_time`, are lost.
+    `first_version`: the lowest number of a key version made since; it is above every number that was lost.
+    """
+
+    id: int
+    cause: HistoryCause
+    start_time: datetime | None
+    base_revision: int
+    base_time: datetime | None
+    first_version: int
+
+
+@dataclass(frozen=True)
+class BackupStatus:
+    """The backups as one node knows them. `last_time`: of the newest one, whoever made it.
+
+    `interval`: how often this node makes backups; None: never. `failure`: why its last one failed.
+    """
+
+    last_time: datetime | None = None
+    interval: timedelta | None = None
+    failure: str = ""
