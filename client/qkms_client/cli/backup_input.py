@@ -1,0 +1,41 @@
+"""Opens a backup file, and asks for what decrypts it."""
+
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import BinaryIO
+
+import click
+
+from qkms_client.cli import secrets
+from qkms_client.cli.data import open_input
+from qkms_client.cli.output import warn
+from qkms_client.formats.backup_file import read_info
+
+
+def read_backup_secret(
+    source: BinaryIO, passphrase_file: str | None, share_files: tuple[str, ...]
+) -> tuple[bytes | None, list[str]]:
+    """Asks for the passphrase or the recovery shares, whichever the backup's header names."""
+    info = read_info(source)
+    if info.recovery_set_id:
+        click.echo(f"this backup needs shares of recovery set {info.recovery_set_id}", err=True)
+        if passphrase_file is not None:
+            warn("--passphrase-file is not used: this backup has no passphrase")
+        return None, secrets.read_shares(share_files)
+    if share_files:
+        warn("--share-file is not used: this backup needs a passphrase")
+    return secrets.read_secret(passphrase_file, "Passphrase"), []
+
+
+@contextmanager
+def open_seekable(file: str) -> Iterator[BinaryIO]:
+    """Opens a backup. Its header is read twice, so a pipe is copied to a temporary file, still encrypted."""
+    with open_input(file) as source:
+        if source.seekable():
+            yield source
+            return
+        with tempfile.TemporaryFile() as copy:
+            shutil.copyfileobj(source, copy)
+            yield copy
