@@ -37,6 +37,7 @@ from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.restore import Restore
 from qkms_node.service.cluster.roster import Roster
+from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.service.cluster.status import Diagnostics, StatusReporter
 from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.crypto.exportable import ExportableKeys
@@ -105,7 +106,9 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         recovery=RecoveryHandlers(config.cluster.id, background.recovery, headers),
         backup=BackupHandlers(backup, restore, headers),
         links=LinkHandlers(LinkReporter(config.node.id, guard, store, base.members, base.links), headers),
-        enrolment=EnrolHandlers(background.enrolment, headers, config.tls.trust_domain),
+        enrolment=EnrolHandlers(
+            background.enrolment, SharedConfig(config, base.members, store), headers, config.tls.trust_domain
+        ),
         transit=TransitHandlers(encryption, macs, signing, exportable),
         kmip=KmipHandlers(key_handlers, import_handlers, keys, ObjectNames(guard, store, freshness), exportable),
         logins=LoginHandlers(tokens),

@@ -12,6 +12,7 @@ from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import QkmsError
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.cluster.enrolment import Application, Enrolment
+from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.service.ledger.freshness import STALE_OK
 
 
@@ -21,8 +22,9 @@ class EnrolHandlers(Handlers):
     SERVICE = "EnrolService"
     ADMINISTERS = True
 
-    def __init__(self, enrolment: Enrolment, headers: Headers, trust_domain: str) -> None:
+    def __init__(self, enrolment: Enrolment, shared: SharedConfig, headers: Headers, trust_domain: str) -> None:
         self._enrolment = enrolment
+        self._shared = shared
         self._headers = headers
         self._nodes = node_uri(trust_domain, "")
 
@@ -41,7 +43,7 @@ class EnrolHandlers(Handlers):
             header=self._headers.make(),
             certificate=certificate,
             ca_certificate=self._enrolment.ca_pem(),
-            shared_config=self._enrolment.shared_config(),
+            shared_config=self._shared.render_shared(),
             replayed=replayed,
         )
 

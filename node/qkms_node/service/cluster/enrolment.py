@@ -14,12 +14,9 @@ import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
-import msgspec
 import structlog
-import tomli_w
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 
 from qkms.fs.pem import read_pem
@@ -30,12 +27,10 @@ from qkms.tls.reload import Reloader
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call
 from qkms_node.config.node import Config
-from qkms_node.config.sections import Member, SiteLink
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.commands import Outcome, RedeemToken, Request
 from qkms_node.ledger.members.joining import check_token
 from qkms_node.ledger.members.records import MemberRecord
-from qkms_node.ledger.sites.topology import Topology
 from qkms_node.pki.ca import sign_node
 from qkms_node.pki.csr import check_csr, check_renewal, hosts_of, node_uri
 from qkms_node.service.cluster.members import Members
@@ -44,9 +39,6 @@ from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 
 log = structlog.get_logger(__name__)
-
-SHARED_SECTIONS = ("root", "access", "audit", "limits")
-"""Configuration sections that are equal on every node of the cluster; none holds a secret or a path."""
 
 
 @dataclass(frozen=True)
@@ -188,19 +180,6 @@ class Enrolment:
         log.info("enrolment.client_certificate_renewed", principal=principal)
         return ssl.PEM_cert_to_DER_cert(certificate.decode())
 
-    def shared_config(self) -> str:
-        """Returns the configuration that a new node shares with this one, as TOML."""
-        with self._store.view() as state:
-            members, topology = list(self._members.of(state).values()), self._members.topology(state)
-        raft = _select_shared(self._config.raft)
-        for own in ("listen", "dial"):
-            raft.pop(own, None)
-        shared = {name: _select_shared(getattr(self._config, name)) for name in SHARED_SECTIONS}
-        if topology.root_policy is not None:
-            shared["root"]["policy"] = str(topology.root_policy)
-        cluster = {"id": self._config.cluster.id, "joining": True, **_describe_cluster(members, topology)}
-        return tomli_w.dumps({"cluster": cluster, "raft": raft, **shared})
-
     def ca_pem(self) -> bytes:
         """Returns the CA certificate that verifies the cluster's listeners."""
         return read_pem(self._config.tls.ca)
@@ -210,43 +189,6 @@ class Enrolment:
             return check_csr(csr, self._domain, node_id, hosts)
         except CsrRefused as refusal:
             raise InvalidField("csr", str(refusal), CsrRefused.code) from None
-
-
-def _describe_cluster(members: list[MemberRecord], topology: Topology) -> dict[str, Any]:
-    """Returns the members and the declared topology. If nothing is declared, an older release can read it."""
-    declaration = topology.declaration
-    described: dict[str, Any] = {
-        "members": [
-            Member(
-                id=m.node_id,
-                raft_address=m.raft_address,
-                rpc_address=m.rpc_address,
-                sae_id=m.sae_id,
-                site=topology.site_of[m.node_id] if topology.is_placed(m.node_id) else None,
-                witness=m.node_id in topology.witnesses,
-            )
-            for m in members
-        ]
-    }
-    if declaration.links is not None:
-        described["links"] = [
-            SiteLink(sites=link.sites, kmes=link.kmes, relays=link.relays) for link in declaration.links
-        ]
-    if declaration.preferred_site:
-        described["preferred_site"] = declaration.preferred_site
-    return dict(msgspec.to_builtins(described))
-
-
-def _select_shared(section: msgspec.Struct) -> dict[str, Any]:
-    """Returns the settings that are no defaults, because an older release knows fewer fields, and no paths,
-    because they belong to one machine.
-    """
-    chosen = {}
-    for field in msgspec.structs.fields(section):
-        value = getattr(section, field.name)
-        if value != field.default and not isinstance(value, Path):
-            chosen[field.name] = msgspec.to_builtins(value)
-    return chosen
 
 
 def _hosts(member: MemberRecord) -> set[str]:
