@@ -5,7 +5,7 @@ witnesses. A root needs the confirmation of a majority of the voters, in two sit
 also needs a route of links to every site with voters, on which running nodes pass it on.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence, Set
 from dataclasses import dataclass
 from typing import Literal
 
@@ -93,6 +93,21 @@ def analyse(sites: Sequence[Site], links: Sequence[Link], policy: Policy = "requ
     )
 
 
+def count_tolerated(groups: Collection[Set[str]], voters: Set[str], voting: Set[str], serving: Set[str]) -> int:
+    """How many of these disjoint groups of nodes may fail, whichever they are, while writes and keys go on.
+
+    `voters` includes witnesses. `voting`: those of them that vote now. `serving`: the nodes that serve keys now.
+    """
+    down = set(voters - voting)
+    for_writes = 0
+    for group in sorted(groups, key=lambda group: len(group & voting), reverse=True):
+        down |= group
+        if not _is_majority(voters, down):
+            break
+        for_writes += 1
+    return max(0, min(for_writes, sum(bool(group & serving) for group in groups) - 1))
+
+
 def describe_grade(analysis: Analysis) -> str:
     """Says which grade the root gets, and why."""
     reached, unreachable = ", ".join(analysis.reached), ", ".join(analysis.unreachable)
@@ -156,7 +171,7 @@ def _has_quorum(sites: Sequence[Site], down: set[str]) -> bool:
     return _is_majority({node for site in sites for node in (*site.voters, *site.witnesses)}, down)
 
 
-def _is_majority(nodes: set[str], down: set[str]) -> bool:
+def _is_majority(nodes: Set[str], down: set[str]) -> bool:
     return len(nodes - down) > len(nodes) // 2
 
 

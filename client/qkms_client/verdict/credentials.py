@@ -1,0 +1,50 @@
+"""Reads from a profile what the verdict needs to know of the caller."""
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from cryptography import x509
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.pki.authority import is_issued_by
+from qkms_client.errors import ProfileInvalid
+from qkms_client.profile import Profile
+
+
+@dataclass(frozen=True)
+class Certificate:
+    """A certificate's validity. `name`: the file of the caller's, and the subject of a CA's."""
+
+    name: str
+    begin: datetime
+    end: datetime
+
+
+@dataclass(frozen=True)
+class Caller:
+    """`endpoints`: the nodes in its profile. `renews`: its client renews `certificate`. `cas`: those in use."""
+
+    endpoints: tuple[str, ...] = ()
+    certificate: Certificate | None = None
+    renews: bool = False
+    cas: tuple[Certificate, ...] = ()
+
+
+def read_caller(profile: Profile) -> Caller:
+    """Reads the profile's certificates. Raises ProfileInvalid."""
+    ca_pem, certificate_pem, _ = profile.read_tls()
+    try:
+        trusted = x509.load_pem_x509_certificates(ca_pem)
+        chain = x509.load_pem_x509_certificates(certificate_pem)
+        # A bundle may hold CAs that nobody here uses. The first one issues the cluster's next certificates.
+        issuers = [ca for ca in trusted if any(is_issued_by(each, ca) for each in chain)]
+        cas = tuple(
+            _describe(ca.subject.rfc4514_string(), ca) for ca in dict.fromkeys([trusted[0], *issuers, *chain[1:]])
+        )
+    except UNREADABLE:
+        raise ProfileInvalid(f"{profile.ca} or {profile.certificate} is not a PEM certificate") from None
+    return Caller(tuple(profile.endpoints), _describe(str(profile.certificate), chain[0]), profile.renew, cas)
+
+
+def _describe(name: str, certificate: x509.Certificate) -> Certificate:
+    return Certificate(name, certificate.not_valid_before_utc, certificate.not_valid_after_utc)

@@ -1,0 +1,53 @@
+"""A finding of the verdict, and the names under which monitoring knows each kind. Pure."""
+
+import re
+from dataclasses import dataclass
+
+from qkms_client.verdict.members import MAY_NOT_VOTE
+
+CRITICAL = ("no-response", "two-histories", "no-quorum", "no-keys")
+"""Names of findings that cannot be ignored."""
+
+_OF_NODES = {
+    "root-below-policy": r"below policy|passed without QKD",
+    "certificate-expiring": r"^the certificate ",
+    "may-not-vote": MAY_NOT_VOTE,
+    "clock": r"this node's clock",
+    "disk-space": r"data disk has only",
+    "ledger-filling": r"^the ledger holds ",
+    "upgrade-pending": r"^cluster version \d+ stays",
+    "access-pattern": r"^access\.|^(policies|roles|tenants)/|patterns match nothing",
+    "root-policy": r"root\.policy",
+}
+"""Nodes of every release report their warnings as text. The first pattern that matches names one."""
+
+WARNINGS = (
+    *("node-down", "node-lagging", "node-unreachable", "node-sealed", "node-without-root"),
+    *("member-pending", "not-a-member", "no-signing-node", "no-recovery-key"),
+    *("no-backup", "old-backup", "backup-failing", "caller-certificate-expiring", "ca-expiring"),
+    *("settings-differ", "audit-failing", *_OF_NODES, "node-warning"),
+)
+"""Names of the other findings. Monitoring relies on them: add, never rename."""
+
+
+@dataclass(frozen=True)
+class Finding:
+    """Something that an operator should act on.
+
+    `subjects`: the nodes or the setting that it concerns. `advice`: what to do; empty if `message` says so.
+    """
+
+    name: str
+    message: str
+    advice: str = ""
+    subjects: tuple[str, ...] = ()
+
+    @property
+    def critical(self) -> bool:
+        """Whether keys or writes are affected now."""
+        return self.name in CRITICAL
+
+
+def name_warning(text: str) -> str:
+    """Returns the name of a warning that a node reports."""
+    return next((name for name, pattern in _OF_NODES.items() if re.search(pattern, text)), "node-warning")

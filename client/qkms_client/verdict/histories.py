@@ -1,0 +1,67 @@
+"""Detects nodes whose ledgers have gone separate ways. Pure."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from datetime import timedelta
+
+from qkms_client.types import NodeStatus
+from qkms_client.verdict.findings import Finding
+from qkms_client.verdict.members import Responses, Survey, get_history, has_other_history
+
+RECHECK = timedelta(seconds=1)
+"""The least time between two rounds of responses that prove rival leaders."""
+
+_REBUILD = "back up its keys, and rebuild its nodes (docs/operate/troubleshooting.md)"
+
+
+def list_confirmed_leaders(responses: Responses, within: timedelta = timedelta.max) -> set[tuple[str, int]]:
+    """Returns each leader, with its term, that a quorum has confirmed within this time."""
+    headers = [each.header for each in responses.values() if isinstance(each, NodeStatus) and each.header]
+    return {
+        (h.leader_id, h.term) for h in headers if h.leader_id and h.staleness is not None and h.staleness < within
+    }
+
+
+def find_rival_leaders(earlier: Responses, responses: Responses) -> list[str]:
+    """Returns the leaders if there are several that each have a quorum. The rounds are RECHECK or more apart.
+
+    One round of responses may straddle an election. But in one cluster, no quorum confirms a leader after another
+    was seen in a later term.
+    """
+    both = list_confirmed_leaders(earlier) & list_confirmed_leaders(responses, RECHECK)
+    return sorted(leader for leader, _ in both) if len(both) > 1 else []
+
+
+def describe_rivals(leaders: list[str]) -> Finding:
+    """The finding for the result of `find_rival_leaders`."""
+    message = f"these nodes form separate clusters, led by {' and '.join(leaders)}"
+    return Finding("two-histories", message, f"Stop the clients of the wrong one, {_REBUILD}", tuple(leaders))
+
+
+def check_histories(found: Survey) -> Iterator[Finding]:
+    """Yields a finding for nodes with another history, and for those whose states differ at one revision."""
+    reference = found.reference
+    if apart := sorted(node for node, each in found.others.items() if has_other_history(each, reference)):
+        foreign = sorted({found.others[node].cluster_id for node in apart} - {reference.cluster_id})
+        if foreign:
+            message = f"{', '.join(apart)}: of cluster {', '.join(foreign)}, not {reference.cluster_id}"
+            advice = "Give each cluster a profile of its own"
+        else:
+            message = (
+                f"{', '.join(apart)}: still on the history from before a restore or continue-alone, which "
+                f"{', '.join(sorted(found.statuses))} left for history {get_history(reference)}"
+            )
+            advice = f"Clients may get different keys from the two. Stop the wrong side, {_REBUILD}"
+        yield Finding("two-histories", message, advice, tuple(apart))
+    states: dict[int, dict[bytes, list[str]]] = defaultdict(lambda: defaultdict(list))
+    for node, status in sorted(found.statuses.items()):
+        states[status.revision][status.state_digest].append(node)
+    for revision, by_digest in states.items():
+        if revision and len(by_digest) > 1:
+            sides = " and ".join(", ".join(nodes) for nodes in by_digest.values())
+            yield Finding(
+                "two-histories",
+                f"the ledgers of {sides} differ at revision {revision}",
+                f"Compare them with qkms-node inspect-journal. Stop the wrong side, {_REBUILD}",
+                tuple(node for nodes in by_digest.values() for node in nodes),
+            )

@@ -1,0 +1,174 @@
+"""Judges a cluster by the responses of its nodes. Pure."""
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from enum import Enum
+
+from qkms.sites import count_tolerated
+from qkms_client.errors import QkmsError
+from qkms_client.root_path import describe_attempt
+from qkms_client.verdict import checks
+from qkms_client.verdict.credentials import Caller
+from qkms_client.verdict.findings import Finding
+from qkms_client.verdict.histories import check_histories, describe_rivals, find_rival_leaders
+from qkms_client.verdict.members import (
+    MemberState,
+    Responses,
+    Survey,
+    compute_time_left,
+    get_staleness_bound,
+    has_quorum,
+    survey,
+)
+
+
+class Level(Enum):
+    """WARNING: keys and writes work, but there are findings. UNKNOWN: no node has responded."""
+
+    OK = "ok"
+    WARNING = "warning"
+    CRITICAL = "critical"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The state of a cluster. `summary` says it in one line.
+
+    `writes`, `keys`: whether they work now; None if no node has responded. `keys_left`: without a quorum, how long
+    keys with the default `max_staleness` are still served; None if unknown. `node_failures`, `site_failures`: how
+    many more nodes, or sites, may fail while both go on, whichever they are; None if unknown. `findings`: the
+    critical ones first.
+    """
+
+    level: Level
+    summary: str
+    writes: bool | None = None
+    keys: bool | None = None
+    keys_left: timedelta | None = None
+    node_failures: int | None = None
+    site_failures: int | None = None
+    findings: tuple[Finding, ...] = ()
+    ignored: tuple[Finding, ...] = ()
+    members: tuple[MemberState, ...] = ()
+
+
+def judge(
+    responses: Responses,
+    now: datetime,
+    caller: Caller,
+    *,
+    earlier: Responses | None = None,
+    ignore: Collection[str] = (),
+    max_backup_age: timedelta | None = None,
+) -> Verdict:
+    """Returns the verdict on the result of `status_of_all`.
+
+    `earlier`: the responses of a second or more before; rival leaders show only in two rounds. `ignore`: warnings
+    that the operator accepts, as NAME or NAME:SUBJECT. `max_backup_age`: by default two intervals of the schedule,
+    or 48 hours without one.
+    """
+    found = survey(responses)
+    if found is None:
+        summary = "no node responds, so the state of the cluster is unknown"
+        unknown = (_describe_silence(responses), *checks.check_caller(caller, now))
+        return Verdict(Level.UNKNOWN, summary, findings=unknown)
+    verdict = _assess_service(found)
+    rivals = find_rival_leaders(earlier or {}, responses)
+    split = list(check_histories(found)) or ([describe_rivals(rivals)] if rivals else [])
+    warnings = [
+        *checks.check_members(found, responses, caller),
+        *checks.collect_node_warnings(found),
+        *checks.check_signers(found, caller),
+        *checks.check_recovery(found, now, max_backup_age),
+        *checks.check_caller(caller, now),
+        *checks.check_settings(found),
+    ]
+    ignored = tuple(warning for warning in warnings if _is_ignored(warning, ignore))
+    findings = (*split, *verdict.findings, *(warning for warning in warnings if warning not in ignored))
+    level = Level.CRITICAL if split or verdict.findings else Level.WARNING if findings else Level.OK
+    verdict = replace(verdict, level=level, findings=findings, ignored=ignored)
+    if split:
+        summary = "the nodes have two histories, so clients may get different keys from them"
+        return replace(verdict, summary=summary, node_failures=None, site_failures=None)
+    return verdict
+
+
+def _is_ignored(warning: Finding, ignore: Collection[str]) -> bool:
+    each_subject = all(f"{warning.name}:{subject}" in ignore for subject in warning.subjects)
+    return warning.name in ignore or (bool(warning.subjects) and each_subject)
+
+
+def _describe_silence(responses: Responses) -> Finding:
+    reasons = sorted({each.reason for each in responses.values() if isinstance(each, QkmsError)})
+    advice = "Check that the nodes run, your profile's addresses and certificate, and the action cluster.status"
+    return Finding("no-response", f"every call failed: {', '.join(reasons)}", advice, tuple(responses))
+
+
+def _assess_service(found: Survey) -> Verdict:
+    """Whether keys and writes work, and which failures they would survive."""
+    members = found.members
+    voters = {member.id for member in members if member.voter}
+    voting = {member.id for member in members if member.votes}
+    serving = {member.id for member in members if member.serves}
+    writes = has_quorum(found.reference)
+    sites: dict[str, set[str]] = {}
+    for member in members:
+        sites.setdefault(member.site, set()).add(member.id)
+    counted = voting if writes else set()
+    nodes = count_tolerated([{member.id} for member in members], voters, counted, serving)
+    by_site = None if "" in sites else count_tolerated(sites.values(), voters, counted, serving)
+    left = None if writes else _compute_keys_left(found, serving)
+    if writes and serving:
+        tolerated = _count(nodes, "node failure") + (
+            "" if by_site is None else f" or {_count(by_site, 'site failure')}"
+        )
+        summary = f"keys are served and writes work; the cluster can take {tolerated}"
+    elif writes:
+        summary = "no node serves keys, although the cluster has a quorum"
+    else:
+        summary = f"writes have stopped: there is no quorum; {_describe_keys_left(serving, left)}"
+    findings = tuple(_list_outages(found, voters, voting))
+    return Verdict(Level.OK, summary, writes, bool(serving), left, nodes, by_site, findings, members=members)
+
+
+def _compute_keys_left(found: Survey, serving: set[str]) -> timedelta | None:
+    servers = [found.statuses[node] for node in serving]
+    if any(get_staleness_bound(status) is None for status in servers):
+        return None
+    return max(map(compute_time_left, servers), default=timedelta())
+
+
+def _describe_keys_left(serving: set[str], left: timedelta | None) -> str:
+    if not serving:
+        return "keys are not served, unless they have a longer max_staleness"
+    if left is None:
+        return "keys are served until their max_staleness has passed"
+    return f"keys are served for another {checks.describe_duration(left)}, or until their own max_staleness"
+
+
+def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator[Finding]:
+    if not has_quorum(found.reference):
+        needed = len(voters) // 2 + 1
+        if len(voting) < needed:
+            message = f"{len(voting)} of {len(voters)} voters can vote, but a quorum needs {needed}"
+        else:
+            message = f"{len(voting)} of {len(voters)} voters run, but they have no leader"
+        yield Finding(
+            "no-quorum",
+            f"{message}. Linearizable reads fail too; stale reads work",
+            "Start the voters, or restore the network between them. Those that are only cut off from you may "
+            "still have a quorum. If they are lost for good, see docs/operate/troubleshooting.md",
+            tuple(sorted(voters - voting)),
+        )
+    elif not any(member.serves for member in found.members):
+        if attempt := describe_attempt(found.reference):
+            yield Finding("no-keys", attempt, "See the nodes' notes, and qkms links")
+        else:
+            advice = "Unseal a node. If none has the root, run qkms recovery open (docs/operate/backup.md)"
+            yield Finding("no-keys", "no running node can use the active root", advice)
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"

@@ -1,0 +1,153 @@
+"""Combines the nodes' own views into one state for each member. Pure."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from enum import Enum
+
+from qkms_client.errors import QkmsError
+from qkms_client.types import Member, MemberRole, NodeStatus, Role
+
+Responses = Mapping[str, NodeStatus | QkmsError]
+"""The result of `status_of_all`."""
+
+MAX_LAG = timedelta(seconds=5)
+"""A node confirms its state with the quorum several times a second. After this long, it does not keep up."""
+MAX_BEHIND = 1_000
+"""The same in log entries, for a member that only the leader reports on."""
+MAY_NOT_VOTE = "it votes once it has caught up"
+"""Part of the warning of a voter whose disk may lack entries."""
+_STALENESS_BOUND = "limits.default_max_staleness_ms"
+_DEFAULT_BOUND_MS = 30_000
+
+
+class Condition(Enum):
+    """Whether a member takes part. UNREACHED: it does, as its peers report, but did not respond to this client."""
+
+    UP = "up"
+    UNREACHED = "unreached"
+    LAGGING = "lagging"
+    DOWN = "down"
+    NOT_JOINED = "not joined"
+    SEPARATE = "separate"
+
+
+@dataclass(frozen=True)
+class MemberState:
+    """A member now. `voter`: the quorum is a majority of these. `votes`: it would acknowledge a write."""
+
+    id: str
+    site: str
+    voter: bool
+    witness: bool
+    condition: Condition
+    votes: bool
+    serves: bool
+
+
+@dataclass(frozen=True)
+class Survey:
+    """All responses, sorted out.
+
+    `reference`: the view that decides who is a member. `statuses`: the responses of its members, by node id.
+    `others`: those of nodes that are no members, or have another history.
+    """
+
+    reference: NodeStatus
+    statuses: Mapping[str, NodeStatus]
+    others: Mapping[str, NodeStatus]
+    members: tuple[MemberState, ...]
+
+
+def survey(responses: Responses) -> Survey | None:
+    """Returns the state of each member; None if no node has responded."""
+    responded = {each.node_id: each for each in responses.values() if isinstance(each, NodeStatus)}
+    if not responded:
+        return None
+    reference = max(responded.values(), key=_rank)
+    listed = {member.id for member in reference.members}
+    statuses = {
+        node: status
+        for node, status in responded.items()
+        if (node in listed or status is reference) and not has_other_history(status, reference)
+    }
+    others = {node: status for node, status in responded.items() if node not in statuses}
+    members = tuple(_assess(member, reference, statuses, others) for member in reference.members)
+    return Survey(reference, statuses, others, members)
+
+
+def has_quorum(status: NodeStatus) -> bool:
+    """Whether a node has a leader, and a quorum has confirmed its state just now."""
+    header = status.header
+    return bool(header and header.leader_known and header.staleness is not None and header.staleness <= MAX_LAG)
+
+
+def get_history(status: NodeStatus) -> int:
+    """The id of a node's history; 0 if the ledger was never restored and no node continued alone."""
+    return status.header.history if status.header else 0
+
+
+def has_other_history(status: NodeStatus, reference: NodeStatus) -> bool:
+    """Whether a node's ledger is not the reference's. One that is empty, or follows its leader, catches up."""
+    if status.cluster_id != reference.cluster_id:
+        return True
+    follows = bool(_get_leader(status)) and _get_leader(status) == _get_leader(reference)
+    return get_history(status) != get_history(reference) and status.revision > 0 and not follows
+
+
+def get_staleness_bound(status: NodeStatus) -> timedelta | None:
+    """The node's bound for keys without their own `max_staleness`; None if it does not report it."""
+    value = status.settings.get(_STALENESS_BOUND, "")
+    return timedelta(milliseconds=int(value)) if value.isdecimal() else None
+
+
+def compute_time_left(status: NodeStatus) -> timedelta:
+    """How long a node would still serve keys without a quorum; zero or less if it has stopped."""
+    if status.header is None or status.header.staleness is None:
+        return timedelta()
+    return (get_staleness_bound(status) or timedelta(milliseconds=_DEFAULT_BOUND_MS)) - status.header.staleness
+
+
+def holds_root(status: NodeStatus) -> bool:
+    """Whether a node has the active root in memory."""
+    root = status.active_root
+    return root is not None and root.epoch in status.open_epochs
+
+
+def _get_leader(status: NodeStatus) -> str:
+    return status.header.leader_id if status.header else ""
+
+
+def _rank(status: NodeStatus) -> tuple[int, bool, bool, bool, int, int]:
+    """The newest history first; in it the leader, who alone knows how far the others are behind."""
+    confirmed = has_quorum(status)
+    leads = confirmed and status.role is Role.LEADER
+    return get_history(status), confirmed, leads, status.revision > 0, status.term if leads else 0, status.revision
+
+
+def _assess(
+    member: Member, reference: NodeStatus, statuses: Mapping[str, NodeStatus], others: Mapping[str, NodeStatus]
+) -> MemberState:
+    voter = member.acting_role is MemberRole.VOTER
+    votes = serves = False
+    if (own := statuses.get(member.id)) is not None:
+        lags = has_quorum(reference) and not has_quorum(own)
+        condition = Condition.LAGGING if lags else Condition.UP
+        votes = not lags and not any(MAY_NOT_VOTE in warning for warning in own.warnings)
+        serves = not lags and holds_root(own) and (has_quorum(own) or compute_time_left(own) > timedelta())
+    elif member.id in others:
+        condition = Condition.SEPARATE
+    elif not _is_connected(member.id, reference, statuses):
+        condition = Condition.DOWN if member.joined or voter else Condition.NOT_JOINED
+    elif (member.behind or 0) > MAX_BEHIND:
+        condition = Condition.LAGGING
+    else:
+        condition = Condition.UNREACHED
+        votes, serves = True, member.holds_root and has_quorum(reference)
+    return MemberState(member.id, member.site, voter, member.witness, condition, voter and votes, serves)
+
+
+def _is_connected(node: str, reference: NodeStatus, statuses: Mapping[str, NodeStatus]) -> bool:
+    """What counts is the connection to the leader. If that did not respond, any peer's has to do."""
+    views = [reference] if reference.role is Role.LEADER else statuses.values()
+    return any(member.id == node and member.connected for view in views for member in view.members)
