@@ -10,9 +10,11 @@ from urllib.parse import urlsplit
 
 import click
 
+from qkms.pki.authority import AuthorityUnusable
 from qkms_node.cli.options import PATH, NodeCommand
 from qkms_node.cli.topology_steps import list_steps
 from qkms_node.setup.bootstrap import OPERATOR, BootstrapFailed, ClusterSpec, InitialNode, bootstrap_cluster
+from qkms_node.setup.existing_ca import ExistingCa, open_existing_ca
 from qkms_node.setup.topology import read_spec
 
 
@@ -26,6 +28,8 @@ class InitOptions:
     kme: Sequence[str]
     trust_domain: str | None
     company_ca: bool
+    ca: Path | None
+    ca_passphrase_file: Path | None
     dir: Path | None
 
 
@@ -46,7 +50,18 @@ class InitOptions:
 @click.option("--kme", multiple=True, metavar="ID=URL", help="A KME beside a node: https://HOST:PORT. Repeatable.")
 @click.option("--trust-domain", metavar="DOMAIN", help="The SPIFFE trust domain. Default: the cluster's name.")
 @click.option("--company-ca", is_flag=True, help="Write certificate requests for your own CA.")
-@click.option("--dir", type=PATH, metavar="DIR", help="A new folder. Default: the cluster's name.")
+@click.option(
+    "--ca",
+    type=PATH,
+    metavar="FOLDER",
+    help="Reuse the CA, name and trust domain of a lost cluster, so that its clients keep working.",
+)
+@click.option(
+    "--ca-passphrase-file", type=PATH, metavar="FILE", help="The passphrase of --ca. Default: ca.passphrase there."
+)
+@click.option(
+    "--dir", type=PATH, metavar="DIR", help="A new folder; with --ca it may exist. Default: the cluster's name."
+)
 def command(**options: Any) -> None:
     """Create a cluster: its CA, a folder for each node, and the first operator's profile.
 
@@ -57,8 +72,9 @@ def command(**options: Any) -> None:
 
 def init(options: InitOptions) -> str:
     """Writes the folders and returns the next steps. Raises BootstrapFailed."""
+    ca = _open_ca(options)
     if options.topology is not None:
-        return _init_from_file(options.topology, options)
+        return _init_from_file(options.topology, options, ca)
     addresses = options.node or list(_prompt_for_nodes())
     if not addresses:
         raise BootstrapFailed("--node: name at least one node, such as --node node-1=10.0.0.1")
@@ -67,14 +83,50 @@ def init(options: InitOptions) -> str:
         node_id, _, url = text.partition("=")
         kmes.setdefault(node_id, []).append(url)
     nodes = [InitialNode.parse(text) for text in addresses]
-    cluster = "qkms" if options.cluster is None else options.cluster
-    spec = ClusterSpec(cluster, nodes, options.trust_domain or cluster, kmes)
+    cluster = options.cluster
+    if cluster is None:
+        cluster = "qkms" if ca is None else ca.cluster
+    if cluster is None:
+        raise BootstrapFailed(f"--cluster: the CA in {options.ca} does not tell the cluster's name; give it")
+    spec = ClusterSpec(cluster, nodes, options.trust_domain or (ca and ca.trust_domain) or cluster, kmes)
+    folder, ca_folder, notes = _bootstrap(spec, options, ca)
+    return "\n".join([*notes, *_list_next_steps(folder, spec, ca_folder)])
+
+
+def _open_ca(options: InitOptions) -> ExistingCa | None:
+    if options.ca is None:
+        if options.ca_passphrase_file is not None:
+            raise BootstrapFailed("--ca-passphrase-file: needs --ca; a new CA gets a random passphrase")
+        return None
+    if options.company_ca:
+        raise BootstrapFailed("--ca: cannot be combined with --company-ca; leave one out")
+    try:
+        return open_existing_ca(options.ca, options.ca_passphrase_file)
+    except AuthorityUnusable as error:
+        raise BootstrapFailed(f"--ca: {error}") from None
+
+
+def _bootstrap(
+    spec: ClusterSpec, options: InitOptions, ca: ExistingCa | None
+) -> tuple[Path, Path | None, list[str]]:
+    """Returns the cluster's folder, the CA's unless it is a company's, and notes for the operator."""
     folder = options.dir or Path(spec.cluster)
-    bootstrap_cluster(folder, spec, company_ca=options.company_ca)
-    return "\n".join(_list_next_steps(folder, spec, company_ca=options.company_ca))
+    if ca is None:
+        bootstrap_cluster(folder, spec, company_ca=options.company_ca)
+        return folder, None if options.company_ca else folder / "ca", []
+    if ca.trust_domain not in (None, spec.trust_domain):
+        field = "--trust-domain" if options.topology is None else f"cluster.trust_domain in {options.topology}"
+        raise BootstrapFailed(
+            f"--ca: its certificates have the trust domain {ca.trust_domain}, not {spec.trust_domain}; "
+            f"set {field} to {ca.trust_domain}"
+        )
+    notes = [f"Cluster {spec.cluster} with the trust domain {spec.trust_domain} reuses the CA in {ca.folder}."]
+    if ca.trust_domain is None and not options.trust_domain:
+        notes.append("The CA does not tell its trust domain: compare it with `qkms cert list FILE` of a client.")
+    return folder, ca.folder, notes + bootstrap_cluster(folder, spec, ca=ca)
 
 
-def _init_from_file(path: Path, options: InitOptions) -> str:
+def _init_from_file(path: Path, options: InitOptions, ca: ExistingCa | None) -> str:
     for option, given, section in (("--node", options.node, "nodes"), ("--kme", options.kme, "kmes")):
         if given:
             raise BootstrapFailed(
@@ -89,9 +141,8 @@ def _init_from_file(path: Path, options: InitOptions) -> str:
             raise BootstrapFailed(
                 f"{option}: {path} has {stated}; leave the option out, or set cluster.{field} there"
             )
-    folder = options.dir or Path(spec.cluster)
-    bootstrap_cluster(folder, spec, company_ca=options.company_ca)
-    return "\n".join(list_steps(path, topology, folder, spec, company_ca=options.company_ca))
+    folder, ca_folder, notes = _bootstrap(spec, options, ca)
+    return "\n".join([*notes, *list_steps(path, topology, folder, spec, ca_folder)])
 
 
 def _prompt_for_nodes() -> Iterator[str]:
@@ -104,15 +155,15 @@ def _prompt_for_nodes() -> Iterator[str]:
         number += 1
 
 
-def _list_next_steps(folder: Path, spec: ClusterSpec, *, company_ca: bool) -> Iterator[str]:
+def _list_next_steps(folder: Path, spec: ClusterSpec, ca: Path | None) -> Iterator[str]:
     yield f"{folder} has a folder for each of the {len(spec.nodes)} nodes."
     if spec.kmes:
-        yield from _explain_kmes(folder, spec, company_ca=company_ca)
-    if company_ca:
+        yield from _explain_kmes(folder, spec, ca)
+    if ca is None:
         yield f"1. Have your CA sign node.csr in each folder, and {OPERATOR}/{OPERATOR}.csr, with all their names."
         yield f"   Save the certificates beside them as node.pem and {OPERATOR}.pem, and your CA's as ca.pem."
     else:
-        yield f"1. Move {folder / 'ca'} to a safe place: whoever has it can make certificates for anyone."
+        yield f"1. Move {ca} to a safe place: whoever has it can make certificates for anyone."
     yield "2. Copy each folder to its machine:"
     for node in spec.nodes:
         host, _, _ = node.address().rpartition(":")  # an IPv6 address is in brackets
@@ -124,20 +175,20 @@ def _list_next_steps(folder: Path, spec: ClusterSpec, *, company_ca: bool) -> It
     yield f"     {_format_qkms(folder)} status"
 
 
-def _explain_kmes(folder: Path, spec: ClusterSpec, *, company_ca: bool) -> Iterator[str]:
+def _explain_kmes(folder: Path, spec: ClusterSpec, ca: Path | None) -> Iterator[str]:
     if len(spec.nodes) == 1:
         yield "A single node has no QKD link: the root has grade PQC until you add and promote a second one."
     elif len(spec.kme_ids) == 1:
         yield "Nodes at one KME have no QKD link: the root has grade PQC until you promote a node at another."
     yield "If the KMEs have their vendor's certificates, follow docs/qkd/attach-kme.md before you start the nodes."
-    if company_ca:
+    if ca is None:
         yield "Otherwise have your CA issue a certificate to each KME, with this URI:"
         for url, kme_id in spec.kme_ids.items():
             yield f"     spiffe://{spec.trust_domain}/kme/{kme_id} for {urlsplit(url).hostname}"
         return
     yield "Otherwise issue a certificate to each KME:"
     for url, kme_id in spec.kme_ids.items():
-        options = f"--ca {quote(str(folder / 'ca'))} --host {quote(urlsplit(url).hostname or '')}"
+        options = f"--ca {quote(str(ca))} --host {quote(urlsplit(url).hostname or '')}"
         yield f"     {_format_qkms(folder)} cert issue kme {kme_id} {options}"
 
 

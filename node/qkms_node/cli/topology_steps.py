@@ -16,9 +16,9 @@ _Step = tuple[str, list[str]]
 
 
 def list_steps(
-    path: Path, topology: TopologyFile, folder: Path, spec: ClusterSpec, *, company_ca: bool
+    path: Path, topology: TopologyFile, folder: Path, spec: ClusterSpec, ca: Path | None
 ) -> Iterator[str]:
-    """Yields the lines. Commands are indented."""
+    """Yields the lines. Commands are indented. `ca`: the CA's folder; None for a company's."""
     analysis = analyse_topology(topology)
     yield f"{folder} has a folder for each of the {len(spec.nodes)} nodes."
     yield format_analysis(analysis)
@@ -26,15 +26,13 @@ def list_steps(
     yield ""
     required = analysis.grade == "QKD_PQC" and analysis.policy == "require_qkd"
     steps = [
-        *([_sign_requests(folder, spec)] if company_ca else []),
+        *([_sign_requests(folder, spec)] if ca is None else []),
         *_start_kmes(path, topology, folder),
         *_start_nodes(folder, spec),
         _create_key(folder, " --required-grade qkd+pqc" if required else ""),
     ]
-    if not company_ca:
-        steps.append(
-            (f"Move {folder / 'ca'} to a safe place: whoever has it can make certificates for anyone.", [])
-        )
+    if ca is not None:
+        steps.append((f"Move {ca} to a safe place: whoever has it can make certificates for anyone.", []))
     for number, (instruction, commands) in enumerate(steps, 1):
         yield f"{number}. {instruction}"
         yield from (f"     {command}" for command in commands)

@@ -6,11 +6,13 @@
     DIR/kmes/KME/    with a topology file: certificate and key of each KME that has no vendor's CA
 
 With a company's CA there is no DIR/ca; every folder holds a request, node.csr, in place of the certificate.
+With an existing CA there is none either, and DIR may exist: see `_merge`.
 """
 
 import re
+import secrets
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -28,6 +30,7 @@ from qkms_node.config.kme_checks import derive_kme_id, is_kme_url
 from qkms_node.config.node import load
 from qkms_node.config.sections import Member
 from qkms_node.pki.csr import node_uri
+from qkms_node.setup.existing_ca import ExistingCa
 from qkms_qkd.topology.addresses import (
     CRYPTO_OFFSET,
     ENROL_OFFSET,
@@ -148,25 +151,32 @@ class ClusterSpec:
         return ids
 
 
-def bootstrap_cluster(folder: Path, spec: ClusterSpec, *, company_ca: bool = False) -> None:
-    """Writes everything, or nothing. Raises BootstrapFailed."""
-    if folder.exists():
-        raise BootstrapFailed(f"--dir: {folder} exists; choose a new folder")
-    staging = folder.with_name(f".{folder.name}.new")
+def bootstrap_cluster(
+    folder: Path, spec: ClusterSpec, *, company_ca: bool = False, ca: ExistingCa | None = None
+) -> list[str]:
+    """Writes everything, or nothing. Returns notes on what was in `folder` before. Raises BootstrapFailed."""
+    if (merges := folder.exists()) and ca is None:
+        reuse = f", or reuse its CA with --ca {folder / 'ca'}" if (folder / "ca" / KEY).exists() else ""
+        raise BootstrapFailed(f"--dir: {folder} exists; choose a new folder{reuse}")
+    for node in spec.nodes:
+        if (data := folder / node.id / "data").exists():
+            raise BootstrapFailed(f"--dir: {data} has the data of a node; move it away, or choose a new folder")
+    staging = folder / ".new" if merges else folder.with_name(f".{folder.name}.new")
     try:
         shutil.rmtree(staging, ignore_errors=True)
         staging.mkdir(mode=0o700, parents=True)
-        authority = (
-            None if company_ca else Authority.create(staging / "ca", f"{spec.cluster[: MAX_COMMON_NAME - 3]} CA")
-        )
+        if ca is None and not company_ca:
+            created = Authority.create(staging / "ca", f"{spec.cluster[: MAX_COMMON_NAME - 3]} CA")
+            ca = ExistingCa(staging / "ca", created, spec.cluster, spec.trust_domain)
+        authority = ca.authority if ca is not None else None
         signers = _choose_signers(spec.nodes) if authority is not None else []
         for node in spec.nodes:
             home, signs = staging / node.id, node in signers
             subject = Subject(node_uri(spec.trust_domain, node.id), node.id, (node.host,))
             _write_identity(home, "node", authority, subject)
-            if signs:
-                for name in (KEY, PASSPHRASE):
-                    write_durably(home / name, (staging / "ca" / name).read_bytes())
+            if signs and ca is not None:
+                ca.authority.save_key(home / KEY, passphrase := secrets.token_urlsafe(32).encode())
+                write_durably(home / PASSPHRASE, passphrase + b"\n")
             for name, content in spec.files.get(node.id, {}).items():
                 write_durably(home / name, content)
             write_durably(home / "node.toml", tomli_w.dumps(_build_config(spec, node, signs=signs)).encode())
@@ -187,13 +197,37 @@ def bootstrap_cluster(folder: Path, spec: ClusterSpec, *, company_ca: bool = Fal
             "endpoints": {node.id: node.address(RPC_OFFSET) for node in spec.nodes},
         }
         write_durably(staging / OPERATOR / "profile.toml", tomli_w.dumps(profile).encode())
+        if merges:
+            return list(_merge(staging, folder, spec))
         staging.rename(folder)
+        return []
     except OSError as error:
         raise BootstrapFailed(f"{error.filename or folder}: {error.strerror}") from error
     except ConfigError as error:
         raise BootstrapFailed(f"a node would refuse {str(error).replace(f'{staging}/', '')}") from None
     finally:
         shutil.rmtree(staging, ignore_errors=True)
+
+
+def _merge(staging: Path, folder: Path, spec: ClusterSpec) -> Iterator[str]:
+    """Moves the new folders into an existing one. The operator's and the KMEs' stay, because they are in use."""
+    for node in spec.nodes:
+        if (home := folder / node.id).exists():
+            names = (folder / f"{node.id}.old{number or ''}" for number in count())
+            old = home.rename(next(name for name in names if not name.exists()))
+            yield f"The previous {home} is now {old}; take your changes of node.toml from there."
+        (staging / node.id).rename(home)
+    for name in (OPERATOR, *(f"{KME_FOLDER}/{kme_id}" for kme_id in spec.certified_kmes)):
+        if not (folder / name).exists():
+            (folder / name).parent.mkdir(mode=0o700, exist_ok=True)
+            (staging / name).rename(folder / name)
+        elif name == OPERATOR and not _names_a_node(profile := folder / OPERATOR / "profile.toml", spec):
+            yield f"{profile} names none of these nodes; correct [endpoints] there and in the services' profiles."
+
+
+def _names_a_node(profile: Path, spec: ClusterSpec) -> bool:
+    text = profile.read_text(errors="replace") if profile.exists() else ""
+    return any(node.address(RPC_OFFSET) in text for node in spec.nodes)
 
 
 def _choose_signers(nodes: Sequence[InitialNode]) -> list[InitialNode]:
@@ -265,5 +299,5 @@ def _write_identity(home: Path, name: str, authority: Authority | None, subject:
     else:
         certificate, key = authority.issue(subject)
         write_durably(home / f"{name}.pem", certificate, 0o644)
-        write_durably(home / "ca.pem", authority.certificate_pem, 0o644)
+        write_durably(home / "ca.pem", authority.trusted_pem, 0o644)
     write_durably(home / f"{name}.key", key)

@@ -81,7 +81,7 @@ class Authority:
             mine = []
         if not mine:
             raise AuthorityUnusable("the key belongs to none of the CA's certificates")
-        self._key, self._trusted, self.certificate = key, trusted, mine[0]
+        self._key, self.trusted, self.certificate = key, trusted, mine[0]
 
     @classmethod
     def open(cls, folder: Path, passphrase: Path | None = None) -> Self:
@@ -129,6 +129,15 @@ class Authority:
         """The certificate of this CA."""
         return _pem(self.certificate)
 
+    @property
+    def trusted_pem(self) -> bytes:
+        """The content of `ca.pem` for the owners of its certificates."""
+        return b"".join(map(_pem, self.trusted))
+
+    def has_expired(self) -> bool:
+        """Whether the CA's own certificate has expired."""
+        return self.certificate.not_valid_after_utc <= datetime.now(UTC)
+
     def save_key(self, path: Path, passphrase: bytes | None) -> None:
         """Writes the key (PKCS#8, mode 0600); only a development CA has no `passphrase`. Raises OSError."""
         replace_durably(path, private_pem(self._key, passphrase))
@@ -156,7 +165,7 @@ class Authority:
         """
         try:
             old = x509.load_pem_x509_certificate(normalize_pem(certificate))
-            if not any(is_issued_by(old, by) for by in self._trusted):
+            if not any(is_issued_by(old, by) for by in self.trusted):
                 raise ValueError
             key = new_key or old.public_key()
             names = list_names(old)

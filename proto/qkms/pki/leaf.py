@@ -81,6 +81,12 @@ def list_uris(certificate: x509.Certificate) -> list[str]:
     return [name.value for name in list_names(certificate) if isinstance(name, x509.UniformResourceIdentifier)]
 
 
+def common_name_of(certificate: x509.Certificate) -> str:
+    """Returns the subject's common name, or the whole subject if it has none. Raises UNREADABLE."""
+    names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(names[0].value) if names else certificate.subject.rfc4514_string()
+
+
 def usages_of(certificate: x509.Certificate) -> x509.ExtendedKeyUsage:
     """Returns the extended key usages, by default client and server authentication. Raises UNREADABLE."""
     try:

@@ -1,0 +1,48 @@
+"""Opens the CA of an earlier cluster for `qkms-node init --ca`, and finds that cluster's id and trust domain."""
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from cryptography import x509
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.pem import read_pem
+from qkms.pki.authority import Authority, AuthorityUnusable, is_issued_by
+from qkms.pki.leaf import common_name_of, list_uris
+
+_CA_NAME = re.compile(r"([a-z0-9._-]+) CA( \d+)?")
+
+
+@dataclass(frozen=True)
+class ExistingCa:
+    """A CA in its folder. `cluster` and `trust_domain` are None if nothing there tells them."""
+
+    folder: Path
+    authority: Authority
+    cluster: str | None
+    trust_domain: str | None
+
+
+def open_existing_ca(folder: Path, passphrase: Path | None) -> ExistingCa:
+    """Raises AuthorityUnusable."""
+    authority = Authority.open(folder, passphrase)
+    named = _CA_NAME.fullmatch(common_name_of(authority.certificate))
+    if authority.has_expired():
+        raise AuthorityUnusable(f"the CA in {folder} has expired; leave the option out to create a new one")
+    return ExistingCa(folder, authority, named and named[1], _find_trust_domain(folder, authority))
+
+
+def _find_trust_domain(folder: Path, authority: Authority) -> str | None:
+    """Older CAs do not name it, but the first operator's certificate does, if it is still beside the CA."""
+    try:
+        return urlsplit(list_uris(authority.certificate)[0]).netloc
+    except (IndexError, *UNREADABLE):
+        pass
+    try:
+        operator = x509.load_pem_x509_certificate(read_pem(folder.absolute().parent / "operator/operator.pem"))
+        is_ours = any(is_issued_by(operator, ca) for ca in authority.trusted)
+        return urlsplit(list_uris(operator)[0]).netloc if is_ours else None
+    except (OSError, IndexError, *UNREADABLE):
+        return None
