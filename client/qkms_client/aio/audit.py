@@ -7,6 +7,7 @@ from uuid import UUID
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.consistency import Consistency
 from qkms_client.flows import audit as flows
+from qkms_client.flows.audit_backwards import BackwardScan
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types.access import AuditAnchor, AuditChain, AuditHeads, AuditKey, AuditRecord, AuditVerdict
 
@@ -28,23 +29,47 @@ class AsyncAuditCalls(AsyncRunner):
         request_id: str = "",
         start_time: datetime | None = None,
         end_time: datetime | None = None,
+        newest_first: bool = False,
+        before: int | None = None,
         page_size: int = 100,
         timeout: float | None = None,
     ) -> AsyncIterator[AuditRecord]:
         """Returns audit records in order of number, fetched page by page from one node. Filters are patterns with
-        `*`.
+        `*`. `resource` may also be a bare id: `payments` finds `keys/payments` and its versions.
+
+        `newest_first` reverses the order, and reads only the part of the chain between the two times. `before`
+        continues such a listing below a record's number; without `newest_first` it raises ValueError.
         """
+        if before is not None and not newest_first:
+            raise ValueError("before needs newest_first")
         filter_ = flows.audit_filter(principal, method, resource, code, request_id, start_time, end_time)
         where, token = self._check_node(node), ""
+        if newest_first:
+            heads = await self.audit_heads(node, timeout=timeout)
+            length = heads.calls.length if chain is AuditChain.CALLS else heads.mutations_length
+            high = length if before is None else min(length, before - 1)
+            scan = BackwardScan(
+                self._rules, chain, filter_, self._pin(where, heads.node_id), page_size, timeout, high
+            )
+            await self._run(scan.narrow())
+            while not scan.is_done:
+                for each in await self._run(scan.read()):
+                    if flows.concerns(each, resource):
+                        yield each
+            return
         while True:
             page = flows.audit_page(self._rules, chain, filter_, where, token, page_size, timeout)
             found, token, responder = await self._run(page)
             for each in found:
-                yield each
+                if flows.concerns(each, resource):
+                    yield each
             if not token:
                 return
-            if where is None and len(self.endpoints) > 1:
-                where = self._check_node(responder)
+            where = self._pin(where, responder)
+
+    def _pin(self, node: str | None, responder: str) -> str | None:
+        """The node from which the rest of a chain must come."""
+        return self._check_node(responder) if node is None and len(self.endpoints) > 1 else node
 
     async def verify_audit(self, node: str | None = None, *, timeout: float | None = None) -> list[AuditVerdict]:
         """Makes a node verify its own audit files against the ledger. To verify an export, see

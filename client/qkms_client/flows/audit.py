@@ -21,16 +21,24 @@ def audit_filter(
     start_time: datetime | None,
     end_time: datetime | None,
 ) -> pb.AuditFilter:
-    """Converts a filter to a message."""
+    """Converts a filter to a message. For a bare id it selects too much: see `concerns`."""
     return pb.AuditFilter(
         principal=principal,
         method=method,
-        resource=resource,
+        resource=f"*/{resource}*" if _is_id(resource) else resource,
         code=code,
         request_id=request_id,
         start_time=_timestamp(start_time),
         end_time=_timestamp(end_time),
     )
+
+
+def concerns(record: t.AuditRecord, resource: str) -> bool:
+    """Whether a record that a node has selected belongs to the result.
+
+    A bare id, such as `payments`, stands for the resources of that name in any collection, and for their parts.
+    """
+    return not _is_id(resource) or bool(record.damage) or record.resource.split("/")[1:2] == [resource]
 
 
 def audit_page(
@@ -82,6 +90,11 @@ def anchor_audit(rules: Rules, node: str, request_id: str, timeout: float | None
     request = pb.AnchorAuditRequest(request_id=request_id, node_id=node)
     response = yield from call(rules, request, pb.AnchorAuditResponse, timeout=timeout, only=node)
     return decode.anchor(response.anchor)
+
+
+def _is_id(resource: str) -> bool:
+    """`topology` is the one resource outside a collection."""
+    return resource not in ("", "topology") and not {"/", "*"} & set(resource)
 
 
 def _timestamp(time: datetime | None) -> Timestamp | None:

@@ -237,6 +237,9 @@ class QueryAuditRequest(_message.Message):
     page_size: _builtins.int
     """0 means 100. Values above 1000 are reduced to 1000."""
     page_token: _builtins.str
+    """The number of the record after which the page begins, in decimal; empty for the oldest record. Any number may
+    be given: with GetAuditHead, a client can read from the end of a chain.
+    """
     @_builtins.property
     def filter(self) -> Global___AuditFilter: ...
     def __init__(

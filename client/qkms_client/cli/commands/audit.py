@@ -70,13 +70,22 @@ def audit() -> None:
     metavar="PATTERN",
     help="Only these methods, such as CryptoService/Encrypt or CreateKey.",
 )
-@click.option("--resource", default="", metavar="PATTERN", help="Only these resources, such as keys/payments.")
+@click.option(
+    "--resource",
+    default="",
+    metavar="PATTERN",
+    help="Only these resources, such as keys/pay*; or an id, such as payments.",
+)
 @click.option(
     "--code", default="", metavar="PATTERN", help="Only these result codes, such as OK or PERMISSION_DENIED."
 )
 @click.option("--of-request", default="", metavar="UUID", help="Only records with this request id.")
 @click.option("--start", type=TimeType(), help="Only records from this time on.")
 @click.option("--end", type=TimeType(), help="Only records before this time.")
+@click.option("--newest-first", is_flag=True, help="Start with the newest record.")
+@click.option(
+    "--before", type=click.IntRange(1), metavar="NUMBER", help="With --newest-first: continue below this record."
+)
 @click.option(
     "--limit", type=click.IntRange(1), default=1_000, show_default=True, help="Maximum number of records."
 )
@@ -92,15 +101,26 @@ def query(
     of_request: str,
     start: datetime | None,
     end: datetime | None,
+    newest_first: bool,
+    before: int | None,
     limit: int,
 ) -> None:
-    """Print the records of a chain, oldest first.
+    """Print the records of a chain, oldest first unless --newest-first is given.
 
     In a PATTERN, `*` matches any text. A record that breaks the chain is always printed, whatever the filters, and
     reported on stderr with its file and line; the exit code is then 6.
+
+    \b
+    Examples:
+      qkms audit query mutations --resource payments --newest-first --limit 20
+      qkms audit query calls --node node-1 --newest-first --before 5000 --limit 20
     """
     from qkms_client.types.access import AuditChain  # loads every type of the SDK
 
+    if before is not None and not newest_first:
+        raise click.UsageError("--before needs --newest-first")
+    if before is not None and chain == CALLS and node is None:
+        raise click.UsageError("--before needs --node: each node numbers its own calls")
     found: list[AuditRecord] = []
     with settings.client() as client:
         for record in client.query_audit(
@@ -113,6 +133,8 @@ def query(
             request_id=of_request,
             start_time=start,
             end_time=end,
+            newest_first=newest_first,
+            before=before,
         ):
             found.append(record)
             if len(found) == limit:
@@ -126,6 +148,10 @@ def query(
         details = [name for name in DETAILS if any(getattr(record, name) for record in found)]
         rows = [(*_row(record), *(getattr(record, name) or None for name in details)) for record in found]
         click.echo(table((*columns, *(name.replace("_", " ") for name in details)), rows))
+        if len(found) == limit:
+            older = f"continue with --before {found[-1].number}" if node or chain == MUTATIONS else "raise it"
+            step = older if newest_first else "raise it, or see the newest records with --newest-first"
+            print_lines(f"qkms: stopped at --limit {limit}; {step}", err=True)
     _report_damage([f"{chain}: {record.damage}" for record in found if record.damage])
 
 
