@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.apply import apply
+from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.roots.records import EnvelopeRecord
 from qkms_node.ledger.state import State
 
@@ -81,17 +82,23 @@ class World:
 
     def create(self, key_id: str = "payments", tag: str = "", required: int = 0) -> c.Outcome:
         command = c.CreateKey(
-            request(tag), key_id, "AES_256_GCM", required, 30_000, {}, new(1, self.state.active_epoch)
+            request(tag),
+            key_id,
+            "AES_256_GCM",
+            required,
+            30_000,
+            {},
+            new(self.state.first_version, self.state.active_epoch),
         )
         return self.do(command)
 
     def rotate(self, expected: int, tag: str = "", key_id: str = "payments") -> c.Outcome:
-        version = self.state.keys[key_id].version_count + 1
+        version = next_number(self.state, key_id)
         return self.do(c.RotateKey(request(tag), key_id, expected, new(version, self.state.active_epoch)))
 
     def stage_version(self, key_id: str = "payments", tag: str = "") -> c.Outcome:
         """Stages the next version of a key, with NODES as voters."""
-        version = self.state.keys[key_id].version_count + 1
+        version = next_number(self.state, key_id)
         return self.do(c.StageVersion(request(tag), key_id, new(version, self.state.active_epoch), NODES))
 
     def witness(self, number: int, *nodes: str, key_id: str = "payments") -> list[c.Outcome]:

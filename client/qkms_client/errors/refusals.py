@@ -64,6 +64,13 @@ class VersionNotFound(QkmsError):
     advice = "list the versions of the key"
 
 
+class VersionLost(VersionNotFound):
+    """The version was made after the backup that was restored, or only lost nodes held it, if it ever existed."""
+
+    default_reason = "VERSION_LOST"
+    advice = "restore a later backup into another cluster, and decrypt the data there"
+
+
 class SessionNotFound(QkmsError):
     """The caller has no such session; it may have expired."""
 

@@ -190,6 +190,7 @@ class HistoryCause(_Number):
     UNSPECIFIED = 0
     BACKUP_RESTORED = 1
     CONTINUED_ALONE = 2
+    LOSS_ACCEPTED = 3
 
 
 class AlarmSeverity(_Number):

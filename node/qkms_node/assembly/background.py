@@ -15,6 +15,7 @@ from qkms_node.service.audit.anchoring import Anchorer
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.cluster.enrolment import Enrolment
 from qkms_node.service.cluster.leadership import Leadership
+from qkms_node.service.cluster.losses import AcceptedLoss
 from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.successors import Successors
 from qkms_node.service.keys.evidence import VersionValidator
@@ -30,6 +31,7 @@ from qkms_node.service.maintenance.tasks import (
     LinkMaintenance,
     MemberMaintenance,
     RootMaintenance,
+    record_loss,
 )
 from qkms_node.service.qkd.exemptions import follow_exemptions
 from qkms_node.service.qkd.monitoring.reporting import AlarmReporter
@@ -96,6 +98,7 @@ class Background:
             keys.sweep,
             members.reset,
             epochs.reset,
+            partial(record_loss, AcceptedLoss(config, store, freshness, proposer)),
             LinkMaintenance(attachment, base.reports, reporter).step,
             RootMaintenance(roots, self.voter, self.recovery, redistribution, survey, base.reports).step,
             keys.validate,

@@ -1,24 +1,15 @@
 """Implements the commands on a node's Raft journal: `inspect-journal`, `accept-loss` and `continue-alone`."""
 
-import os
-import secrets
-from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
-from uuid import uuid4
 
 import click
 
 from qkms.fs.permissions import keep_owner
 from qkms_node.cli.options import NodeCommand, config_option, load_config
 from qkms_node.config.node import Config
-from qkms_node.consensus.journal import newcomer
 from qkms_node.consensus.journal.listing import list_journal
-from qkms_node.consensus.model.files import lock_data_dir
-from qkms_node.consensus.survivor import Survivor
-from qkms_node.ledger.command import Request
-from qkms_node.ledger.commands import PromoteMember, RemoveMember, encode_command
-from qkms_node.pki.csr import node_uri
+from qkms_node.service.cluster import losses
 
 _LOSS_WARNING = """\
 nothing was changed. A node whose disk is new or was reset to an earlier image votes again by itself once it
@@ -71,12 +62,7 @@ def accept_loss(data_dir: Path, *, confirmed: bool) -> str:
         raise NotChanged(f"{raft} has no journal: this node has never run here")
     if not confirmed:
         raise NotChanged(_LOSS_WARNING)
-    lock = lock_data_dir(raft)
-    try:
-        with keep_owner(raft):
-            was_restricted = newcomer.accept_loss(raft / "journal")
-    finally:
-        os.close(lock)
+    was_restricted = losses.accept_loss(data_dir)
     return "the node may vote again; start it" if was_restricted else "this node was already allowed to vote"
 
 
@@ -101,23 +87,11 @@ def continue_alone(config: Config, *, confirmed: bool) -> str:
             f"{config.node.id} is a witness: it holds no root, so alone it could use no key. Continue with "
             "another node, or restore a backup into a new cluster"
         )
-    initial_members = {member.id: member.raft_address for member in config.cluster.members}
     me, raft = config.node.id, config.node.data_dir / "raft"
-    with keep_owner(raft), closing(Survivor(raft, config.cluster.id, me, initial_members)) as survivor:
+    with keep_owner(raft), closing(losses.open_survivor(config)) as survivor:
         log = survivor.log
         if not confirmed:
             members = ", ".join(sorted(log.members))
             raise NotChanged(_ALONE_WARNING.format(index=log.index, term=log.term, members=members))
-        principal = node_uri(config.tls.trust_domain, me)
-        survivor.continue_alone(lambda others: _encode_membership_changes(principal, me, others))
+        losses.continue_alone(config, survivor)
     return f"{me} is now the only member of {config.cluster.id}; start it, then add members with qkms cluster add"
-
-
-def _encode_membership_changes(principal: str, me: str, others: Sequence[str]) -> list[bytes]:
-    """Returns the ledger commands that promote this node and remove the others, as an operator would."""
-
-    def new_request() -> Request:
-        return Request(str(uuid4()), secrets.token_bytes(32), principal)
-
-    removals = [RemoveMember(new_request(), other) for other in others]
-    return [encode_command(command) for command in (PromoteMember(new_request(), me), *removals)]

@@ -21,6 +21,7 @@ from qkms_node.ledger.access.records import (
     TokenRecord,
 )
 from qkms_node.ledger.command import *
+from qkms_node.ledger.history.commands import *
 from qkms_node.ledger.keys.commands import *
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.commands import *

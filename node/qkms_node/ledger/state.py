@@ -1,7 +1,7 @@
 """The ledger's tables, and the methods with which rules change them.
 
 A mutable container of frozen records. `revision` grows by one with every
-command that changes something. `time_ms` is the latest time that a leader
+command that changes something, and jumps when a history starts. `time_ms` is the latest time that a leader
 stamped; it never goes backwards. `index` is that of the last log entry with a
 command. `total` is the sum over all records (see tables). The container does no
 locking: callers apply commands one after another.
@@ -23,6 +23,7 @@ from qkms_node.ledger.access.records import (
     RoleRecord,
     TenantRecord,
 )
+from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.records import HandoverRecord, JoinTokenRecord, MemberRecord, MemberRole
 from qkms_node.ledger.records import EventRecord, EventType, RequestRecord
@@ -56,6 +57,7 @@ REQUEST_MEMORY_MS = 24 * 3600 * 1000
 SESSION_MEMORY_MS = 3600 * 1000
 DISMANTLED_AT_ONCE = 1000
 EVENTS, DUE = prefix_of("events"), prefix_of("due")
+_LOSS = "this cluster was recovered without its last changes, and `qkms status` says when"
 
 
 class Refusal(Exception):
@@ -131,6 +133,8 @@ class State:
     recovery: Table[str, RecoveryRecord] = field(default_factory=Table)
     restores: Table[str, RestoreRecord] = field(default_factory=Table)
     restore_parts: Table[int, bytes] = field(default_factory=Table)
+    # By id; empty until the first loss of changes.
+    histories: Table[int, HistoryRecord] = field(default_factory=Table)
     total: Sum = field(default_factory=Sum)
     # Not replicated: the due times of the actions that the last command scheduled.
     just_scheduled: list[int] = field(default_factory=list, compare=False)
@@ -148,13 +152,25 @@ class State:
             if isinstance(value, Table):
                 yield one.name, value
 
+    @property
+    def history(self) -> HistoryRecord | None:
+        """The current history, unless it is the first."""
+        return self.histories[max(self.histories)] if self.histories else None
+
+    @property
+    def first_version(self) -> int:
+        """The lowest number that a new key version can have."""
+        history = self.history
+        return 1 if history is None else history.first_version
+
     def key(self, key_id: str) -> KeyRecord:
         """Returns the key, or refuses with KEY_NOT_FOUND or KEY_DELETED."""
         key = self.keys.get(key_id)
         if key is None:
             if key_id in self.tombstones:
                 raise Refusal("KEY_DELETED", f"keys/{key_id} was deleted", name=f"keys/{key_id}")
-            raise Refusal("KEY_NOT_FOUND", f"there is no key keys/{key_id}", name=f"keys/{key_id}")
+            lost = f"; it may be lost: {_LOSS}" if self.histories else ""
+            raise Refusal("KEY_NOT_FOUND", f"there is no key keys/{key_id}{lost}", name=f"keys/{key_id}")
         return key
 
     def is_taken(self, key_id: str) -> bool:
@@ -162,11 +178,13 @@ class State:
         return key_id in self.keys or key_id in self.tombstones
 
     def version(self, key_id: str, version: int) -> VersionRecord:
-        """Returns the key version, or refuses with KEY_NOT_FOUND, KEY_DELETED or VERSION_NOT_FOUND."""
+        """Returns the key version. Refuses like `key`, or with VERSION_LOST or VERSION_NOT_FOUND."""
         self.key(key_id)
         record = self.versions.get((key_id, version))
         if record is None:
             name = f"keys/{key_id}/versions/{version}"
+            if 0 < version < self.first_version:
+                raise Refusal("VERSION_LOST", f"{name} is lost, if it ever existed: {_LOSS}", name=name)
             raise Refusal("VERSION_NOT_FOUND", f"there is no key version {name}", name=name)
         return record
 
@@ -213,15 +231,18 @@ class State:
         self.total.remove(DUE, due)
         return due
 
-    def forget_history(self) -> None:
-        """Deletes all events and scheduled actions; a new history begins after the next revision."""
+    def forget_events(self) -> None:
+        """Deletes all events; watches can begin after the next revision."""
         for event in self.events:
             self.total.remove(EVENTS, event)
+        self.events.clear()
+        self.first_event = self.revision + 2
+
+    def forget_schedule(self) -> None:
+        """Deletes all scheduled actions."""
         for due in self.due:
             self.total.remove(DUE, due)
-        self.events.clear()
         self.due.clear()
-        self.first_event = self.revision + 2
 
     def next_due_ms(self) -> int | None:
         """The time of the next scheduled action or token expiry, or None."""

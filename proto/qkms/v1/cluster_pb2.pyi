@@ -131,6 +131,8 @@ class _HistoryCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HistoryC
     """A backup was restored."""
     CONTINUED_ALONE: _HistoryCause.ValueType  # 2
     """A survivor continued alone."""
+    LOSS_ACCEPTED: _HistoryCause.ValueType  # 3
+    """A voter that had lost its disk voted without catching up (`accept-loss`)."""
 
 class HistoryCause(_HistoryCause, metaclass=_HistoryCauseEnumTypeWrapper): ...
 
@@ -139,6 +141,8 @@ BACKUP_RESTORED: HistoryCause.ValueType  # 1
 """A backup was restored."""
 CONTINUED_ALONE: HistoryCause.ValueType  # 2
 """A survivor continued alone."""
+LOSS_ACCEPTED: HistoryCause.ValueType  # 3
+"""A voter that had lost its disk voted without catching up (`accept-loss`)."""
 Global___HistoryCause: _TypeAlias = HistoryCause  # noqa: Y015
 
 @_typing.final

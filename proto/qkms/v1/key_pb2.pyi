@@ -332,7 +332,7 @@ class Key(_message.Message):
     primary_version: _builtins.int
     """The version that encrypts and signs; 0 if there is none yet."""
     version_count: _builtins.int
-    """Number of versions created so far; the newest version has this number."""
+    """The number of the newest version. Numbers are consecutive, except that a new history skips many (History)."""
     required_grade: _common_pb2.Grade.ValueType
     """The minimum grade of this key's versions. GRADE_UNSPECIFIED means any."""
     etag: _builtins.str

@@ -32,8 +32,10 @@ class Headers:
         content = self._store.revision, effective.level
         if status is not self._status or content != self._content:
             self._status, self._content = status, content
+            revision, history = self._store.position
             self._header = common_pb2.ResponseHeader(
-                revision=content[0],
+                revision=revision,
+                history=history,
                 term=status.term,
                 leader_known=status.leader_id is not None,
                 consistency=int(effective.level),  # type: ignore[arg-type]

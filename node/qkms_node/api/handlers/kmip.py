@@ -19,9 +19,6 @@ from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.object_names import ObjectNames
 
-VERSION = 1
-"""An object is the first version of a key."""
-
 
 @dataclass(slots=True, repr=False)
 class Data:
@@ -61,6 +58,10 @@ class KmipHandlers(Handlers):
         self._names = names
         self._exportable = exportable
 
+    def name_version(self, uid: str) -> str:
+        """An object is the first version of a key."""
+        return f"keys/{uid}/versions/{self._keys.first_number(uid)}"
+
     @write("keys.create", name="KeyService/CreateKey")
     async def create(self, caller: Caller, request: pb.CreateKeyRequest) -> None:
         """Creates an object. One without a version only checks its name, and gets its labels by `label`."""
@@ -98,7 +99,7 @@ class KmipHandlers(Handlers):
     def encrypt(self, caller: Caller, request: Data) -> Data:
         key_id = fields.key_name("name", request.name)
         ciphertext, nonce, tag = self._exportable.encrypt(
-            caller.principal, key_id, VERSION, request.data, request.aad, request.nonce
+            caller.principal, key_id, self._keys.first_number(key_id), request.data, request.aad, request.nonce
         )
         return Data(request.name, ciphertext, request.aad, nonce, tag)
 
@@ -106,7 +107,13 @@ class KmipHandlers(Handlers):
     def decrypt(self, caller: Caller, request: Data) -> bytes:
         key_id = fields.key_name("name", request.name)
         return self._exportable.decrypt(
-            caller.principal, key_id, VERSION, request.data, request.aad, request.nonce, request.tag
+            caller.principal,
+            key_id,
+            self._keys.first_number(key_id),
+            request.data,
+            request.aad,
+            request.nonce,
+            request.tag,
         )
 
     async def _claim(

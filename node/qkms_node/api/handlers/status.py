@@ -9,6 +9,7 @@ from qkms_node.api.convert.mapping import timestamp
 from qkms_node.api.handlers.roots import seal_status
 from qkms_node.api.operations import Audited, Handlers, read
 from qkms_node.config.node import Config
+from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.status import StatusReporter
 from qkms_node.service.ledger.freshness import STALE_OK
@@ -59,10 +60,22 @@ class StatusHandlers(Handlers):
             enrol_address=view.enrol_address,
             crypto_address=config.rpc.crypto_listen or "",
             signs=view.signs,
+            history=None if view.history is None else _convert_history(view.history),
         )
         if view.root is not None:
             status.root.CopyFrom(messages.root(view.root))
         return pb.GetStatusResponse(header=self._headers.make(STALE_OK), status=status)
+
+
+def _convert_history(history: HistoryRecord) -> pb.History:
+    return pb.History(
+        id=history.history_id,
+        cause=history.cause.value,  # type: ignore[arg-type]
+        start_time=timestamp(history.start_ms),
+        base_revision=history.base_revision,
+        base_time=timestamp(history.base_ms),
+        first_version=history.first_version,
+    )
 
 
 class MetricsHandlers(Handlers):

@@ -18,7 +18,7 @@ from qkms.v1 import key_pb2 as pb
 from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
-from qkms_node.api.handlers.kmip import VERSION, Data, Material
+from qkms_node.api.handlers.kmip import Data, Material
 from qkms_node.api.handlers.transit import ExportRequest
 from qkms_node.api.operations import Operation
 from qkms_node.errors import InvalidField, QkmsError
@@ -84,7 +84,7 @@ class Objects:
             max_staleness=MIN_STALENESS,  # lets the first version become active at once
         )
         await self._call(caller, self._kmip.create, creation)
-        name, version = f"keys/{uid}", _version_name(uid)
+        name, version = f"keys/{uid}", self._kmip.name_version(uid)
         opening = pb.GetImportParametersRequest(request_id=new_id(), name=name, method=pb.MLKEM768_AES_KWP)
         parameters = (await self._call(caller, self._imports.GetImportParameters, opening)).parameters
         importing = Material(parameters.name, parameters.public_key, material, new_id())
@@ -140,7 +140,7 @@ class Objects:
 
     async def material(self, caller: Caller, uid: str) -> bytes:
         """Exports the key material in clear."""
-        return await self._call(caller, self._export, ExportRequest(_version_name(uid)))
+        return await self._call(caller, self._export, ExportRequest(self._kmip.name_version(uid)))
 
     async def encrypt(self, caller: Caller, request: Data) -> Data:
         """Encrypts with AES-GCM."""
@@ -158,7 +158,7 @@ class Objects:
 
     async def revoke(self, caller: Caller, uid: str, *, compromised: bool) -> None:
         """Ends the use of an object for new data."""
-        version = _version_name(uid)
+        version = self._kmip.name_version(uid)
         if compromised:
             request = pb.CompromiseVersionRequest(request_id=new_id(), name=version, reason="revoked over KMIP")
             await self._call(caller, self._keys.CompromiseVersion, request)
@@ -170,7 +170,7 @@ class Objects:
         """Destroys an object after the cluster's grace period. Refuses one that is active."""
         if (await self.find(caller, uid)).state is State.ACTIVE:
             raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is active; revoke it first")
-        version = _version_name(uid)
+        version = self._kmip.name_version(uid)
         await self._end_use(caller, self._keys.DisableVersion, version)
         await self._call(
             caller, self._keys.DestroyVersion, pb.DestroyVersionRequest(request_id=new_id(), name=version)
@@ -199,10 +199,6 @@ class Objects:
         request = pb.ListVersionsRequest(parent=key.name, page_size=1)
         versions = (await self._call(caller, self._keys.ListVersions, request)).versions
         return _build_object(key, versions[0] if versions else None)
-
-
-def _version_name(uid: str) -> str:
-    return f"keys/{uid}/versions/{VERSION}"
 
 
 def _build_object(key: pb.Key, version: pb.KeyVersion | None = None) -> ManagedObject:

@@ -28,7 +28,9 @@ _PATH = re.compile(
     r"(?P<prefix>.*)/kms/xks/v1/(?:keys/(?P<key>[^/]{1,128})/(?P<method>[a-zA-Z]+)|(?P<health>health))"
 )
 
-_INVALID = frozenset({"CIPHERTEXT_REJECTED", "CIPHERTEXT_MALFORMED", "VERSION_NOT_FOUND", "VERSION_DESTROYED"})
+_INVALID = frozenset(
+    {"CIPHERTEXT_REJECTED", "CIPHERTEXT_MALFORMED", "VERSION_NOT_FOUND", "VERSION_LOST", "VERSION_DESTROYED"}
+)
 _ERRORS = {
     "PERMISSION_DENIED": (403, "AccessDeniedException"),
     "KEY_NOT_FOUND": (404, "KeyNotFoundException"),

@@ -67,7 +67,7 @@ class VersionRecord(Record, frozen=True):
 
 
 class KeyRecord(Record, frozen=True):
-    """One key; its versions are stored separately, numbered from 1 to `version_count`.
+    """One key; its versions are stored separately. `version_count` is the highest of their `numbers`.
 
     `required_context`: names of the pairs that a context must contain to protect data. `allow_leases`: services
     may hold keys derived from it. Both are omitted from the encoding while unset: older nodes cannot read them.

@@ -32,6 +32,7 @@ from qkms_node.ledger.keys.conditions import (
     require_revision,
     require_unprotected,
 )
+from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.records import EventType
@@ -49,7 +50,7 @@ _OMITTED_IF_EMPTY = ("required_context", "allow_leases")
 
 @applies(CreateKey)
 def create_key(state: State, command: CreateKey) -> Outcome:
-    """Adds a key with version 1 as its active primary version, or without any version."""
+    """Adds a key with an active primary version, or without any version."""
     name = f"keys/{command.key_id}"
     if state.is_taken(command.key_id):
         was = (
@@ -60,17 +61,17 @@ def create_key(state: State, command: CreateKey) -> Outcome:
         raise Refusal("KEY_EXISTS", f"{name} {was}; choose another key_id", name=name)
     require_context_fits(command.key_id, command.algorithm, command.required_context)
     require_leases_fit(command.key_id, command.algorithm, command.allow_leases)
-    version = None
+    version, number = None, 0
     if command.new is not None:
-        version = new_version(state, name, command.new, 1, command.required_grade, requirements_of(command))
+        number = state.first_version
+        version = new_version(state, name, command.new, number, command.required_grade, requirements_of(command))
     given = {name: getattr(command, name) for name in _SETTINGS}
     given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY}
-    number = 0 if version is None else 1
     key = KeyRecord(
         **given, create_ms=state.time_ms, primary=number, version_count=number, revision=state.revision + 1
     )
     if version is not None:
-        state.versions[key.key_id, 1] = version
+        state.versions[key.key_id, number] = version
     key = state.keys[key.key_id] = with_next_rotation(state, key)
     _note_lack_of_qkd(state, key)
     state.emit(EventType.KEY_CREATED, name, number, VersionState.ACTIVE if number else 0)
@@ -89,7 +90,7 @@ def rotate_key(state: State, command: RotateKey) -> Outcome:
     require_enabled(key)
     require_none_staged(key)
     name = f"keys/{key.key_id}"
-    number = key.version_count + 1
+    number = next_number(state, key.key_id)
     version = new_version(state, name, command.new, number, key.required_grade, requirements_of(key))
     if command.for_qkd:
         require_grade(name, version.grade, Grade.QKD)
@@ -156,7 +157,7 @@ def delete_key(state: State, command: DeleteKey) -> Outcome:
     key = state.key(command.key_id)
     require_revision(key, command.expected_revision)
     require_unprotected(key)
-    numbers = range(1, key.version_count + 1)
+    numbers = list(iterate_numbers(state, key.key_id))
     left = [n for n in numbers if state.versions[key.key_id, n].state is not VersionState.DESTROYED]
     if left:
         raise Refusal(

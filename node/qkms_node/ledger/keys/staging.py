@@ -35,6 +35,7 @@ from qkms_node.ledger.keys.conditions import (
     require_primary,
     usable_root,
 )
+from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, VersionState, WrappingRecord
 from qkms_node.ledger.keys.rules import EXPIRE_IMPORT, drop_wrapping, make_primary
 from qkms_node.ledger.keys.transitions import Step
@@ -256,7 +257,7 @@ def _stage(
     require_enabled(key)
     require_none_staged(key)
     name = f"keys/{key.key_id}"
-    version = new_version(state, name, new, key.version_count + 1, 0, requirements_of(key))
+    version = new_version(state, name, new, next_number(state, key.key_id), 0, requirements_of(key))
     if imported_under is not None:
         seen = provenance_of(state, version).with_more(provenance_of_root(imported_under))
         version = replace(version, grade=Grade.IMPORTED, relayed=seen.relayed, qber=seen.qber)

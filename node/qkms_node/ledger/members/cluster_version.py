@@ -39,6 +39,7 @@ from qkms_node.ledger.commands import (
     RevokeToken,
     SettleVersion,
     StageRoot,
+    StartHistory,
     UnknownCommand,
     UpdateKey,
 )
@@ -65,6 +66,8 @@ def required_version(command: AnyCommand) -> int:
     if _needs_sites(command):
         return SITES
     match command:
+        case StartHistory() | FinishRestore(now_ms=int()):
+            return RECOVERY
         case ClientCommand() if command.request.forget:
             return 6
         case CreateToken() if command.max_ttl_ms or command.not_after_ms or command.ca:

@@ -158,7 +158,8 @@ class FinishRestore(Mutation, frozen=True, tag="finish_restore"):
     """Replaces this cluster's ledger by that of the backup.
 
     `node_id`: the node that holds the restored roots. `voters`: those of this cluster. `same_cluster`: True if
-    the backup comes from a cluster with the same id.
+    the backup comes from a cluster with the same id. `now_ms`: that node's clock. With it, the restore starts a
+    history, and needs cluster version 8.
     """
 
     restore_id: str
@@ -166,6 +167,7 @@ class FinishRestore(Mutation, frozen=True, tag="finish_restore"):
     node_id: str
     voters: tuple[str, ...]
     same_cluster: bool
+    now_ms: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class ReportLinkAlarm(Command, frozen=True, tag="report_link_alarm"):

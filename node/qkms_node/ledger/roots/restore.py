@@ -14,6 +14,8 @@ import msgspec
 from msgspec.structs import replace
 
 from qkms_node.ledger.commands import FinishRestore, Outcome, RestorePart
+from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.history.rules import start_history
 from qkms_node.ledger.members.cluster_version import RESTORES, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.path import drop_path
@@ -111,6 +113,9 @@ def finish_restore(state: State, command: FinishRestore) -> Outcome:
         raise Refusal("BACKUP_REJECTED", f"the backup lacks the roots of epochs {lacking}, which it needs")
     _replace(state, backup)
     _own_roots(state, command, record)
+    if command.now_ms is not msgspec.UNSET:
+        start_history(state, HistoryCause.BACKUP_RESTORED, command.now_ms, backup.revision, backup.time_ms)
+    state.access_revision = state.revision + 1
     state.restores.become({record.restore_id: replace(record, commitments={}, finished=True)})
     state.restore_parts.clear()
     return Outcome(state.revision + 1, changed=True)
@@ -130,11 +135,11 @@ def _replace(state: State, backup: State) -> None:
     # Past events belong to another history, so they are dropped. The cluster's own scheduled actions stay, for
     # the tables that it keeps; an action whose record is gone does nothing.
     own = list(state.due)
-    state.forget_history()
+    state.forget_events()
+    state.forget_schedule()
     for due in sorted({*own, *backup.due}):
         state.schedule(*due)
     state.just_scheduled.clear()  # they are not the restoring caller's
-    state.access_revision = state.revision + 1
 
 
 def _own_roots(state: State, command: FinishRestore, record: RestoreRecord) -> None:

@@ -6,6 +6,7 @@ entry about it. So a backup is checked before it takes effect.
 
 from collections.abc import Iterator
 
+from qkms_node.ledger.keys.numbers import list_run_starts
 from qkms_node.ledger.state import State
 
 
@@ -15,14 +16,16 @@ def missing_record(state: State) -> str:
 
 
 def _missing(state: State) -> Iterator[str]:
+    starts = list_run_starts(state)
     for key in state.keys.values():
-        wanted = {*range(1, key.version_count + 1), key.primary, key.staged} - {0}
-        for number in sorted(wanted):
+        for number in sorted({key.version_count, key.primary, key.staged} - {0}):
             if (key.key_id, number) not in state.versions:
                 yield f"version {number} of keys/{key.key_id}"
     for (key_id, number), version in state.versions.items():
         if key_id not in state.keys:
             yield f"keys/{key_id}, of which there is version {number}"
+        if number not in starts and (key_id, number - 1) not in state.versions:
+            yield f"version {number - 1} of keys/{key_id}"
         if version.wrapped and version.epoch not in state.roots:
             yield f"root epoch {version.epoch}, which version {number} of keys/{key_id} is under"
     for table in (state.unconfirmed, state.awaiting_qkd):

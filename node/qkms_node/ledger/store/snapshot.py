@@ -24,6 +24,7 @@ from qkms_node.ledger.access.records import (
     TenantRecord,
     TokenRecord,
 )
+from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.ledger.members.records import HandoverRecord, JoinTokenRecord, MemberRecord
@@ -92,6 +93,7 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "cluster_versions": (int, int),
     "declarations": (str, DeclarationRecord),
     "attachments": (str, AttachmentRecord),
+    "histories": (int, HistoryRecord),
 }
 
 

@@ -7,6 +7,7 @@ restore that was interrupted starts over under another id.
 """
 
 import asyncio
+import time
 from collections import deque
 from dataclasses import dataclass, field
 
@@ -24,6 +25,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.root import commitment
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import FinishRestore, Request, RestorePart
+from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.ledger.roots.restore import assemble_backup, require_empty
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import SnapshotRejected, split
@@ -104,6 +106,7 @@ class Restore:
                 return Restored(incoming.offset)
             with self._store.view() as state:
                 voters = self._members.custodians(state)
+                has_histories = cluster_version(state) >= RECOVERY
                 parts = [state.restore_parts[part] for part in sorted(state.restore_parts)]
             if missing := await asyncio.to_thread(_find_missing, parts):
                 raise _rejected(f"the backup lacks {missing}")
@@ -115,6 +118,7 @@ class Restore:
                     node_id=self._node_id,
                     voters=voters,
                     same_cluster=incoming.cluster_id == self._cluster_id,
+                    now_ms=time.time_ns() // 1_000_000 if has_histories else msgspec.UNSET,
                 )
             )
             self._incoming = None

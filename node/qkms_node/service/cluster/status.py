@@ -9,6 +9,7 @@ from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, ReplicaStatus
 from qkms_node.consensus.raft.clocks import AGREE_MS
+from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.recovery import present_set
@@ -49,6 +50,7 @@ class NodeView:
     certificate_expire_ms: int
     enrol_address: str
     signs: bool
+    history: HistoryRecord | None
     audit: str = ""
 
 
@@ -91,7 +93,7 @@ class StatusReporter:
             # Before the first epoch is active, show the last attempt.
             root = state.roots.get(state.active_epoch) or state.roots.get(state.last_epoch)
             key_count = len(state.keys)
-            recovery_set = present_set(state)
+            recovery_set, history = present_set(state), state.history
             ledger_ms, common_version = state.time_ms, cluster_version(state)
         status = self._replica.status()
         return NodeView(
@@ -108,6 +110,7 @@ class StatusReporter:
             start_s=self._start_s,
             epoch_uses=self._epoch_uses(),
             recovery_set=recovery_set,
+            history=history,
             warnings=(
                 *self._certificates.warnings,
                 *_list_clock_warnings(status.clock_problem, ledger_ms),

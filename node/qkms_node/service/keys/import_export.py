@@ -132,7 +132,7 @@ class ImportExport:
         except (WrappingRejected, MaterialRejected) as error:
             raise InvalidField("wrapped_material", str(error), code=error.code) from None
         with material:
-            return self._materials.wrap(material, key_id, key.version_count + 1, key.algorithm)
+            return self._materials.wrap(material, key_id, key.algorithm)
 
 
 def require_exportable(key: KeyRecord) -> None:

@@ -12,6 +12,7 @@ from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import CheckValueMismatch, VersionBinding, check_version, unwrap_version
 from qkms_node.ledger.commands import AnyCommand, NewVersion, Outcome
 from qkms_node.ledger.keys.conditions import PROPOSAL_STALE
+from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.service.keys.version_factory import VersionFactory
@@ -42,13 +43,17 @@ class Materials:
         self._proposer = proposer
         self._freshness = freshness
 
-    async def generate(self, principal: str, key_id: str, version: int, algorithm: str) -> NewVersion:
-        """Generates random material. Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED."""
-        return await self._factory.generate(principal, key_id, version, algorithm)
+    async def generate(self, principal: str, key_id: str, algorithm: str) -> NewVersion:
+        """Generates the next version of a key. Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED."""
+        return await self._factory.generate(principal, key_id, self._next_number(key_id), algorithm)
 
-    def wrap(self, material: VersionSecret, key_id: str, version: int, algorithm: str) -> NewVersion:
-        """Validates material and wraps it for a proposal. Raises QkmsError ROOT_NOT_READY."""
-        return self._factory.wrap(material, key_id, version, algorithm)
+    def wrap(self, material: VersionSecret, key_id: str, algorithm: str) -> NewVersion:
+        """Validates material and wraps it as the next version of a key. Raises QkmsError ROOT_NOT_READY."""
+        return self._factory.wrap(material, key_id, self._next_number(key_id), algorithm)
+
+    def _next_number(self, key_id: str) -> int:
+        with self._store.view() as state:
+            return next_number(state, key_id)
 
     def open(self, key: KeyRecord, version: VersionRecord, root: RootRecord) -> VersionSecret:
         """Unwraps the material of a version, and compares it with its check value and its public key.

@@ -25,6 +25,7 @@ from qkms_node.ledger.commands import (
     RotateKey,
     UpdateKey,
 )
+from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.roots.provenance import provenance_of
@@ -65,13 +66,13 @@ class Keys:
         self._materials = materials
 
     async def create(self, command: CreateKey, *, with_version: bool = True) -> Outcome:
-        """Creates a key, with version 1 unless its first version is to be staged or imported. Raises QkmsError."""
+        """Creates a key, with a first version unless that is to be staged or imported. Raises QkmsError."""
         self._guard.require(command.request.principal, "keys.create", command.key_id)
 
         async def propose() -> CreateKey:
             if not with_version:
                 return command
-            new = await self._materials.generate(command.request.principal, command.key_id, 1, command.algorithm)
+            new = await self._materials.generate(command.request.principal, command.key_id, command.algorithm)
             return replace(command, new=new)
 
         return await self._materials.submit(propose)
@@ -83,7 +84,7 @@ class Keys:
         async def propose() -> RotateKey:
             with self._store.view() as state:
                 key = state.key(key_id)
-            new = await self._materials.generate(request.principal, key_id, key.version_count + 1, key.algorithm)
+            new = await self._materials.generate(request.principal, key_id, key.algorithm)
             return RotateKey(request, key_id, expected_primary, new)
 
         return await self._materials.submit(propose)
@@ -163,9 +164,14 @@ class Keys:
         """Returns up to `limit` versions after number `after` in `states` (empty: any), with their QKD key ids."""
         await admit(self._guard, self._freshness, wanted, principal, "keys.get", key_id)
         with self._store.view() as state:
-            numbers = range(after + 1, state.key(key_id).version_count + 1)
+            numbers = iterate_numbers(state, state.key(key_id).key_id, after)
             passing = (v for n in numbers if (v := state.versions[key_id, n]).state in states or not states)
             return [provenance(state, version) for version, _ in zip(passing, range(limit), strict=False)]
+
+    def first_number(self, key_id: str) -> int:
+        """The number of a key's first version, whether or not it exists."""
+        with self._store.view() as state:
+            return first_number(state, key_id)
 
     def with_provenance(self, version: VersionRecord) -> tuple[VersionRecord, tuple[str, ...]]:
         """Returns a version with the QKD key ids of its root epoch."""

@@ -13,6 +13,7 @@ from itertools import count
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.kmip_labels import PREFIX, REPLACES, read_name, select_name
+from qkms_node.ledger.keys.numbers import first_number
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.service.keys.listing import MAX_SCANNED, KeyFilter, scan
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
@@ -78,7 +79,7 @@ class ObjectNames:
                 with self._store.view() as state:
                     page = scan(state, wanted, after, MAX_SCANNED)
                     for key in (key for key in page.keys if read_name(key.labels) == name):
-                        version = state.versions.get((key.key_id, 1))
+                        version = state.versions.get((key.key_id, first_number(state, key.key_id)))
                         holders[key.key_id] = version is not None and version.state not in _ENDED
                         replaced.add(key.labels.get(REPLACES))
                 if not (after := page.after):

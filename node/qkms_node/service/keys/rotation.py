@@ -142,7 +142,7 @@ class Rotator:
         # Set this before the attempt: a failure is a log entry too, and wakes this loop again.
         self._retry_ms[key.key_id] = self._monotonic_ms() + RETRY_MS
         try:
-            new = await self._materials.generate(PRINCIPAL, key.key_id, key.version_count + 1, key.algorithm)
+            new = await self._materials.generate(PRINCIPAL, key.key_id, key.algorithm)
             command = RotateKey(due.request, key.key_id, key.primary, new, due.due_ms, due.for_qkd)
             outcome = await self._proposer.submit(command)
         except QkmsError as error:

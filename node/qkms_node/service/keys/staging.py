@@ -45,7 +45,7 @@ class Staging:
         async def propose() -> StageVersion:
             with self._store.view() as state:
                 key = state.key(key_id)
-            new = await self._materials.generate(request.principal, key_id, key.version_count + 1, key.algorithm)
+            new = await self._materials.generate(request.principal, key_id, key.algorithm)
             return StageVersion(request, key_id, new, self._voters.list_asked())
 
         return await self._materials.submit(propose)

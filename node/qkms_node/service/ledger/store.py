@@ -160,6 +160,12 @@ class LedgerStore:
         """Current revision of the ledger."""
         return self._state.revision
 
+    @property
+    def position(self) -> tuple[int, int]:
+        """The current revision, and the id of its history; 0 for the first."""
+        with self._lock:
+            return self._state.revision, max(self._state.histories, default=0)
+
     def digest(self) -> tuple[int, int, bytes]:
         """Index of the last applied command, revision, and SHA-256 of the state, read atomically."""
         with self._lock:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from qkms_node.ledger.commands import AdvanceTime
+from qkms_node.service.cluster.losses import AcceptedLoss
 from qkms_node.service.cluster.reconciler import Membership
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.keys.evidence import VersionValidator
@@ -39,6 +40,12 @@ class KeyMaintenance:
         """Supplies this node's evidence on staged versions."""
         if current.has_leader and current.is_member and not self._roots.sealed:
             await current.attempt("checking staged versions", self._validator.step())
+
+
+async def record_loss(loss: AcceptedLoss, current: Pass) -> None:
+    """Starts a history as soon as there is a leader, if this node's operator has accepted a loss."""
+    if current.has_leader:
+        await current.attempt("starting a history", loss.record())
 
 
 class LinkMaintenance:

@@ -18,6 +18,7 @@ WIRE_REASONS = {
     "CIPHERTEXT_REJECTED": errors.CiphertextRejected,
     "PLAINTEXT_TOO_LARGE": errors.PlaintextTooLarge,
     "KEY_NOT_FOUND": errors.KeyNotFound,
+    "VERSION_LOST": errors.VersionLost,
     "VERSION_NOT_FOUND": errors.VersionNotFound,
     "SESSION_NOT_FOUND": errors.SessionNotFound,
     "KEY_EXISTS": errors.KeyExists,

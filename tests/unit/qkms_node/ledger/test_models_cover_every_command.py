@@ -1,6 +1,7 @@
 """Every command of the ledger is covered by a randomised test against a model."""
 
 from tests.unit.qkms_node.ledger.access.test_model import AccessInAnyOrder
+from tests.unit.qkms_node.ledger.history.test_model import HistoriesInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
 from tests.unit.qkms_node.ledger.members.test_model import MembersInAnyOrder
 from tests.unit.qkms_node.ledger.roots.test_model import RootsInAnyOrder
@@ -12,6 +13,7 @@ from qkms_node.ledger.commands import COMMANDS
 
 MACHINES = (
     AccessInAnyOrder,
+    HistoriesInAnyOrder,
     KeysInAnyOrder,
     MembersInAnyOrder,
     RestoresInAnyOrder,

@@ -112,13 +112,13 @@ async def pair(tmp_path: Path) -> Pair:
         *(c.ConfirmRoot(1, n, CHECK) for n in NODES),
         c.ActivateRoot(1),
     )
-    new = await made.ahead.materials.generate("alice", "payments", 1, "AES_256_GCM")
+    new = await made.ahead.materials.generate("alice", "payments", "AES_256_GCM")
     made.both(c.CreateKey(request(), "payments", "AES_256_GCM", 0, 0, {}, new))
     return made
 
 
 async def test_the_node_catches_up_on_a_version_it_knows_only_as_staged(pair: Pair) -> None:
-    new = await pair.ahead.materials.generate("alice", "payments", 2, "AES_256_GCM")
+    new = await pair.ahead.materials.generate("alice", "payments", "AES_256_GCM")
     pair.both(c.StageVersion(request(), "payments", new, NODES))
     pair.later(
         *(c.ConfirmVersion("payments", 2, n, new.check_value, 10_000) for n in NODES[:2]),
@@ -131,7 +131,7 @@ async def test_the_node_catches_up_on_a_version_it_knows_only_as_staged(pair: Pa
 async def test_the_node_catches_up_on_an_unknown_version(pair: Pair) -> None:
     pair.later(
         c.RotateKey(
-            request(), "payments", 1, await pair.ahead.materials.generate("alice", "payments", 2, "AES_256_GCM")
+            request(), "payments", 1, await pair.ahead.materials.generate("alice", "payments", "AES_256_GCM")
         )
     )
     assert await pair.opened(await pair.sealed()) == b"data"
@@ -141,7 +141,7 @@ async def test_without_a_quorum_it_refuses_with_an_error_that_clients_retry_else
     pair.both(c.UpdateKey(request(), "payments", c.KeyChanges(max_staleness_ms=60_000)))
     pair.later(
         c.RotateKey(
-            request(), "payments", 1, await pair.ahead.materials.generate("alice", "payments", 2, "AES_256_GCM")
+            request(), "payments", 1, await pair.ahead.materials.generate("alice", "payments", "AES_256_GCM")
         )
     )
     sealed = await pair.sealed()

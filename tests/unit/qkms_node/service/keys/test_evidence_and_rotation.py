@@ -102,12 +102,12 @@ class Cluster:
     async def create(
         self, rotation_period_ms: int = 0, *, key_id: str = "payments", prefer_qkd: bool = False
     ) -> None:
-        new = await self.sites["node-1"].materials.generate("alice", key_id, 1, "AES_256_GCM")
+        new = await self.sites["node-1"].materials.generate("alice", key_id, "AES_256_GCM")
         made = c.CreateKey(request(), key_id, "AES_256_GCM", 0, 0, {}, new, rotation_period_ms)
         await self.do(replace(made, prefer_qkd=prefer_qkd))
 
     async def stage(self, wrapped: bytes = b"", check_value: bytes = b"") -> None:
-        new = await self.sites["node-1"].materials.generate("alice", "payments", 2, "AES_256_GCM")
+        new = await self.sites["node-1"].materials.generate("alice", "payments", "AES_256_GCM")
         new = c.NewVersion(2, 1, wrapped or new.wrapped, check_value or new.check_value)
         await self.do(c.StageVersion(request(), "payments", new, NODES))
 

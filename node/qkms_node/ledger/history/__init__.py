@@ -1,0 +1,1 @@
+"""Histories: new starts of the ledger after changes were lost."""

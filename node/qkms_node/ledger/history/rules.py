@@ -1,0 +1,38 @@
+"""Starts a history whose revisions and version numbers are above those of every lost one.
+
+Nobody knows how far a lost history got, and one backup may be restored twice. Only the time has certainly
+grown since, so both numbers derive from it. Revisions count microseconds. Version numbers have fewer digits and
+count seconds. Where the ledger is already ahead of the clock, they advance by the time that has passed.
+"""
+
+from qkms_node.ledger.commands import Outcome, StartHistory
+from qkms_node.ledger.history.records import HistoryCause, HistoryRecord
+from qkms_node.ledger.registry import applies
+from qkms_node.ledger.state import State
+
+VERSIONS_SINCE_S = 1_767_225_600  # 2026-01-01
+MAX_BY_CLOCK = 900_000_000
+"""Version numbers have at most nine digits, so a clock in the far future must not use them up."""
+SKIPPED_VERSIONS = 1_000
+SKIPPED_REVISIONS = 1_000_000
+
+
+def start_history(state: State, cause: HistoryCause, now_ms: int, base_revision: int, base_ms: int) -> None:
+    """Starts a history at the revision that the current command will have. Watches must begin anew."""
+    passed_ms = max(0, now_ms - base_ms)
+    history_id = max(now_ms * 1000, base_revision + passed_ms * 1000, state.revision + SKIPPED_REVISIONS)
+    highest = max((key.version_count for key in state.keys.values()), default=0)
+    highest = max(highest, state.first_version) + SKIPPED_VERSIONS
+    by_clock = max(now_ms // 1000 - VERSIONS_SINCE_S, highest + passed_ms // 1000)
+    first_version = max(highest, min(by_clock, MAX_BY_CLOCK))
+    state.histories[history_id] = HistoryRecord(history_id, cause, now_ms, base_revision, base_ms, first_version)
+    state.revision = history_id - 1
+    state.forget_events()
+
+
+@applies(StartHistory)
+def _start_history(state: State, command: StartHistory) -> Outcome:
+    start_history(state, command.cause, command.now_ms, state.revision, state.time_ms)
+    # A lost entry may have delivered one of these keys, which must not happen again.
+    state.sae_keys.become({})
+    return Outcome(state.revision + 1, changed=True)

@@ -1,0 +1,35 @@
+"""The numbers of a key's versions.
+
+They are consecutive, except that each history skips to its `first_version`. So they form runs, each of which
+begins at 1 or at the `first_version` of a history.
+"""
+
+from collections.abc import Iterator
+from itertools import pairwise
+
+from qkms_node.ledger.state import State
+
+
+def next_number(state: State, key_id: str) -> int:
+    """The number of a key's next version; of its first, if the key does not exist yet."""
+    key = state.keys.get(key_id)
+    return max(state.first_version, key.version_count + 1 if key else 1)
+
+
+def first_number(state: State, key_id: str) -> int:
+    """The number of a key's first version, whether or not it exists yet."""
+    return next(iterate_numbers(state, key_id), state.first_version)
+
+
+def iterate_numbers(state: State, key_id: str, after: int = 0) -> Iterator[int]:
+    """Yields the numbers of a key's versions above `after`, in ascending order."""
+    for start, end in pairwise([*list_run_starts(state), 2**32]):
+        for number in range(max(start, after + 1), end):
+            if (key_id, number) not in state.versions:
+                break
+            yield number
+
+
+def list_run_starts(state: State) -> list[int]:
+    """The numbers at which a run of versions can begin, in ascending order."""
+    return sorted({1, *(history.first_version for history in state.histories.values())})

@@ -1,0 +1,102 @@
+"""Gives up log entries that only lost nodes or disks held, and starts a new history for it.
+
+`continue_alone` writes that into the stopped node's journal. After `accept_loss` there is no leader yet, so a
+file in the data folder remembers the loss until the running node has recorded it.
+"""
+
+import hashlib
+import os
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from uuid import uuid4
+
+import structlog
+
+from qkms.fs.permissions import keep_owner
+from qkms_node.config.node import Config
+from qkms_node.consensus.journal import newcomer
+from qkms_node.consensus.model.files import lock_data_dir, remove, store
+from qkms_node.consensus.survivor import Survivor
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.members.cluster_version import RECOVERY, SUPPORTED, cluster_version
+from qkms_node.pki.csr import node_uri
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
+
+log = structlog.get_logger(__name__)
+
+_MARK = "loss-accepted"
+
+
+def open_survivor(config: Config) -> Survivor:
+    """Opens the journal of this stopped node. Raises the errors of Survivor."""
+    initial_members = {member.id: member.raft_address for member in config.cluster.members}
+    return Survivor(config.node.data_dir / "raft", config.cluster.id, config.node.id, initial_members)
+
+
+def continue_alone(config: Config, survivor: Survivor) -> None:
+    """Starts a history, promotes this node and removes the others. Raises NotASurvivor, DiskFault."""
+
+    def encode(others: Sequence[str]) -> list[bytes]:
+        commands = (
+            _start_history(config, HistoryCause.CONTINUED_ALONE, str(uuid4())),
+            c.RaiseVersion(SUPPORTED),  # no older member is left
+            c.PromoteMember(_make_request(config, str(uuid4())), config.node.id),
+            *(c.RemoveMember(_make_request(config, str(uuid4())), other) for other in others),
+        )
+        return [c.encode_command(command) for command in commands]
+
+    survivor.continue_alone(encode)
+
+
+def accept_loss(data_dir: Path) -> bool:
+    """Lets this stopped node vote; returns False if it already could. Raises DataDirInUse, DiskFault."""
+    raft = data_dir / "raft"
+    lock = lock_data_dir(raft)
+    try:
+        with keep_owner(raft):
+            if newcomer.Newcomer(raft / "journal").active:
+                store(raft / _MARK, str(uuid4()).encode())
+            return newcomer.accept_loss(raft / "journal")
+    finally:
+        os.close(lock)
+
+
+class AcceptedLoss:
+    """Starts a history if `accept_loss` has run here."""
+
+    def __init__(self, config: Config, ledger: LedgerStore, freshness: Freshness, proposer: Proposer) -> None:
+        self._config = config
+        self._ledger = ledger
+        self._freshness = freshness
+        self._proposer = proposer
+        self._mark = config.node.data_dir / "raft" / _MARK
+        self._request_id = self._mark.read_text() if self._mark.exists() else ""
+
+    async def record(self) -> None:
+        """Does nothing unless a loss is still to be recorded. Raises QkmsError."""
+        if not self._request_id:
+            return
+        await self._freshness.ensure(LINEARIZABLE)
+        with self._ledger.view() as state:
+            version = cluster_version(state)
+        if version >= RECOVERY:
+            await self._proposer.execute(
+                _start_history(self._config, HistoryCause.LOSS_ACCEPTED, self._request_id)
+            )
+        else:
+            log.warning("history.not_started", cluster_version=version, advice="restart the services")
+        remove(self._mark)
+        self._request_id = ""
+
+
+def _start_history(config: Config, cause: HistoryCause, request_id: str) -> c.StartHistory:
+    return c.StartHistory(_make_request(config, request_id), config.node.id, cause, time.time_ns() // 1_000_000)
+
+
+def _make_request(config: Config, request_id: str) -> c.Request:
+    principal = node_uri(config.tls.trust_domain, config.node.id)
+    return c.Request(request_id, hashlib.sha256(principal.encode()).digest(), principal)
