@@ -68,6 +68,8 @@ ELSEWHERE = {
         *("qkms_node.service.audit.audit_key", "qkms_node.service.root_store.roots", "qkms_qkd.prefetch.rows"),
     },
     "URLs of KMEs: test_bootstrap, test_kme_checks": {"qkms_node.cli.init", "qkms_node.config.kme_checks"},
+    "URLs in the node's own configuration: test_inheritance": {"qkms_node.config.inheritance"},
+    "inherited settings: test_join_inherit": {"qkms_node.setup.join_inherit"},
     "addresses in a topology file: test_reading": {"qkms_qkd.topology.addresses"},
     "tables of a topology file: test_topology": {"qkms_node.setup.topology"},
     "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},

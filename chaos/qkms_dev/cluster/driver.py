@@ -130,6 +130,8 @@ class Cluster:
         command += ["--rpc-listen", f"{host}:{ports.rpc}", "--enrol-listen", f"{host}:{ports.enrol}"]
         if crypto := crypto_address(self.layout, self.network, node):
             command += ["--crypto-listen", crypto]
+        # The layout has reserved no ports for these.
+        command += [f"--without={duty}" for duty in ("metrics", "vault", "xks", "kmip", "etsi014", "skip")]
         kmes = self.layout.kmes_of(node)
         if kmes:
             command += ["--kme-id", kmes[0], "--kme-url", f"https://{self.network.etsi014(node, kmes[0])}"]

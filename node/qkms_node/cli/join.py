@@ -1,6 +1,7 @@
 """Implements `qkms-node join`: reads the token, and prints the result of `setup.join`."""
 
 import sys
+from collections.abc import Iterator
 from getpass import getpass
 from pathlib import Path
 from typing import Any
@@ -9,7 +10,10 @@ import click
 
 from qkms.cli.parameters import STREAM
 from qkms_node.cli.options import PATH, NodeCommand
-from qkms_node.setup.join import JoinOptions, join, review_config
+from qkms_node.config.inheritance import DUTIES, list_duties, look_up
+from qkms_node.setup.join import join, review_config
+from qkms_node.setup.join_config import JoinOptions
+from qkms_node.setup.join_inherit import Inherited
 
 _FROM_RECORD = "Default: the address in the member record."
 
@@ -38,22 +42,83 @@ _FROM_RECORD = "Default: the address in the member record."
     metavar="[NAME=]URL",
     help="https://HOST:PORT of this site's KME. Repeat it, with names, if the site has several.",
 )
+@click.option(
+    "--seal",
+    type=click.Choice(["keyfile", "passphrase", "pkcs11", "peers"]),
+    help="How the node seals its root store. Default: inherited.",
+)
+@click.option(
+    "--without",
+    type=click.Choice(list(DUTIES)),
+    multiple=True,
+    metavar="DUTY",
+    help=f"Do not inherit this: {', '.join(DUTIES)}. Repeatable.",
+)
+@click.option(
+    "--set",
+    "settings",
+    multiple=True,
+    metavar="SECTION.FIELD=VALUE",
+    help="Override an inherited field of node.toml, such as metrics.listen=127.0.0.1:9400. Repeatable.",
+)
 @click.pass_context
 def command(
     ctx: click.Context, /, token: str, server: str, ca_fingerprint: str, folder: Path, **settings: Any
 ) -> None:
     """Exchange a one-time token for a certificate, and write a new node's configuration.
 
-    `qkms cluster add` prints this command with its arguments. The node's site, and whether it is a witness, come
-    from the cluster.
+    `qkms cluster add` and `qkms cluster replace` print this command with its arguments. The node's site, and
+    whether it is a witness, come from the cluster.
+
+    The node inherits the seal mode, listeners and duties of the member that it replaces, or else of the --server.
+    Secrets are never sent: the command lists the files that you have to supply.
     """
     if ctx.find_root().params["config_file"] is not None:
         ctx.fail("join takes no --config: it writes a new configuration to --dir")
     options = JoinOptions(folder, **settings)
-    config = join(_read_token() if token == STREAM else token, server, ca_fingerprint, options)
-    for warning in review_config(config, options):
+    joined = join(_read_token() if token == STREAM else token, server, ca_fingerprint, options)
+    config, inherited = joined.config, joined.inherited
+    reviewed = review_config(config, options) if joined.is_complete else ()
+    for warning in (*(inherited.warnings if inherited else ()), *reviewed):
         print(f"qkms-node: {config}: warning: {warning}", file=sys.stderr)
-    print(f"{config} is ready: qkms-node serve --config {config}")
+    for line in _describe(inherited, config) if inherited else ():
+        print(line)
+    if inherited and inherited.needs:
+        print(f"Then: qkms-node check --config {config} && qkms-node serve --config {config}")
+    else:
+        print(f"{config} is ready: qkms-node serve --config {config}")
+
+
+def _describe(inherited: Inherited, config: Path) -> Iterator[str]:
+    """Yields what the node does, and what the operator has to supply."""
+    settings = inherited.settings
+    seal = settings["seal"]
+    if inherited.origin:
+        yield f"Inherited from {inherited.origin}:"
+        yield f"  {'seal':<10} {seal['mode']}"
+        for duty in list_duties(settings):
+            yield f"  {duty:<10} {_summarize(look_up(settings, DUTIES[duty]))}"
+    for duty, needs in inherited.waiting_needs.items():
+        files = " and ".join(str(need.path) for need in needs)
+        yield f"Left out: {duty}. To use it, supply {files}, and uncomment its section in {config.name}."
+    if seal["mode"] == "pkcs11":
+        yield f"This machine needs the PKCS #11 token {seal['token_label']}; the node creates its key there."
+    if seal["mode"] in ("passphrase", "pkcs11") and "secret_file" not in seal:
+        secret = "PIN" if seal["mode"] == "pkcs11" else "passphrase"
+        if "secret_fd" in seal:
+            yield f"Start the node with its {secret} on file descriptor {seal['secret_fd']}."
+        else:
+            yield f"The node starts sealed. Give it its {secret}: qkms-node unseal --config {config}"
+    if inherited.needs:
+        yield "Supply these before the node starts; secrets and keys need mode 0600:"
+        yield from (f"  {need.path}  ({need.field})" for need in inherited.needs)
+
+
+def _summarize(value: Any) -> str:
+    if not isinstance(value, dict):
+        return str(value)
+    names = ("listen", "tls_listen", "endpoint", "dir", "folder", "kme_url")
+    return ", ".join(part[name] for part in value.get("kmes") or [value] for name in names if name in part)
 
 
 def _read_token() -> str:

@@ -40,11 +40,14 @@ from qkms.tls.node_identity import DIRECT
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
 from qkms_node.config.fields import ConfigError
+from qkms_node.config.inheritance import DUTIES, list_duties, look_up
 from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.config.node import load
 from qkms_node.config.site_checks import find_site_warnings
 from qkms_node.pki.csr import make_csr
 from qkms_node.pki.tls_files import TlsFilesInvalid, TlsPaths, recover_replacement, replace_pair
+from qkms_node.setup.join_config import NAMES, JoinOptions, parse_inheritance, render_config
+from qkms_node.setup.join_inherit import Inherited, list_own_folders
 from qkms_node.setup.join_input import (
     JoinFailed,
     SharedConfig,
@@ -55,6 +58,7 @@ from qkms_node.setup.join_input import (
     verify_issued,
 )
 from qkms_node.setup.join_kmes import build_qkd_section, parse_kmes
+from qkms_node.setup.join_overrides import parse_overrides
 from qkms_qkd.unreadable import UNREADABLE
 
 CONNECT_S = 5.0
@@ -70,21 +74,12 @@ RETRY_POLICY = {
 
 
 @dataclass(frozen=True)
-class JoinOptions:
-    """This machine's own settings. Empty addresses: those in the member record."""
+class Joined:
+    """The node's configuration file. `inherited`: None if the file existed. `is_complete`: it can be loaded."""
 
-    folder: Path
-    raft_listen: str = ""
-    rpc_listen: str = ""
-    enrol_listen: str = ""
-    kme_id: str = ""
-    kme_urls: Sequence[str] = ()
-    """Each is [NAME=]URL."""
-    crypto_listen: str = ""
-
-
-NAMES = {"ca": "ca.pem", "certificate": "node.pem", "private_key": "node.key"}
-"""Files of a new node, by their field in [tls]."""
+    config: Path
+    inherited: Inherited | None
+    is_complete: bool = True
 
 
 @dataclass(frozen=True)
@@ -103,10 +98,11 @@ class _PendingRequest(Redacted, msgspec.Struct, frozen=True, forbid_unknown_fiel
     private_key: bytes
 
 
-def join(token: str, server: str, fingerprint: str, options: JoinOptions) -> Path:
-    """Creates the folder, or renews its certificate; returns the path of node.toml. Raises JoinFailed."""
+def join(token: str, server: str, fingerprint: str, options: JoinOptions) -> Joined:
+    """Creates the folder, or renews its certificate. Raises JoinFailed."""
     node_id, secret = parse_token(token)
     parse_kmes(options.kme_urls, options.kme_id)  # before the token is spent
+    options.parse_overrides()
     files = check_folder(options.folder / "node.toml", node_id)
     presented = _fetch_certificates(server)
     ca, trust_domain = find_trusted_ca(server, presented, fingerprint)
@@ -132,6 +128,13 @@ def review_config(path: Path, options: JoinOptions) -> Iterator[str]:
     for option, given, configured in checks:
         if given and given not in configured:
             yield f"{option} {redact(given)} was not applied; set it in this file"
+    written = tomllib.loads(to_utf8(path.read_bytes()).decode())
+    chosen = parse_overrides(options.settings) | ({"seal.mode": options.seal} if options.seal else {})
+    for name, value in chosen.items():
+        if look_up(written, name) != value:
+            yield f"the option for {name} was not applied; set it in this file"
+    for duty in set(options.without).intersection(list_duties(written)):
+        yield f"--without {duty} was not applied; remove {DUTIES[duty]} from this file"
     yield from find_kme_errors(config)
     yield from find_kme_warnings(config)
     yield from find_site_warnings(config)
@@ -211,18 +214,22 @@ def _install(
     files: TlsPaths,
     ca: bytes,
     trust_domain: str,
-) -> Path:
+) -> Joined:
     trusted = verify_bundle(server, normalize_pem(response.ca_certificate), ca)
     certificate = verify_issued(server, response.certificate, trusted)
     config = options.folder.resolve() / "node.toml"
+    inherited, is_complete = None, True
     try:
         recover_replacement(files)
         replace_durably(files.ca.resolve(), trusted, 0o644)
         replace_pair(files, certificate, pending.private_key)
         if not config.exists():
             shared = parse_shared_config(server, response.shared_config, pending.node_id)
-            table = _build_config(options, shared, trust_domain)
-            write_durably(config, tomli_w.dumps(table).encode(), 0o600)
+            inheritance = parse_inheritance(server, response.inherited_config)
+            text, inherited = render_config(options, shared, inheritance, trust_domain)
+            for folder in list_own_folders(inherited.settings, config.parent):
+                folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+            write_durably(config, text.encode(), 0o600)
         if options.kme_urls:
             _add_kmes(config, options, parse_shared_config(server, response.shared_config, pending.node_id))
         load(config)
@@ -231,10 +238,17 @@ def _install(
     except TlsFilesInvalid as error:
         raise JoinFailed(str(error)) from None
     except ConfigError as error:
-        retry = "run the same command again with --kme-url URL, or " if "needs a [qkd]" in str(error) else ""
-        raise JoinFailed(f"the certificate was installed, but {error}; {retry}correct the file") from None
+        if inherited is None or not any(f"file {need.path} does not" in str(error) for need in inherited.needs):
+            if inherited is not None and (options.settings or options.seal or options.without):
+                config.unlink()
+                raise JoinFailed(
+                    f"{error}; run the command again with other options, and the same token"
+                ) from None
+            retry = "run the same command again with --kme-url URL, or " if "needs a [qkd]" in str(error) else ""
+            raise JoinFailed(f"the certificate was installed, but {error}; {retry}correct the file") from None
+        is_complete = False
     (options.folder / "join.json").unlink(missing_ok=True)
-    return config
+    return Joined(config, inherited, is_complete)
 
 
 def _add_kmes(config: Path, options: JoinOptions, shared: SharedConfig) -> None:
@@ -243,31 +257,3 @@ def _add_kmes(config: Path, options: JoinOptions, shared: SharedConfig) -> None:
     if "qkd" not in tomllib.loads(text):
         qkd = build_qkd_section(parse_kmes(options.kme_urls, options.kme_id), shared.cluster, shared.me)
         replace_durably(config.resolve(), f"{text}\n{tomli_w.dumps({'qkd': qkd})}".encode())
-
-
-def _build_config(options: JoinOptions, shared: SharedConfig, trust_domain: str) -> dict[str, Any]:
-    """Merges the shared sections with this machine's own."""
-    table, me = shared.table | {"cluster": _drop_empty_sites(shared)}, shared.me
-    own: dict[str, Any] = {
-        "node": {"id": me.id, "data_dir": "data"},
-        "raft": {"listen": options.raft_listen or me.raft_address},
-        "rpc": {"listen": options.rpc_listen or me.rpc_address},
-        "tls": {**NAMES, "trust_domain": trust_domain},
-        "seal": {"mode": "keyfile", "key_file": "seal.key"},
-    }
-    if options.crypto_listen:
-        own["rpc"]["crypto_listen"] = options.crypto_listen
-    if options.enrol_listen:
-        own["enrol"] = {"listen": options.enrol_listen}
-    return {name: table.get(name, {}) | own.get(name, {}) for name in (*own, *(set(table) - set(own)))}
-
-
-def _drop_empty_sites(shared: SharedConfig) -> dict[str, Any]:
-    """Returns [cluster] without the sites that wait for their first node: the ledger allows them, a file not."""
-    sites = {member.site for member in shared.cluster.members if not member.witness}
-    cluster = dict(shared.table["cluster"])
-    if "links" in cluster:
-        cluster["links"] = [link for link in cluster["links"] if sites.issuperset(link["sites"])]
-    if shared.cluster.preferred_site not in sites:
-        cluster.pop("preferred_site", None)
-    return cluster

@@ -58,6 +58,7 @@ class EnrolResponse(_message.Message):
     CA_CERTIFICATE_FIELD_NUMBER: _builtins.int
     SHARED_CONFIG_FIELD_NUMBER: _builtins.int
     REPLAYED_FIELD_NUMBER: _builtins.int
+    INHERITED_CONFIG_FIELD_NUMBER: _builtins.int
     certificate: _builtins.bytes
     """DER."""
     ca_certificate: _builtins.bytes
@@ -69,6 +70,10 @@ class EnrolResponse(_message.Message):
     sections that all nodes share. Contains no secret.
     """
     replayed: _builtins.bool
+    inherited_config: _builtins.str
+    """The seal, listeners and duties that the new node inherits, and from which member, as TOML. Names files, but
+    contains no secret. Empty from nodes before 0.2.0.
+    """
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     def __init__(
@@ -79,10 +84,11 @@ class EnrolResponse(_message.Message):
         ca_certificate: _builtins.bytes = ...,
         shared_config: _builtins.str = ...,
         replayed: _builtins.bool = ...,
+        inherited_config: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate", b"ca_certificate", "certificate", b"certificate", "header", b"header", "replayed", b"replayed", "shared_config", b"shared_config"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_certificate", b"ca_certificate", "certificate", b"certificate", "header", b"header", "inherited_config", b"inherited_config", "replayed", b"replayed", "shared_config", b"shared_config"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

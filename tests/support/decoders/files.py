@@ -24,7 +24,7 @@ from qkms_node.service.audit import reader as audit_reading
 from qkms_node.service.audit import verifier as audit_verifying
 from qkms_node.service.root_store.seals import keyfile
 from qkms_node.service.root_store.seals.seal import SealError
-from qkms_node.setup import join, join_input
+from qkms_node.setup import join, join_config, join_input, join_overrides
 from qkms_node.setup.join_input import JoinFailed
 from sample_files import NODE_TOML
 
@@ -271,6 +271,22 @@ DECODERS = (
         NODE_TOML.encode(),
         (JoinFailed,),
         regressions=(*NO_TOML, b"", b"cluster = 1", b"[cluster]\nmembers = [1]"),
+    ),
+    Decoder(
+        "settings that a joining node inherits",
+        ("qkms_node.setup.join_config",),
+        text(lambda inherited: join_config.parse_inheritance("h:1", inherited)),
+        b'[origin]\nid = "a"\nraft_address = "h:1"\nrpc_address = "h:2"\n[settings.seal]\nmode = "peers"\n',
+        (JoinFailed,),
+        regressions=(*NO_TOML, b"origin = 1"),
+    ),
+    Decoder(
+        "join --set",
+        ("qkms_node.setup.join_overrides",),
+        text(lambda option: join_overrides.parse_overrides([option])),
+        b"northbound.saes=['sae-*']",
+        (JoinFailed,),
+        regressions=(b"=", b"seal.module=1", b"seal.module=", b"log.level=" + b"[" * 5_000),
     ),
     Decoder(
         "request of a joining node",

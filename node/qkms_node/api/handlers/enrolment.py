@@ -44,6 +44,7 @@ class EnrolHandlers(Handlers):
             certificate=certificate,
             ca_certificate=self._enrolment.ca_pem(),
             shared_config=self._shared.render_shared(),
+            inherited_config=self._shared.render_inherited(node_id),
             replayed=replayed,
         )
 

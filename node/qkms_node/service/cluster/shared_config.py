@@ -1,20 +1,17 @@
 """Renders the configuration that enrolment hands to a new node."""
 
-from pathlib import Path
 from typing import Any
 
 import msgspec
 import tomli_w
 
+from qkms_node.config.inheritance import Inheritance, Origin, select_inherited, select_shared
 from qkms_node.config.node import Config
 from qkms_node.config.sections import Member, SiteLink
 from qkms_node.ledger.members.records import MemberRecord
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
-
-SHARED_SECTIONS = ("root", "access", "audit", "limits")
-"""Configuration sections that are equal on every node of the cluster; none holds a secret or a path."""
 
 
 class SharedConfig:
@@ -29,14 +26,17 @@ class SharedConfig:
         """Returns the configuration that a new node shares with this one, as TOML."""
         with self._store.view() as state:
             members, topology = list(self._members.of(state).values()), self._members.topology(state)
-        raft = _select_shared(self._config.raft)
-        for own in ("listen", "dial"):
-            raft.pop(own, None)
-        shared = {name: _select_shared(getattr(self._config, name)) for name in SHARED_SECTIONS}
+        shared = select_shared(self._config)
         if topology.root_policy is not None:
             shared["root"]["policy"] = str(topology.root_policy)
         cluster = {"id": self._config.cluster.id, "joining": True, **_describe_cluster(members, topology)}
-        return tomli_w.dumps({"cluster": cluster, "raft": raft, **shared})
+        return tomli_w.dumps({"cluster": cluster, **shared})
+
+    def render_inherited(self, node_id: str) -> str:
+        """Returns what a new node inherits, as TOML."""
+        me = self._config.me
+        origin = Origin(me.id, me.raft_address, me.rpc_address, me.witness)
+        return tomli_w.dumps(msgspec.to_builtins(Inheritance(origin, select_inherited(self._config))))
 
 
 def _describe_cluster(members: list[MemberRecord], topology: Topology) -> dict[str, Any]:
@@ -62,15 +62,3 @@ def _describe_cluster(members: list[MemberRecord], topology: Topology) -> dict[s
     if declaration.preferred_site:
         described["preferred_site"] = declaration.preferred_site
     return dict(msgspec.to_builtins(described))
-
-
-def _select_shared(section: msgspec.Struct) -> dict[str, Any]:
-    """Returns the settings that are no defaults, because an older release knows fewer fields, and no paths,
-    because they belong to one machine.
-    """
-    chosen = {}
-    for field in msgspec.structs.fields(section):
-        value = getattr(section, field.name)
-        if value != field.default and not isinstance(value, Path):
-            chosen[field.name] = msgspec.to_builtins(value)
-    return chosen

@@ -73,9 +73,8 @@ class Cluster:
 
     async def join(self, fingerprint: str, token: str, **options: str) -> Path:
         """Does the same as `qkms-node join`; in a thread, because the node runs on this event loop."""
-        return await asyncio.to_thread(
-            join, token, self.enrol, fingerprint, JoinOptions(self.folder / "new", **options)
-        )
+        chosen = JoinOptions(self.folder / "new", **options)
+        return (await asyncio.to_thread(join, token, self.enrol, fingerprint, chosen)).config
 
 
 @pytest.fixture(autouse=True)
@@ -210,7 +209,7 @@ async def test_joining_creates_a_folder_that_a_node_can_start_from(cluster: Clus
     assert [m.id for m in config.cluster.members] == ["node-1", "node-4"]
     assert config.access == cluster.node.config.access
     assert config.root == cluster.node.config.root
-    assert config.audit == AuditSection(rotate_bytes=8192), "a path belongs to one machine"
+    assert config.audit == cluster.node.config.audit
     assert (config.raft.listen, config.rpc.listen) == ("127.0.0.4:9101", "127.0.0.4:9201")
     assert config.tls.private_key.stat().st_mode & 0o777 == 0o600
 

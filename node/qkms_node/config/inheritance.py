@@ -1,0 +1,149 @@
+"""Decides what a new node takes over from a member's configuration, and extracts it.
+
+Every field is in one of three groups:
+
+    own         describes one node; `join` writes it anew
+    shared      equal on all nodes; comes from the enrolling node
+    inherited   the seal, listeners and duties; comes from the replaced node, or else from the enrolling one
+
+The result names files, but never holds their content or any other secret.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import msgspec
+
+from qkms.fs.redaction import HIDDEN
+from qkms_node.config.node import Config
+
+OWN = frozenset({"node", "cluster", "tls", "ca", "raft.listen", "raft.dial", "rpc.listen", "enrol.address"})
+"""A node becomes a signing node once it runs, with a key of its own."""
+SHARED = ("raft", "root", "access", "audit", "limits")
+"""Without their own fields, and without paths, which are inherited."""
+INHERITED = ("seal", "rpc", "qkd", "enrol", "northbound", "integrations", "metrics", "tracing", "log")
+
+DUTIES = {
+    "kme": "qkd",
+    "enrolment": "enrol",
+    "crypto": "rpc.crypto_listen",
+    "metrics": "metrics",
+    "vault": "integrations.vault",
+    "xks": "integrations.xks",
+    "kmip": "integrations.kmip",
+    "etsi014": "northbound.etsi014",
+    "skip": "northbound.skip",
+    "tracing": "tracing",
+    "archive": "audit.archive_dir",
+}
+"""What only some nodes do, and the section or field that makes a node do it."""
+WITNESS_DUTIES = frozenset({"enrolment", "metrics", "tracing", "archive"})
+"""The others need a root, or a machine that is trusted with one."""
+
+DATA_DIR = "data"
+SEAL_FILE = "seal.secret"
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """The member whose settings a new node inherits. `same_site`: the new node is in its site."""
+
+    id: str
+    raft_address: str
+    rpc_address: str
+    witness: bool = False
+    same_site: bool = False
+
+
+class Inheritance(msgspec.Struct, frozen=True):
+    """What the cluster sends to a new node.
+
+    `replaces`: the member that it replaces, which is the origin if its settings are known. `seal_modes`: those of
+    the members that hold roots.
+    """
+
+    origin: Origin
+    settings: dict[str, dict[str, Any]]
+    replaces: str = ""
+    seal_modes: tuple[str, ...] = ()
+
+
+def is_inherited(name: str) -> bool:
+    """Whether a new node inherits the field with this dotted name."""
+    return name in DUTIES.values() or (name.partition(".")[0] in INHERITED and name not in OWN)
+
+
+def select_shared(config: Config) -> dict[str, dict[str, Any]]:
+    """Returns the shared settings that are no defaults, because an older release knows fewer fields."""
+    return {
+        section: {
+            field: msgspec.to_builtins(value)
+            for field, value in _list_chosen(getattr(config, section))
+            if (name := f"{section}.{field}") not in OWN and not is_inherited(name)
+        }
+        for section in SHARED
+    }
+
+
+def select_inherited(config: Config) -> dict[str, dict[str, Any]]:
+    """Returns the inherited settings that are no defaults. Paths in the node's folder become relative."""
+    inherited = {
+        name: {
+            field: _export(value, config)
+            for field, value in _list_chosen(section)
+            if is_inherited(f"{name}.{field}")
+        }
+        for name in (*INHERITED, *SHARED)
+        if (section := getattr(config, name)) is not None
+    }
+    if config.seal.secret_file is not None and not config.seal.secret_file.is_file():
+        inherited["seal"]["secret_file"] = SEAL_FILE  # the name may be the secret itself, given by mistake
+    return {name: fields for name, fields in inherited.items() if fields}
+
+
+def list_duties(settings: Mapping[str, Any]) -> tuple[str, ...]:
+    """Returns the names of the duties that these settings give a node."""
+    return tuple(duty for duty, name in DUTIES.items() if look_up(settings, name) is not None)
+
+
+def look_up(settings: Mapping[str, Any], name: str) -> Any:
+    """Returns the section or field with this dotted name, or None."""
+    found: Any = settings
+    for part in name.split("."):
+        found = found.get(part) if isinstance(found, Mapping) else None
+    return found
+
+
+def _list_chosen(section: msgspec.Struct) -> Iterator[tuple[str, Any]]:
+    for field in msgspec.structs.fields(section):
+        default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+        if (value := getattr(section, field.name)) != default:
+            yield field.name, value
+
+
+def _export(value: Any, config: Config) -> Any:
+    match value:
+        case msgspec.Struct():
+            return {field: _export(chosen, config) for field, chosen in _list_chosen(value)}
+        case tuple():
+            return [_export(item, config) for item in value]
+        case Path():
+            with suppress(ValueError):
+                return str(DATA_DIR / value.relative_to(config.node.data_dir))
+            with suppress(ValueError):
+                return str(value.relative_to(config.tls.certificate.parent))
+            return str(value)
+        case str() if value.startswith(("https://", "http://")):
+            return _hide_credentials(value)
+    return value
+
+
+def _hide_credentials(url: str) -> str:
+    """A user name, password or query may be a credential."""
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return f"https://{HIDDEN}"
+    return f"https://{HIDDEN}" if "@" in parts.netloc or parts.query or parts.fragment else url

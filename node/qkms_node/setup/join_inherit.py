@@ -1,0 +1,272 @@
+"""Adapts the settings that a node inherits to its machine, and lists what the operator has to supply."""
+
+import copy
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path, PurePath
+from typing import Any
+
+import msgspec
+
+from qkms.addresses import split_address
+from qkms.fs.redaction import HIDDEN
+from qkms_node.config.inheritance import (
+    DATA_DIR,
+    DUTIES,
+    WITNESS_DUTIES,
+    Inheritance,
+    is_inherited,
+)
+from qkms_node.config.qkd import SOURCE_FIELDS
+from qkms_node.config.sections import Member
+from qkms_node.setup.join_input import JoinFailed, SharedConfig
+from qkms_node.setup.join_listeners import Listeners, is_bound, is_wildcard, share_machine, split_listen
+from qkms_node.setup.join_overrides import Table, convert, is_path, put, take, walk
+from qkms_qkd.topology.addresses import format_host, is_local
+
+KEY_FILE = {"mode": "keyfile", "key_file": "seal.key"}
+KME_FIELDS = ("kme_id", "kmes", *SOURCE_FIELDS)
+"""The fields of [qkd] that belong to a site. The others tune the use of any KME."""
+
+
+@dataclass(frozen=True)
+class Need:
+    """A file or folder that the configuration names in `field`, and that does not exist yet."""
+
+    field: str
+    path: Path
+
+
+@dataclass
+class Inherited:
+    """The inherited sections of a new node.
+
+    `needs`: what the node lacks. `waiting`: by duty, sections that are left out until their `Need` is met.
+    """
+
+    origin: str = ""
+    settings: Table = field(default_factory=dict)
+    needs: list[Need] = field(default_factory=list)
+    waiting: dict[str, Table] = field(default_factory=dict)
+    waiting_needs: dict[str, list[Need]] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Choices:
+    """What the operator chose: fields by dotted name, duties to leave out, and the KMEs as fields of [qkd].
+
+    `names_kmes`: the ids in `kmes` are the operator's, not defaults.
+    """
+
+    folder: Path
+    overrides: Mapping[str, Any]
+    without: Collection[str] = ()
+    kmes: Table | None = None
+    names_kmes: bool = False
+
+
+def inherit(
+    inheritance: Inheritance | None,
+    shared: SharedConfig,
+    choices: Choices,
+    is_taken: Callable[[str, int], bool] = is_bound,
+) -> Inherited:
+    """Returns the seal, listeners and duties of the new node. `inheritance`: None from an older release.
+
+    A replacement gets every duty of its predecessor, and needs their files to start. Any other node starts without
+    the duties whose files it lacks, but never with another seal mode. Raises JoinFailed.
+    """
+    me, result = shared.me, Inherited()
+    is_successor = inheritance is not None and inheritance.origin.id == inheritance.replaces
+    if inheritance is not None:
+        result.origin = inheritance.origin.id
+        result.settings = _select(inheritance, me, choices, has_kmes=is_successor and inheritance.origin.same_site)
+        _move_paths(result.settings, inheritance, me)
+        result.warnings += _move_listeners(result.settings, inheritance, shared, choices, is_taken)
+    settings = result.settings
+    settings.setdefault("seal", dict(KEY_FILE))
+    _override(settings, choices, me)
+    if not is_successor:
+        result.warnings += _postpone(result, choices)
+    result.needs = list(_find_needs(settings, choices.folder))
+    result.warnings += _review(settings, inheritance, me, choices)
+    return result
+
+
+def _select(inheritance: Inheritance, me: Member, choices: Choices, *, has_kmes: bool) -> Table:
+    """Drops what the new node must not take over, whatever the cluster sent."""
+    settings = copy.deepcopy(inheritance.settings)
+    for name, table, key, kind in walk(settings):
+        if not is_inherited(name):
+            raise JoinFailed(f"the cluster sent {name}, which no node inherits; join at another node")
+        try:
+            convert(table[key], kind)
+        except msgspec.ValidationError:
+            raise JoinFailed(f"the cluster sent an unreadable {name}; join at another node") from None
+    unfit = DUTIES.keys() - WITNESS_DUTIES if me.witness else set()
+    for duty in {*choices.without, *unfit}:
+        _take_duty(settings, duty)
+    if me.witness != inheritance.origin.witness:
+        settings.pop("seal", None)  # a witness has no root to protect
+    qkd = settings.pop("qkd", {})
+    if choices.kmes is not None:
+        settings["qkd"] = _merge_kmes(qkd, choices.kmes, is_named=choices.names_kmes, keeps_sources=has_kmes)
+    elif qkd and has_kmes:
+        settings["qkd"] = qkd
+    return settings
+
+
+def _merge_kmes(qkd: Table, chosen: Table, *, is_named: bool, keeps_sources: bool) -> Table:
+    """A KME that the operator names keeps the settings of the predecessor's at the same URL."""
+    tuning = {name: value for name, value in qkd.items() if name not in KME_FIELDS}
+    sources = qkd.get("kmes") or [{name: value for name, value in qkd.items() if name in KME_FIELDS}]
+    known = {source.get("kme_url"): source for source in sources} if keeps_sources else {}
+    pairs = [(known.get(kme["kme_url"], {}), kme) for kme in chosen.get("kmes") or [chosen]]
+    kmes = [old | new if is_named else new | old for old, new in pairs]
+    if "kmes" in chosen:
+        return tuning | {"kmes": kmes}
+    return tuning | {name: value for name, value in kmes[0].items() if name != "priority"}
+
+
+def _take_duty(settings: Table, duty: str) -> Table:
+    """Removes a duty, and what is invalid without it; returns all that it removed."""
+    taken: Table = {}
+    if (value := take(settings, DUTIES[duty])) is not None:
+        put(taken, DUTIES[duty], value)
+    if duty == "crypto":
+        take(settings, "rpc.crypto_require_hybrid")
+    if "northbound" in settings and not settings["northbound"].keys() & {"etsi014", "skip"}:
+        taken["northbound"] = settings.pop("northbound") | taken.get("northbound", {})
+    return taken
+
+
+def _move_paths(settings: Table, inheritance: Inheritance, me: Member) -> None:
+    """Gives files and folders that are named after the origin the name of the new node."""
+    origin = inheritance.origin
+    for name, table, key, kind in walk(settings):
+        if not is_path(kind) or name == "seal.module":
+            continue
+        parts = map(PurePath, PurePath(table[key]).parts)
+        path = PurePath(
+            *(me.id + part.name[len(origin.id) :] if _is_named(part, origin.id) else part for part in parts)
+        )
+        is_shared = path.is_absolute() and share_machine(origin.rpc_address, me.rpc_address)
+        if name == "seal.key_file" and is_shared and str(path) == table[key] and origin.id != me.id:
+            path = path.with_name(f"{me.id}.key")
+        table[key] = str(path)
+
+
+def _is_named(part: PurePath, node_id: str) -> bool:
+    return node_id in (part.name, part.stem)
+
+
+def _move_listeners(
+    settings: Table,
+    inheritance: Inheritance,
+    shared: SharedConfig,
+    choices: Choices,
+    is_taken: Callable[[str, int], bool],
+) -> Iterator[str]:
+    me, overrides = shared.me, choices.overrides
+    own = {"raft.listen": me.raft_address, "rpc.listen": me.rpc_address}
+    own |= {name: value for name, value in overrides.items() if name.endswith("listen")}
+    try:
+        host = split_listen(own["rpc.listen"])[0]
+        listeners = Listeners(inheritance.origin, me, shared.cluster.members, host, own.values(), is_taken)
+        for name, table, key, _ in walk(settings):
+            if key.endswith("listen") and name not in overrides:
+                table[key], doubt = listeners.move(table[key])
+                if doubt:
+                    yield f"{name}: is {table[key]}, because {doubt}"
+    except ValueError as error:
+        raise JoinFailed(f"a listen address is not HOST:PORT: {error}") from None
+
+
+def _override(settings: Table, choices: Choices, me: Member) -> None:
+    mode = choices.overrides.get("seal.mode", settings["seal"].get("mode"))
+    if mode != settings["seal"].get("mode"):
+        settings["seal"] = dict(KEY_FILE) if mode == "keyfile" else {}
+    if mode == "peers":
+        take(settings, "qkd.prefetch")
+    if choices.kmes is not None:
+        settings.setdefault("qkd", choices.kmes)
+    for name, value in choices.overrides.items():
+        put(settings, name, value)
+    host, _, port = settings.get("enrol", {}).get("listen", "").rpartition(":")
+    if is_wildcard(host.strip("[]")):
+        settings["enrol"].setdefault("address", f"{format_host(split_address(me.rpc_address)[0])}:{port}")
+
+
+def _postpone(result: Inherited, choices: Choices) -> Iterator[str]:
+    """Leaves out each duty that would keep the node from starting."""
+    for need in list(_find_needs(result.settings, choices.folder)):
+        duty = next((duty for duty, name in DUTIES.items() if need.field.startswith(f"{name}.")), None)
+        if need.field in choices.overrides:
+            continue
+        if need.field == "seal.key_file":
+            result.settings["seal"] = dict(KEY_FILE)
+            yield f"seal.key_file: is beside the data, because {result.origin}'s folder {need.path} is missing"
+        elif duty is not None and not any(name.startswith(f"{DUTIES[duty]}.") for name in choices.overrides):
+            result.waiting.setdefault(duty, _take_duty(result.settings, duty))
+            result.waiting_needs.setdefault(duty, []).append(need)
+
+
+def _find_needs(settings: Table, folder: Path) -> Iterator[Need]:
+    for name, table, key, kind in walk(settings):
+        if not is_path(kind):
+            continue
+        path = folder / table[key]
+        is_folder = key.endswith(("dir", "folder"))
+        if name == "seal.key_file":
+            path, is_folder = path.parent, True  # the node creates the key
+        is_own = is_folder and path.is_relative_to(folder) and not name.startswith("qkd.")
+        if not is_own and not _exists(path):
+            yield Need(name, path)
+
+
+def list_own_folders(settings: Table, folder: Path) -> list[Path]:
+    """Returns the folders that the settings name inside the node's own, which `join` creates."""
+    named = (
+        table[key] for _, table, key, kind in walk(settings) if is_path(kind) and key.endswith(("dir", "folder"))
+    )
+    return [folder / name for name in named if (folder / name).is_relative_to(folder) and name != DATA_DIR]
+
+
+def _exists(path: Path) -> bool:
+    try:
+        return path.exists()
+    except OSError:  # the node's user may be able to read it
+        return True
+
+
+def _review(settings: Table, inheritance: Inheritance | None, me: Member, choices: Choices) -> Iterator[str]:
+    is_chosen, mode = "seal.mode" in choices.overrides, settings["seal"].get("mode")
+    if inheritance is None:
+        if not (is_chosen or me.witness):
+            yield (
+                "seal.mode: is keyfile, because the enrolling node runs an older release, which does not tell its "
+                "seal, listeners and duties; compare this file with a member's"
+            )
+        return
+    origin = inheritance.origin
+    if inheritance.replaces and inheritance.replaces != origin.id:
+        yield f"the cluster does not know the settings of {inheritance.replaces}; compare this file with its own"
+    if origin.witness and not (is_chosen or me.witness):
+        yield f"seal.mode: is keyfile, because {origin.id} is a witness; compare this file with another member's"
+    if not me.witness and (others := sorted(set(inheritance.seal_modes) - {mode, "keyfile"})):
+        yield f"seal.mode: is {mode}, but other members use {' and '.join(others)}"
+    for name, table, key, _ in walk(settings):
+        if isinstance(value := table[key], str) and HIDDEN in value:
+            yield f"{name}: may hold a credential at {origin.id}, so it was not sent; copy it from there"
+        elif key == "kme_url" and choices.kmes is None and _is_left_behind(value, origin.rpc_address, me):
+            yield f"{name}: {value} was on the machine of {origin.id}; check that this node reaches it"
+    had_kme = inheritance.replaces == origin.id and "qkd" in inheritance.settings
+    if had_kme and "qkd" not in settings and "kme" not in choices.without:
+        yield f"qkd: the KME of {origin.id} is in another site, so this node has none; see --kme-url"
+
+
+def _is_left_behind(url: Any, origin_address: str, me: Member) -> bool:
+    host = str(url).partition("://")[2].partition("/")[0].rsplit(":", 1)[0].strip("[]")
+    is_there = is_local(host) or host == split_address(origin_address)[0]
+    return is_there and not share_machine(origin_address, me.rpc_address)
