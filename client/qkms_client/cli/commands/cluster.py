@@ -6,23 +6,17 @@ from uuid import UUID
 
 import click
 
-from qkms.cli.parameters import Duration
-from qkms.durations import describe_duration
-from qkms.fs.pem import read_pem
-from qkms.pki.renewal import issuer
-from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
+from qkms_client.cli.commands import invitations
 from qkms_client.cli.commands.join_steps import list_join_steps
 from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import plain, print_json, print_lines, table
+from qkms_client.cli.output import print_json, print_lines, table
 from qkms_client.cli.waiting import wait_for
 from qkms_client.errors import PermissionDenied
 from qkms_client.flows.sites import require_sites
-from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
-from qkms_client.types import Member, MemberRole, NodeStatus
-from qkms_client.types.invitation import Invitation
+from qkms_client.types import Member, MemberRole
 
 no_wait = click.option("--no-wait", is_flag=True, help="Return once the change is recorded, before it is applied.")
 
@@ -205,16 +199,8 @@ def _row(member: Member) -> tuple[object, ...]:
     help="Its site, which is created if it is new; required once links are declared. Default: that of its KME.",
 )
 @click.option("--witness", is_flag=True, help="It only votes: it needs no KME or site, and never holds a root.")
-@click.option(
-    "--token-ttl",
-    type=Duration(1, 7 * 24 * 3600),
-    default="1h",
-    show_default=True,
-    help="How long the token is valid.",
-)
-@click.option(
-    "--server", metavar="HOST:PORT", help="The [enrol] listener for the new node. Default: as the nodes name it."
-)
+@invitations.token_ttl_option
+@invitations.server_option
 @no_wait
 @options.request_id
 @options.common
@@ -242,30 +228,14 @@ def add(
     For another token, run this command again; the node is added only once. A member whose certificate has expired
     rejoins in the same way.
 
-    Refuses if no node has an [enrol] listener or the CA's key, unless you give --server or --no-wait.
+    Refuses if no node has an [enrol] listener or can sign, unless you give --server or --no-wait.
     """
     effects().retry_advice = "run the same command again, without --request-id: only the last token is valid"
     with settings.client() as client:
-        found = client.status_of_all()
-        responses = [response for response in found.values() if isinstance(response, NodeStatus)]
-        at = next((node for node, a in found.items() if isinstance(a, NodeStatus) and a.enrol_address), "")
-        if responses and (site or witness):
-            require_sites(max(responses, key=lambda status: status.cluster_version))
-        if responses and not (at or server or no_wait):
-            raise click.UsageError(
-                f"no node can enrol {node_id}: add a section [enrol] to node.toml of a running node, or name a "
-                "listener with --server"
-            )
-        if len(responses) == len(found) and not (server or no_wait or any(map(_may_sign, responses))):
-            raise click.UsageError(
-                f"no node can sign a certificate for {node_id}: add a section [ca] to a running node's node.toml, "
-                "or give --no-wait if another CA signs it"
-            )
         # Before the change: nothing may block between the response and the output of the token.
-        fingerprint = ""
-        if at and not server:
-            server = next(a.enrol_address for a in responses if a.enrol_address)
-            fingerprint = _fetch_ca_fingerprint(client.profile, at)
+        enroller = invitations.find_enroller(client, node_id, server, required=not no_wait)
+        if enroller.statuses and (site or witness):
+            require_sites(max(enroller.statuses, key=lambda status: status.cluster_version))
         invitation = client.add_member(
             node_id,
             raft_address,
@@ -276,55 +246,14 @@ def add(
             token_ttl=timedelta(seconds=token_ttl),
             request_id=request_id,
         )
-        _show_invitation(settings, node_id, invitation, server, fingerprint or invitation.ca_fingerprint)
+        if settings.json:
+            print_json(invitations.encode_invitation(invitation, enroller))
+        else:
+            click.echo(invitations.describe_invitation(invitation, enroller))
         effects().retry_advice = "the token above is valid; see qkms cluster members for the admission"
         if not settings.json:
-            print_lines(*list_join_steps(client, invitation.member, responses), err=True)
+            print_lines(*list_join_steps(client, invitation.member, enroller.statuses), err=True)
         if not no_wait:
             _wait(
                 client, settings, f"{node_id} to be admitted", lambda seen: _has_role(seen, node_id, *MemberRole)
             )
-
-
-def _show_invitation(
-    settings: Settings, node_id: str, invitation: Invitation, server: str | None, fingerprint: str
-) -> None:
-    """Prints the token. A replayed request has the same one: the cluster refuses its id with another."""
-    token_ttl = invitation.ttl.total_seconds()
-    if settings.json:
-        print_json(
-            {
-                "member": plain(invitation.member),
-                "token": invitation.token,
-                "token_ttl": int(token_ttl),
-                "ca_fingerprint": fingerprint,
-                "server": server or "",
-                "replayed": invitation.replayed,
-                "request_id": invitation.request_id,
-            }
-        )
-    else:
-        click.echo(
-            f"{node_id} can join within {describe_duration(token_ttl)}. "
-            "Run this there, and paste the token when prompted:\n"
-            f"  qkms-node join --token - --dir {node_id} \\\n"
-            f"    --server {server or 'HOST:PORT (of a node with an [enrol] section)'} \\\n"
-            f"    --ca-fingerprint {fingerprint}\n"
-            f"The token: {invitation.token}"
-        )
-
-
-def _may_sign(status: NodeStatus) -> bool:
-    return status.signs or not status.cluster_version  # older nodes do not report it
-
-
-def _fetch_ca_fingerprint(profile: Profile, node: str) -> str:
-    """Fingerprint of the CA that issued a node's certificate: there are two while one replaces the other."""
-    ca, timeout = read_pem(profile.ca), profile.attempt_timeout_s
-    try:
-        shown = node_certificate(
-            profile.endpoints[node], ca, profile.certificate, profile.private_key, timeout, profile.proxy
-        )
-        return (issuer(shown.encode(), ca) or b"").hex()
-    except NotANode:
-        return ""
