@@ -1,0 +1,65 @@
+"""What revocations know a certificate by: its serial number, and the public keys of its CAs.
+
+OpenSSL reads the certificates, because `cryptography` refuses the sloppy DER of some appliances.
+"""
+
+import hashlib
+import re
+import secrets
+import ssl
+import time
+from dataclasses import dataclass
+from datetime import datetime
+
+from cryptography import x509
+from OpenSSL import crypto
+
+from qkms import serials
+
+_PEM = re.compile("-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
+
+
+@dataclass(frozen=True)
+class Identifiers:
+    """`fingerprint`, `key_hash`: SHA-256, in hexadecimal, of the certificate and of its SubjectPublicKeyInfo.
+
+    A CA is known by its key: anyone can change the fingerprint of an ECDSA certificate, and it stays valid.
+    """
+
+    serial: str
+    fingerprint: str
+    key_hash: str
+    first_issue_ms: int
+
+
+def split_certificates(pem: bytes) -> list[bytes]:
+    """Returns the certificates (DER) in PEM text, unparsed. Raises ValueError."""
+    return [ssl.PEM_cert_to_DER_cert(block) for block in _PEM.findall(pem.decode("ascii", "replace"))]
+
+
+def read_identifiers(der: bytes) -> Identifiers:
+    """Reads a certificate. Raises ValueError."""
+    try:
+        certificate = crypto.load_certificate(crypto.FILETYPE_ASN1, der)
+        key = crypto.dump_publickey(crypto.FILETYPE_ASN1, certificate.get_pubkey())
+    except crypto.Error:
+        raise ValueError("the certificate cannot be read") from None
+    serial = serials.format_serial(certificate.get_serial_number())
+    not_before = datetime.strptime((certificate.get_notBefore() or b"").decode(), "%Y%m%d%H%M%S%z")
+    first_issue_ms = serials.read_first_issue_ms(serial, int(not_before.timestamp() * 1000))
+    return Identifiers(serial, hashlib.sha256(der).hexdigest(), hashlib.sha256(key).hexdigest(), first_issue_ms)
+
+
+def generate_serial(issue_ms: int | None = None) -> int:
+    """Returns the serial number of a certificate that begins a lineage at `issue_ms`, by default now."""
+    issue_ms = time.time_ns() // 1_000_000 if issue_ms is None else issue_ms
+    lineage = secrets.token_bytes(serials.LINEAGE_BYTES)
+    return serials.build_serial(lineage, issue_ms, secrets.token_bytes(serials.NONCE_BYTES))
+
+
+def generate_renewal_serial(renewed: x509.Certificate) -> int:
+    """Returns the serial number of a certificate that continues the lineage of `renewed`."""
+    serial = serials.format_serial(renewed.serial_number)
+    first_issue_ms = serials.read_first_issue_ms(serial, int(renewed.not_valid_before_utc.timestamp() * 1000))
+    lineage = bytes.fromhex(serials.read_lineage(serial))
+    return serials.build_serial(lineage, first_issue_ms, secrets.token_bytes(serials.NONCE_BYTES))
