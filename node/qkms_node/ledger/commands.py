@@ -20,6 +20,7 @@ from qkms_node.ledger.access.records import (
     TenantRecord,
     TokenRecord,
 )
+from qkms_node.ledger.backups.commands import *
 from qkms_node.ledger.command import *
 from qkms_node.ledger.history.commands import *
 from qkms_node.ledger.keys.commands import *

@@ -23,6 +23,7 @@ from qkms_node.ledger.access.records import (
     RoleRecord,
     TenantRecord,
 )
+from qkms_node.ledger.backups.records import BackupRecord
 from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.records import HandoverRecord, JoinTokenRecord, MemberRecord, MemberRole
@@ -135,6 +136,8 @@ class State:
     restore_parts: Table[int, bytes] = field(default_factory=Table)
     # By id; empty until the first loss of changes.
     histories: Table[int, HistoryRecord] = field(default_factory=Table)
+    # The newest backup to each recovery key, by its set id; to any passphrase, by an empty one.
+    backups: Table[str, BackupRecord] = field(default_factory=Table)
     total: Sum = field(default_factory=Sum)
     # Not replicated: the due times of the actions that the last command scheduled.
     just_scheduled: list[int] = field(default_factory=list, compare=False)
@@ -156,6 +159,11 @@ class State:
     def history(self) -> HistoryRecord | None:
         """The current history, unless it is the first."""
         return self.histories[max(self.histories)] if self.histories else None
+
+    @property
+    def history_id(self) -> int:
+        """The id of the current history; 0 for the first."""
+        return max(self.histories, default=0)
 
     @property
     def first_version(self) -> int:

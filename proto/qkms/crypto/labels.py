@@ -50,6 +50,7 @@ RECOVERY_CHECKSUM = b"qkms/recovery-checksum/v1"
 # Backups (qkms.crypto.backup)
 BACKUP_STREAM = b"qkms/backup-stream/v1"
 BACKUP_PASSPHRASE_KEY = b"qkms/backup-passphrase-key/v1"
+BACKUP_SIGNATURE = b"qkms/backup-signature/v1"
 # Sessions (qkms.crypto.session, qkms_node.keys.root)
 SESSION_BRANCH = b"qkms/session-branch/v1"
 SESSION_PSK = b"qkms/session-psk/v1"

@@ -35,6 +35,7 @@ from qkms_node.ledger.commands import (
     RenewToken,
     ReplaceEnvelope,
     ReportAttachment,
+    ReportBackup,
     ReportLinkAlarm,
     RevokeToken,
     SettleVersion,
@@ -66,7 +67,7 @@ def required_version(command: AnyCommand) -> int:
     if _needs_sites(command):
         return SITES
     match command:
-        case StartHistory() | FinishRestore(now_ms=int()):
+        case StartHistory() | ReportBackup() | FinishRestore(now_ms=int()):
             return RECOVERY
         case ClientCommand() if command.request.forget:
             return 6

@@ -37,6 +37,7 @@ KEPT_TABLES = frozenset(
         "restore_parts",
         "audit_keys",
         "anchors",
+        "backups",
         "link_alarms",
         "tokens",
     }

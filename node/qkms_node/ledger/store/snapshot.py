@@ -24,6 +24,7 @@ from qkms_node.ledger.access.records import (
     TenantRecord,
     TokenRecord,
 )
+from qkms_node.ledger.backups.records import BackupRecord
 from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.cluster_version import SUPPORTED
@@ -94,6 +95,7 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "declarations": (str, DeclarationRecord),
     "attachments": (str, AttachmentRecord),
     "histories": (int, HistoryRecord),
+    "backups": (str, BackupRecord),
 }
 
 

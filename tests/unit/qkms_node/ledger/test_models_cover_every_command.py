@@ -1,6 +1,7 @@
 """Every command of the ledger is covered by a randomised test against a model."""
 
 from tests.unit.qkms_node.ledger.access.test_model import AccessInAnyOrder
+from tests.unit.qkms_node.ledger.backups.test_model import BackupsInAnyOrder
 from tests.unit.qkms_node.ledger.history.test_model import HistoriesInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
 from tests.unit.qkms_node.ledger.members.test_model import MembersInAnyOrder
@@ -13,6 +14,7 @@ from qkms_node.ledger.commands import COMMANDS
 
 MACHINES = (
     AccessInAnyOrder,
+    BackupsInAnyOrder,
     HistoriesInAnyOrder,
     KeysInAnyOrder,
     MembersInAnyOrder,

@@ -1,0 +1,1 @@
+"""What the ledger knows of the backups that nodes have made."""
