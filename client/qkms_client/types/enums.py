@@ -124,6 +124,7 @@ class EventType(_Number):
     ROOT_REFUSED = 34
     ROOT_RELAYED = 35
     ROOT_QBER_RAISED = 36
+    HISTORY_STARTED = 40
 
 
 class SessionState(_Number):

@@ -31,6 +31,7 @@ class EventType(IntEnum):
     ROOT_REFUSED = 34
     ROOT_RELAYED = 35
     ROOT_QBER_RAISED = 36
+    HISTORY_STARTED = 40  # never stored: each watch makes its own
 
 
 class EventRecord(Record, frozen=True):

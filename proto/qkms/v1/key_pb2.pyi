@@ -239,6 +239,10 @@ class _KeyEventTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KeyEvent
     """A root epoch has relays: sent when it is activated, and when a later root envelope adds relays."""
     ROOT_QBER_RAISED: _KeyEventType.ValueType  # 36
     """The `qber` of a root epoch has increased because of a later root envelope."""
+    HISTORY_STARTED: _KeyEventType.ValueType  # 40
+    """A new history has started, so changes that the watch has delivered may be lost: drop what was cached. `name` is
+    histories/{id}. KEY_UPDATED follows for each key that the watch covers, or KEY_DELETED if its one key is gone.
+    """
 
 class KeyEventType(_KeyEventType, metaclass=_KeyEventTypeEnumTypeWrapper): ...
 
@@ -275,6 +279,10 @@ ROOT_RELAYED: KeyEventType.ValueType  # 35
 """A root epoch has relays: sent when it is activated, and when a later root envelope adds relays."""
 ROOT_QBER_RAISED: KeyEventType.ValueType  # 36
 """The `qber` of a root epoch has increased because of a later root envelope."""
+HISTORY_STARTED: KeyEventType.ValueType  # 40
+"""A new history has started, so changes that the watch has delivered may be lost: drop what was cached. `name` is
+histories/{id}. KEY_UPDATED follows for each key that the watch covers, or KEY_DELETED if its one key is gone.
+"""
 Global___KeyEventType: _TypeAlias = KeyEventType  # noqa: Y015
 
 @_typing.final

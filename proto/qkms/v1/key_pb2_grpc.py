@@ -424,13 +424,13 @@ class KeyServiceServicer:
 
     def WatchKeys(self, request, context):
         """Streams events in order of revision, at least once across reconnects. Events contain
-        metadata, never key bytes. If the resume_token is older than the stored history, returns
+        metadata, never key bytes. If the resume_token is older than the stored events, returns
         OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
 
         Action: `keys.watch`, and for each event shown.
         Idempotency: read; at least once from a `resume_token`.
         Consistency: the node's own ledger, in order of revision.
-        Errors: HISTORY_COMPACTED, SHUTTING_DOWN.
+        Errors: HISTORY_COMPACTED, REVISION_NOT_REACHED, SHUTTING_DOWN.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

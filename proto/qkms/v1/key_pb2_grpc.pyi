@@ -230,13 +230,13 @@ class KeyServiceStub:
     """
     WatchKeys: _grpc.UnaryStreamMultiCallable[_key_pb2.WatchKeysRequest, _key_pb2.WatchKeysResponse]
     """Streams events in order of revision, at least once across reconnects. Events contain
-    metadata, never key bytes. If the resume_token is older than the stored history, returns
+    metadata, never key bytes. If the resume_token is older than the stored events, returns
     OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
 
     Action: `keys.watch`, and for each event shown.
     Idempotency: read; at least once from a `resume_token`.
     Consistency: the node's own ledger, in order of revision.
-    Errors: HISTORY_COMPACTED, SHUTTING_DOWN.
+    Errors: HISTORY_COMPACTED, REVISION_NOT_REACHED, SHUTTING_DOWN.
     """
 
 @_typing.type_check_only
@@ -433,13 +433,13 @@ class KeyServiceAsyncStub(KeyServiceStub):
     """
     WatchKeys: _aio.UnaryStreamMultiCallable[_key_pb2.WatchKeysRequest, _key_pb2.WatchKeysResponse]  # type: ignore[assignment]
     """Streams events in order of revision, at least once across reconnects. Events contain
-    metadata, never key bytes. If the resume_token is older than the stored history, returns
+    metadata, never key bytes. If the resume_token is older than the stored events, returns
     OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
 
     Action: `keys.watch`, and for each event shown.
     Idempotency: read; at least once from a `resume_token`.
     Consistency: the node's own ledger, in order of revision.
-    Errors: HISTORY_COMPACTED, SHUTTING_DOWN.
+    Errors: HISTORY_COMPACTED, REVISION_NOT_REACHED, SHUTTING_DOWN.
     """
 
 class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -765,13 +765,13 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_key_pb2.WatchKeysResponse], _abc.AsyncIterator[_key_pb2.WatchKeysResponse]]:
         """Streams events in order of revision, at least once across reconnects. Events contain
-        metadata, never key bytes. If the resume_token is older than the stored history, returns
+        metadata, never key bytes. If the resume_token is older than the stored events, returns
         OUT_OF_RANGE / HISTORY_COMPACTED with the oldest revision: list the keys, then watch again.
 
         Action: `keys.watch`, and for each event shown.
         Idempotency: read; at least once from a `resume_token`.
         Consistency: the node's own ledger, in order of revision.
-        Errors: HISTORY_COMPACTED, SHUTTING_DOWN.
+        Errors: HISTORY_COMPACTED, REVISION_NOT_REACHED, SHUTTING_DOWN.
         """
 
 def add_KeyServiceServicer_to_server(servicer: KeyServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

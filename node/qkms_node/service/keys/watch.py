@@ -1,14 +1,17 @@
 """Watches keys: delivers events in order of revision, starting from a resume token.
 
 A token names the revision up to which everything was delivered. It is opaque to clients and valid at any node.
-Events come from the replicated history, so a watch can resume at another node without a gap. Each event is
+Events come from the replicated ledger, so a watch can resume at another node without a gap. Each event is
 delivered at least once.
 
-There are no queues: each watcher has a position in the one history. A slow watcher holds one delivery and delays
-nobody. When the history has moved past its position, the watch ends with HISTORY_COMPACTED. Watchers with the same
-principal, filter and position share one delivery.
+There are no queues: each watcher has a position in the one list of events. A slow watcher holds one delivery and
+delays nobody. When the list has moved past its position, the watch ends with HISTORY_COMPACTED. Watchers with the
+same principal, filter and position share one delivery.
+
+A watch whose position is in an earlier history gets an event for each key instead, and continues.
 """
 
+import asyncio
 import base64
 import binascii
 import struct
@@ -20,7 +23,8 @@ from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.records import EventRecord, EventType
 from qkms_node.service.access.authorization import admit
-from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Freshness
+from qkms_node.service.keys.listing import KeyFilter, scan
+from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness, Level
 from qkms_node.service.ledger.store import LedgerStore
 
 BOOKMARK_S = 5.0
@@ -50,6 +54,10 @@ class Delivery:
     events: tuple[EventRecord, ...]
     resume_token: str
     complete: int
+
+
+class _EarlierHistory(Exception):
+    """A position is from before the current history."""
 
 
 def token(revision: int) -> str:
@@ -90,15 +98,23 @@ class Watch:
     async def watch(self, principal: str, key_id: str, resume_token: str) -> AsyncIterator[Delivery]:
         """Yields deliveries forever. Raises QkmsError, such as HISTORY_COMPACTED."""
         if resume_token:
-            self._guard.require(principal, "keys.watch", key_id)
             after = revision_of(resume_token)
+            # First, or a cluster that waits for its restore would refuse for good.
+            await self._freshness.ensure(Consistency(Level.AT_LEAST, after))
+            self._guard.require(principal, "keys.watch", key_id)
         else:
             await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.watch", key_id)
             after = self._store.revision
             yield Delivery((), token(after), after)
         sent_s = time.monotonic()
         while not self._closing:
-            delivery, after = self._after(principal, key_id, after)
+            try:
+                delivery, after = self._after(principal, key_id, after)
+            except _EarlierHistory:
+                async for delivery in self._resynchronize(principal, key_id, after):
+                    yield delivery
+                after = delivery.complete
+                continue
             if delivery.events or time.monotonic() - sent_s >= BOOKMARK_S:
                 yield delivery
             else:
@@ -106,6 +122,34 @@ class Watch:
                 continue
             sent_s = time.monotonic()
         raise QkmsError("SHUTTING_DOWN", "this node is stopping; resume the watch at another node", 0.1)
+
+    async def _resynchronize(self, principal: str, key_id: str, after: int) -> AsyncIterator[Delivery]:
+        """Yields HISTORY_STARTED and the watched keys. Only the last delivery moves the position."""
+        with self._store.view() as state:
+            revision, now_ms, history = state.revision, state.time_ms, state.history
+            named = state.keys.get(key_id)
+        assert history is not None
+        name = f"histories/{history.history_id}"
+        events = [EventRecord(history.history_id, EventType.HISTORY_STARTED, name, 0, 0, history.start_ms)]
+        if key_id and self._guard.allows(principal, "keys.watch", key_id):
+            kind = EventType.KEY_UPDATED if named else EventType.KEY_DELETED
+            events.append(EventRecord(revision, kind, f"keys/{key_id}", 0, 0, now_ms))
+        last = ""
+        while not key_id:
+            with self._store.view() as state:
+                page = scan(state, KeyFilter(), last, MAX_BATCH)
+            events += (
+                EventRecord(revision, EventType.KEY_UPDATED, f"keys/{key.key_id}", 0, 0, now_ms)
+                for key in page.keys
+                if self._guard.allows(principal, "keys.watch", key.key_id)
+            )
+            if not (last := page.after):
+                break
+            if events:
+                yield Delivery(tuple(events), token(after), after)
+            events = []
+            await asyncio.sleep(0)
+        yield Delivery(tuple(events), token(revision), revision)
 
     async def _wait_for_revision(self, revision: int, timeout_s: float) -> None:
         await self._store.wait_for(lambda state: self._closing or state.revision > revision, timeout_s)
@@ -131,6 +175,8 @@ class Watch:
         """Returns the events after a revision, and the revision up to which they are complete."""
         with self._store.view() as state:
             if after + 1 < state.first_event:
+                if after < max(state.histories, default=0):
+                    raise _EarlierHistory
                 raise QkmsError(
                     "HISTORY_COMPACTED",
                     f"events up to revision {state.first_event - 1} are no longer kept; list, then watch again",
