@@ -1,0 +1,55 @@
+"""Two of three disks are lost with changes that the third lacks, as in docs/operate/troubleshooting.md.
+
+Services with this SDK and that of the last release have seen those changes, and continue untouched.
+"""
+
+import shutil
+
+import pytest
+
+import released
+from attached_service import KEY
+from qkms_client import HistoryCause, errors
+from qkms_dev.cluster.waits import NotYet, wait_for
+from runbook_cluster import open_runbook_cluster
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+LOST = ("node-2", "node-3")
+
+
+def test_services_continue_in_the_new_history(tmp_path, tmp_path_factory):
+    old_python = released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
+    with open_runbook_cluster(tmp_path) as cluster:
+        kms, services = cluster.operator, (cluster.attach(), cluster.attach(old_python))
+        cluster.shell.wait_until("qkms status", r"^node-1 .* PQC +2\b")
+        cluster.shell.stop("example/node-1")
+        lost_version = cluster.require_watched(*services)
+        lost = kms.encrypt(KEY, b"lost")
+
+        for node in LOST:
+            cluster.kill(node)
+            shutil.rmtree(tmp_path / "example" / node / "data")
+        for node in ("node-1", *LOST):
+            cluster.start(node)
+        for node in LOST:
+
+            def require_answer(node=node):
+                try:
+                    kms.status(node=node)
+                except errors.QkmsError as error:
+                    raise NotYet(str(error)) from None
+
+            wait_for(f"{node} to run", require_answer, 60)
+            cluster.shell.stop(f"example/{node}")
+            cluster.shell.run("qkms-node accept-loss --config node.toml --yes", f"example/{node}")
+        for node in LOST:
+            cluster.start(node)
+
+        for service in services:
+            assert service.wait_until_served()["version"] == lost_version - 1
+        assert cluster.require_watched(*services) > lost_version + 1_000
+        assert kms.status().history.cause is HistoryCause.LOSS_ACCEPTED
+        with pytest.raises(errors.VersionLost):
+            kms.decrypt(KEY, lost)
+        assert not [error for service in services for error in service.errors if "watch" in error]
