@@ -34,7 +34,7 @@ PAIR_ACTIONS = _expand(northbound="collect draw")
 KEYLESS_ACTIONS = _expand(
     audit="anchor query verify",
     auth="login renew",
-    backup="restore save",
+    backup="restore save save_to_recovery_key",
     certificates="renew",
     cluster="add members promote remove status transfer",
     crypto="random",
@@ -53,6 +53,9 @@ KEYLESS_ACTIONS = _expand(
     tokens="create list revoke",
 )
 ACTIONS = KEY_ACTIONS | PAIR_ACTIONS | KEYLESS_ACTIONS
+PART_OF = {"backup.save_to_recovery_key": "backup.save"}
+"""Actions that are a part of an older one. Its patterns match them, and otherwise only their own name does, so
+rules that were written before keep their meaning."""
 
 PAIRS = "saePairs/"
 MAX_KEY_ID = 63
@@ -142,7 +145,13 @@ def _find_invalid(actions: Sequence[str], keys: Sequence[str]) -> Iterator[Probl
 
 @lru_cache(maxsize=4_096)
 def _match_actions(pattern: str) -> frozenset[str]:
-    return frozenset(fnmatch.filter(ACTIONS, pattern) if _ACTION_PATTERN.fullmatch(pattern) else ())
+    if not _ACTION_PATTERN.fullmatch(pattern):
+        return frozenset()
+    return frozenset(
+        action
+        for action in ACTIONS
+        if action == pattern or fnmatch.fnmatchcase(PART_OF.get(action, action), pattern)
+    )
 
 
 def _find_scope(pattern: str) -> frozenset[str]:

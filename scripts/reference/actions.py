@@ -6,7 +6,7 @@ from typing import get_args, get_type_hints
 from scripts.reference import rpc
 from scripts.reference.markdown import code, link, table
 
-from qkms.access_patterns import ACTIONS, CONTEXT_ACTIONS, KEY_ACTIONS, PAIR_ACTIONS
+from qkms.access_patterns import ACTIONS, CONTEXT_ACTIONS, KEY_ACTIONS, PAIR_ACTIONS, PART_OF
 from qkms_node.access.policy import ALLOWED_BY_DEFAULT, FILTERED
 from qkms_node.api.catalog import Api
 
@@ -36,6 +36,7 @@ def _describe(action: str) -> tuple[str, str, str, str]:
         "has an encryption context": CONTEXT_ACTIONS,
         "allowed unless denied, except for clients of another CA": ALLOWED_BY_DEFAULT,
         "shows only the keys that the rules cover": FILTERED,
+        f"every allow or deny of {code(PART_OF.get(action, ''))} covers it; no other wildcard does": PART_OF,
     }
     return code(action), resource, ", ".join(users), "; ".join(n for n, each in notes.items() if action in each)
 

@@ -28,7 +28,7 @@ from enum import Enum
 from functools import cached_property
 from typing import TypeVar
 
-from qkms.access_patterns import EXTERNAL
+from qkms.access_patterns import EXTERNAL, PART_OF
 from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.ledger.access.patterns import any_matches
 
@@ -109,7 +109,7 @@ class Rules:
         if index is None:
             if len(self._indexes) >= MAX_INDEXES:
                 self._indexes.clear()
-            chosen = (r for r in self.rules if r.allow is allow and any_matches(r.actions, call.action))
+            chosen = (r for r in self.rules if r.allow is allow and _names_action(r, call.action))
             index = self._indexes[call.action, allow] = PatternIndex(_by_name(chosen), lambda rule: rule.keys)
         return index.find(call.key_id) if call.key_id else iter(index.items)
 
@@ -201,7 +201,7 @@ def rule_mismatch(rule: Rule, call: Call) -> str:
         return f"is for {', '.join(rule.principals)}"
     if rule.allow and call.principal.startswith(EXTERNAL) and not _names_external(rule, call.principal):
         return f"allows clients of other CAs nothing: it has no pattern for them that begins with {EXTERNAL}"
-    if not any_matches(rule.actions, call.action):
+    if not _names_action(rule, call.action):
         return f"is for actions {', '.join(rule.actions)}"
     if call.key_id:
         if not any_matches(rule.keys, call.key_id):
@@ -254,6 +254,10 @@ def _by_rules(rules: Rules, call: Call) -> Decision:
     if by_default:
         return Decision(True, Reason.DEFAULT, "default")
     return Decision(False, Reason.NO_RULE)
+
+
+def _names_action(rule: Rule, action: str) -> bool:
+    return action in rule.actions or any_matches(rule.actions, PART_OF.get(action, action))
 
 
 def _names_external(rule: Rule, principal: str) -> bool:
