@@ -121,9 +121,10 @@ def warnings(config: Config) -> Iterator[str]:
         )
     if exposed := describe_exposure(config.tls.private_key):
         yield f"tls.private_key: {config.tls.private_key}: {exposed}"
-    archive = config.audit.archive_dir
-    if archive is not None and not (archive.is_dir() and os.access(archive, os.W_OK | os.X_OK)):
-        yield f"audit.archive_dir: {archive} is no folder that this user can write; create it, or mount its disk"
+    folders = {"audit.archive_dir": config.audit.archive_dir, "backup.dir": config.backup and config.backup.dir}
+    for field, folder in folders.items():
+        if folder is not None and not (os.access(folder, os.W_OK | os.X_OK) and folder.is_dir()):
+            yield f"{field}: {folder} is no folder that this user can write; create it, or mount its disk"
     yield from check_configured(config.access.rules, config.access.admin)
     yield from find_kme_warnings(config)
     yield from find_site_warnings(config)

@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from shlex import quote
 from typing import Any
@@ -31,6 +31,7 @@ class InitOptions:
     ca: Path | None
     ca_passphrase_file: Path | None
     dir: Path | None
+    backup_dir: Path | None = None
 
 
 @click.command("init", cls=NodeCommand)
@@ -61,6 +62,12 @@ class InitOptions:
 )
 @click.option(
     "--dir", type=PATH, metavar="DIR", help="A new folder; with --ca it may exist. Default: the cluster's name."
+)
+@click.option(
+    "--backup-dir",
+    type=PATH,
+    metavar="DIR",
+    help="A folder on the nodes' machines for scheduled backups, best on another machine's disk.",
 )
 def command(**options: Any) -> None:
     """Create a cluster: its CA, a folder for each node, and the first operator's profile.
@@ -111,19 +118,31 @@ def _bootstrap(
 ) -> tuple[Path, Path | None, list[str]]:
     """Returns the cluster's folder, the CA's unless it is a company's, and notes for the operator."""
     folder = options.dir or Path(spec.cluster)
+    notes = []
+    if options.backup_dir is not None:
+        spec = _add_backups(spec, backups := options.backup_dir.absolute())
+        notes.append(
+            f"Backups go to {backups} once the cluster has a recovery key; create that folder for each node."
+        )
     if ca is None:
         bootstrap_cluster(folder, spec, company_ca=options.company_ca)
-        return folder, None if options.company_ca else folder / "ca", []
+        return folder, None if options.company_ca else folder / "ca", notes
     if ca.trust_domain not in (None, spec.trust_domain):
         field = "--trust-domain" if options.topology is None else f"cluster.trust_domain in {options.topology}"
         raise BootstrapFailed(
             f"--ca: its certificates have the trust domain {ca.trust_domain}, not {spec.trust_domain}; "
             f"set {field} to {ca.trust_domain}"
         )
-    notes = [f"Cluster {spec.cluster} with the trust domain {spec.trust_domain} reuses the CA in {ca.folder}."]
+    notes.append(f"Cluster {spec.cluster} with the trust domain {spec.trust_domain} reuses the CA in {ca.folder}.")
     if ca.trust_domain is None and not options.trust_domain:
         notes.append("The CA does not tell its trust domain: compare it with `qkms cert list FILE` of a client.")
     return folder, ca.folder, notes + bootstrap_cluster(folder, spec, ca=ca)
+
+
+def _add_backups(spec: ClusterSpec, folder: Path) -> ClusterSpec:
+    section = {"backup": {"dir": str(folder)}}
+    holders = {node.id: {**spec.settings.get(node.id, {}), **section} for node in spec.nodes if not node.witness}
+    return replace(spec, settings={**spec.settings, **holders})
 
 
 def _init_from_file(path: Path, options: InitOptions, ca: ExistingCa | None) -> str:

@@ -24,13 +24,14 @@ OWN = frozenset({"node", "cluster", "tls", "ca", "raft.listen", "raft.dial", "rp
 """A node becomes a signing node once it runs, with a key of its own."""
 SHARED = ("raft", "root", "access", "audit", "limits")
 """Without their own fields, and without paths, which are inherited."""
-INHERITED = ("seal", "rpc", "qkd", "enrol", "northbound", "integrations", "metrics", "tracing", "log")
+INHERITED = ("seal", "rpc", "qkd", "enrol", "northbound", "integrations", "metrics", "tracing", "log", "backup")
 
 DUTIES = {
     "kme": "qkd",
     "enrolment": "enrol",
     "crypto": "rpc.crypto_listen",
     "metrics": "metrics",
+    "backup": "backup",
     "vault": "integrations.vault",
     "xks": "integrations.xks",
     "kmip": "integrations.kmip",

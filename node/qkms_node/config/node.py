@@ -14,6 +14,7 @@ import msgspec
 from qkms.fs.paths import configured_path
 from qkms.fs.redaction import redact
 from qkms.fs.text import to_utf8
+from qkms_node.config.backup import BackupSection
 from qkms_node.config.fields import ConfigError, Section
 from qkms_node.config.qkd import NorthboundSection, QkdSection, RootSection, check_northbound, check_qkd
 from qkms_node.config.sections import (
@@ -53,6 +54,7 @@ class Config(Section, frozen=True):
     root: RootSection = RootSection()
     access: AccessSection = AccessSection()
     audit: AuditSection = AuditSection()
+    backup: BackupSection | None = None
     limits: LimitsSection = LimitsSection()
     northbound: NorthboundSection | None = None
     integrations: IntegrationsSection = IntegrationsSection()
@@ -129,6 +131,8 @@ def _check(path: Path, config: Config) -> None:
     check_sites(path, config.cluster)
     if config.me.witness and config.qkd is not None:
         raise ConfigError(f"{path}: qkd: {config.node.id} is a witness, which uses no KME; remove this section")
+    if config.me.witness and config.backup is not None:
+        raise ConfigError(f"{path}: backup: {config.node.id} is a witness, which has no root; remove this section")
     # A node with a site may get the root from another node there.
     lacks_kme = config.qkd is None and len(ids) > 1 and not (config.me.witness or config.me.site)
     if config.raft.link_keys == "require_qkd" and len(ids) > 1:
