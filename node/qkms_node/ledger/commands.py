@@ -21,6 +21,8 @@ from qkms_node.ledger.access.records import (
     TokenRecord,
 )
 from qkms_node.ledger.backups.commands import *
+from qkms_node.ledger.certificates.commands import *
+from qkms_node.ledger.certificates.records import RevocationRecord
 from qkms_node.ledger.command import *
 from qkms_node.ledger.history.commands import *
 from qkms_node.ledger.keys.commands import *
@@ -89,6 +91,7 @@ class Outcome(msgspec.Struct, frozen=True, omit_defaults=True):
     grant: GrantRecord | None = None
     anchor: AnchorRecord | None = None
     token: TokenRecord | None = None
+    revocation: RevocationRecord | None = None
 
 
 _encoder = msgspec.msgpack.Encoder()

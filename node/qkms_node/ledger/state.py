@@ -24,6 +24,7 @@ from qkms_node.ledger.access.records import (
     TenantRecord,
 )
 from qkms_node.ledger.backups.records import BackupRecord
+from qkms_node.ledger.certificates.records import RevocationRecord
 from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.records import HandoverRecord, JoinTokenRecord, MemberRecord, MemberRole
@@ -38,6 +39,7 @@ from qkms_node.ledger.roots.records import (
 )
 from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord
 from qkms_node.ledger.sites.records import AttachmentRecord, DeclarationRecord
+from qkms_node.ledger.store.certificates import CertificateTable
 from qkms_node.ledger.store.counted import (
     CountedTable,
     NameTable,
@@ -106,6 +108,9 @@ class State:
     tenants: Table[str, TenantRecord] = field(default_factory=Table)
     grants: CountedTable[str, GrantRecord] = field(default_factory=grant_tally)
     tokens: TokenTable = field(default_factory=TokenTable)
+    # By `certificates.matching.key_of`.
+    revocations: NameTable[RevocationRecord] = field(default_factory=NameTable)
+    certificates: CertificateTable = field(default_factory=CertificateTable)
     audit_length: int = 0
     audit_base: bytes = MUTATIONS_GENESIS
     audit_head: bytes = MUTATIONS_GENESIS

@@ -3,6 +3,7 @@
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.access.records import AnchorRecord, RuleRecord
+from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.command import Command, Mutation
 
 
@@ -106,7 +107,8 @@ class RevokeGrant(Mutation, frozen=True, tag="revoke_grant"):
 class CreateToken(Mutation, frozen=True, tag="create_token"):
     """Adds an access token for `principal`, known by the first half of its SHA-256.
 
-    No renewal lets it live longer than `max_ttl_ms`, or beyond the time `not_after_ms`. `ca`: as in TokenRecord.
+    No renewal lets it live longer than `max_ttl_ms`, or beyond the time `not_after_ms`. `ca`, `certificate`: as
+    in TokenRecord.
     """
 
     token_id: str
@@ -115,6 +117,7 @@ class CreateToken(Mutation, frozen=True, tag="create_token"):
     max_ttl_ms: int | UnsetType = UNSET
     not_after_ms: int | UnsetType = UNSET
     ca: str | UnsetType = UNSET
+    certificate: CertificateId | UnsetType = UNSET
 
 
 class RenewToken(Mutation, frozen=True, tag="renew_token"):

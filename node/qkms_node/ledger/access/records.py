@@ -5,6 +5,7 @@ Like all records, they are frozen, hold times and durations in milliseconds, and
 
 from msgspec import UNSET, UnsetType
 
+from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.records import Record
 
 
@@ -78,7 +79,8 @@ class TokenRecord(Record, frozen=True):
     """An access token, which stands for `principal`. `ttl_ms`: as first given; `issuer`: who created it.
 
     `max_expire_ms`: no renewal goes beyond it. `ca`: SHA-256, in hexadecimal, of the CA certificate that must
-    still be trusted. Both are omitted from the encoding while unset: older nodes cannot read them.
+    still be trusted. `certificate`: the one that its issuer called with. All three are omitted from the encoding
+    while unset: older nodes cannot read them.
     """
 
     token_id: str
@@ -90,6 +92,7 @@ class TokenRecord(Record, frozen=True):
     revision: int = 0
     max_expire_ms: int | UnsetType = UNSET
     ca: str | UnsetType = UNSET
+    certificate: CertificateId | UnsetType = UNSET
 
     @property
     def is_login(self) -> bool:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from qkms_node.ledger.access.audit import record_eviction
 from qkms_node.ledger.access.records import TokenRecord
+from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.registry import applies
@@ -28,6 +29,8 @@ def create_token(state: State, command: CreateToken) -> Outcome:
     name = f"tokens/{command.token_id}"
     if command.token_id in state.tokens:
         raise Refusal("TOKEN_EXISTS", f"{name} exists already; create another token", name=name)
+    if command.certificate and find_revocation(state, command.certificate):  # proposed by a node that lags
+        raise Refusal("PERMISSION_DENIED", f"the certificate of {command.request.principal} has been revoked")
     ends = (command.not_after_ms, command.max_ttl_ms and state.time_ms + command.max_ttl_ms)
     token = TokenRecord(
         token_id=command.token_id,
@@ -38,6 +41,7 @@ def create_token(state: State, command: CreateToken) -> Outcome:
         issuer=command.request.principal,
         max_expire_ms=min((end for end in ends if end), default=UNSET),
         ca=command.ca,
+        certificate=command.certificate,
     )
     own = state.tokens.counts["principal"][token.principal]
     if cluster_version(state) < 6:

@@ -31,12 +31,14 @@ from qkms_node.ledger.commands import (
     Outcome,
     PromoteMember,
     RaiseVersion,
+    RecordCertificates,
     RecordDirectHop,
     RenewToken,
     ReplaceEnvelope,
     ReportAttachment,
     ReportBackup,
     ReportLinkAlarm,
+    RevokeCertificates,
     RevokeToken,
     SettleVersion,
     StageRoot,
@@ -68,6 +70,10 @@ def required_version(command: AnyCommand) -> int:
         return SITES
     match command:
         case StartHistory() | ReportBackup() | FinishRestore(now_ms=int()):
+            return RECOVERY
+        case RevokeCertificates() | RecordCertificates():
+            return RECOVERY
+        case CreateToken() if command.certificate:
             return RECOVERY
         case ClientCommand() if command.request.forget:
             return 6

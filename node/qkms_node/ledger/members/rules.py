@@ -8,6 +8,7 @@ Raft engine knows: which nodes are connected or have caught up.
 
 from msgspec.structs import replace
 
+from qkms_node.ledger.certificates.revocations import revoke_member
 from qkms_node.ledger.commands import (
     AddMember,
     BootstrapMembers,
@@ -111,7 +112,7 @@ def promote_member(state: State, command: PromoteMember) -> Outcome:
 
 @applies(RemoveMember)
 def remove_member(state: State, command: RemoveMember) -> Outcome:
-    """Removes a member, its public keys and its token, and requests a new root that it does not know."""
+    """Removes a member, its public keys and its token, revokes its certificates, and requests a new root."""
     member = _member(state, command.node_id)
     if voters(state) == {member.node_id}:
         raise Refusal("LAST_VOTER", f"{member.node_id} is the last voter; a cluster has at least one")
@@ -122,6 +123,7 @@ def remove_member(state: State, command: RemoveMember) -> Outcome:
     del state.members[member.node_id]
     forget_member(state, member.node_id)
     drop_token(state, member.node_id)
+    revoke_member(state, member.node_id, command.request)
     forget_alarms_of(state, member.node_id)
     held_the_root = state.nodes.pop(member.node_id, None) is not None
     # A node that rejoins under this id has an empty disk and gets new root envelopes.

@@ -25,6 +25,7 @@ from qkms_node.ledger.access.records import (
     TokenRecord,
 )
 from qkms_node.ledger.backups.records import BackupRecord
+from qkms_node.ledger.certificates.records import CertificateRecord, RevocationRecord
 from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.cluster_version import SUPPORTED
@@ -87,6 +88,8 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "tenants": (str, TenantRecord),
     "grants": (str, GrantRecord),
     "tokens": (str, TokenRecord),
+    "revocations": (str, RevocationRecord),
+    "certificates": (str, CertificateRecord),
     "audit_keys": (str, AuditKeyRecord),
     "anchors": (tuple[str, int], AnchorRecord),
     "link_alarms": (str, LinkAlarmRecord),

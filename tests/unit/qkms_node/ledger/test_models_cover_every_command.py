@@ -2,6 +2,7 @@
 
 from tests.unit.qkms_node.ledger.access.test_model import AccessInAnyOrder
 from tests.unit.qkms_node.ledger.backups.test_model import BackupsInAnyOrder
+from tests.unit.qkms_node.ledger.certificates.test_model import CertificatesInAnyOrder
 from tests.unit.qkms_node.ledger.history.test_model import HistoriesInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
 from tests.unit.qkms_node.ledger.members.test_model import MembersInAnyOrder
@@ -16,6 +17,7 @@ MACHINES = (
     AccessInAnyOrder,
     BackupsInAnyOrder,
     HistoriesInAnyOrder,
+    CertificatesInAnyOrder,
     KeysInAnyOrder,
     MembersInAnyOrder,
     RestoresInAnyOrder,

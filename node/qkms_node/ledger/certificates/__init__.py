@@ -1,0 +1,1 @@
+"""Revocations of certificates, and the inventory of those that the cluster knows."""

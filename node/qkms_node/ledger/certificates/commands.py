@@ -1,0 +1,30 @@
+"""Commands on certificates. They need cluster version 8."""
+
+import msgspec
+
+from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
+from qkms_node.ledger.command import Command, Mutation
+
+
+class RevokeCertificates(Mutation, frozen=True, tag="revoke_certificates"):
+    """Revokes the certificates that `selector` covers, and their login tokens."""
+
+    selector: Selector
+    reason: str = ""
+
+
+class ReportedCertificate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """`renews`: the fingerprint of its predecessor. `is_own`: the reporting node uses it now."""
+
+    id: CertificateId
+    expire_ms: int
+    source: Source
+    renews: str = ""
+    is_own: bool = False
+
+
+class RecordCertificates(Command, frozen=True, tag="record_certificates"):
+    """Adds the certificates that a node has issued or met to the inventory, and removes expired ones."""
+
+    node_id: str
+    certificates: tuple[ReportedCertificate, ...]
