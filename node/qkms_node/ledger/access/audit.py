@@ -7,11 +7,14 @@ the format.
 """
 
 from collections.abc import Sequence
+from typing import Any
 
 from msgspec.structs import replace
 
 from qkms.audit import Head, append, head_of
+from qkms_node.ledger.access.audit_detail import build_detail
 from qkms_node.ledger.access.records import AnchorRecord, AuditKeyRecord
+from qkms_node.ledger.certificates.matching import format_name
 from qkms_node.ledger.commands import (
     AnchorAudit,
     AnyCommand,
@@ -23,7 +26,9 @@ from qkms_node.ledger.commands import (
     Outcome,
     RegisterAuditKey,
     ReportLinkAlarm,
+    RevokeCertificates,
 )
+from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.records import alarm_name
@@ -76,6 +81,7 @@ def record_effect(state: State, command: AnyCommand) -> None:
         method=str(command.__struct_config__.tag),
         resource=resource_of(command),
         request_id=request.request_id if request else "",
+        detail=build_detail(command) if cluster_version(state) >= RECOVERY else None,
     )
 
 
@@ -110,6 +116,8 @@ def resource_of(command: AnyCommand) -> str:
     if isinstance(command, ReportLinkAlarm):
         alarm = alarm_name(command.node_id, command.peer_node_id, command.alarm)
         return f"{alarm}/{command.severity.name.lower()}"
+    if isinstance(command, RevokeCertificates):
+        return format_name(command.selector)
     if isinstance(command, DeclareTopology | BootstrapTopology):
         return "topology"
     if isinstance(command, DrawSaeKeys):
@@ -177,8 +185,16 @@ def last_anchor(state: State, key_id: str) -> AnchorRecord | None:
     return max(found, key=lambda anchor: anchor.length, default=None)
 
 
-def _add(state: State, *, principal: str, method: str, resource: str, request_id: str) -> None:
-    fields = {
+def _add(
+    state: State,
+    *,
+    principal: str,
+    method: str,
+    resource: str,
+    request_id: str,
+    detail: dict[str, Any] | None = None,
+) -> None:
+    fields: dict[str, Any] = {
         "revision": state.revision + 1,
         "time_ms": state.time_ms,
         "principal": principal,
@@ -187,6 +203,8 @@ def _add(state: State, *, principal: str, method: str, resource: str, request_id
         "request_id": request_id,
         "code": "OK",
     }
+    if detail is not None:
+        fields["detail"] = detail
     line, head = append(Head(state.audit_length, state.audit_head), fields)
     state.audit.append(line)
     state.audit_length, state.audit_head = head.length, head.digest

@@ -1,0 +1,41 @@
+"""The `detail` of a mutation's audit record: the arguments that a restore needs to apply the mutation again.
+
+It is part of the hashed record, so its content for a command must never change. Records have it from cluster
+version 8 on. It holds no secret and no labels.
+"""
+
+import json
+from typing import Any
+
+import msgspec
+
+from qkms_node.ledger import commands as c
+
+MAX_BYTES = 8 * 1024
+"""A larger detail is left out: every node keeps the latest records in memory."""
+
+_FIELDS: dict[type[c.AnyCommand], tuple[str, ...]] = {
+    c.DestroyVersion: ("grace_ms",),
+    c.CompromiseVersion: ("reason",),
+    c.CreatePolicy: ("description", "rules"),
+    c.UpdatePolicy: ("description", "rules"),
+    c.CreateRole: ("description", "principals", "policies"),
+    c.UpdateRole: ("description", "principals", "policies"),
+    c.CreateToken: ("principal",),
+    c.RenewToken: ("ttl_ms",),
+}
+
+
+def build_detail(command: c.AnyCommand) -> dict[str, Any] | None:
+    """The detail of a command, as JSON values; None if it has none, or one above MAX_BYTES."""
+    match command:
+        case c.UpdateKey():
+            fields: dict[str, Any] = {"changes": msgspec.structs.replace(command.changes, labels=None)}
+        case c.RotateKey() | c.StageVersion() | c.ImportVersion():
+            fields = {"version": command.new.version}
+        case _ if type(command) in _FIELDS:
+            fields = {name: getattr(command, name) for name in _FIELDS[type(command)]}
+        case _:
+            return None
+    detail: dict[str, Any] = msgspec.to_builtins(fields)
+    return detail if len(json.dumps(detail, separators=(",", ":"))) <= MAX_BYTES else None
