@@ -2,7 +2,8 @@
 
 Parts are collected in the ledger and take effect in one log entry, so that no
 node ever serves half a backup. The cluster keeps its own nodes, members, audit,
-revision (which only grows) and clock; everything else comes from the backup. The
+revision (which only grows) and clock. Tokens, revocations and the inventory are
+merged; everything else comes from the backup. The
 epochs that the cluster had seeded for itself are dropped: nothing was wrapped
 under them. Only the restoring node holds the roots of the backup's epochs. The
 ledger therefore lists no other confirmation and no root envelope, and the other
@@ -10,9 +11,12 @@ nodes are then sent theirs. SAE keys are not restored: one that was collected
 after the backup must not be collected again.
 """
 
+from collections.abc import Container
+
 import msgspec
 from msgspec.structs import replace
 
+from qkms_node.ledger.certificates.revocations import add_revocation
 from qkms_node.ledger.commands import FinishRestore, Outcome, RestorePart
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.history.rules import start_history
@@ -40,6 +44,8 @@ KEPT_TABLES = frozenset(
         "backups",
         "link_alarms",
         "tokens",
+        "revocations",
+        "certificates",
     }
 )
 KEPT_SCALARS = frozenset(
@@ -60,6 +66,20 @@ def require_empty(state: State) -> None:
             "a backup would replace; restore into a new cluster",
             key_count=len(state.keys),
         )
+
+
+def require_restorable(backup: State, version: int, epochs: Container[int]) -> None:
+    """Refuses a backup that is newer than the cluster `version`, or needs other roots than those of `epochs`."""
+    # Older members cannot read such a backup and refuse it, so all must. One of them may have proposed it.
+    if cluster_version(backup) > max(RESTORES, version):
+        raise Refusal(
+            "BACKUP_REJECTED",
+            f"the backup needs cluster version {cluster_version(backup)}, and this cluster has "
+            f"{version}; upgrade every member, then start the restore again",
+        )
+    lacking = sorted(e for e, root in backup.roots.items() if root.state in _IN_USE and e not in epochs)
+    if lacking:
+        raise Refusal("BACKUP_REJECTED", f"the backup lacks the roots of epochs {lacking}, which it needs")
 
 
 @applies(RestorePart)
@@ -100,21 +120,11 @@ def finish_restore(state: State, command: FinishRestore) -> Outcome:
         backup = assemble_backup([state.restore_parts[part] for part in sorted(state.restore_parts)])
     except SnapshotRejected as error:
         raise Refusal("BACKUP_REJECTED", f"the ledger in the backup cannot be read: {error}") from error
-    # Older members cannot read such a backup and refuse it, so all must. One of them may have proposed it.
-    if cluster_version(backup) > max(RESTORES, cluster_version(state)):
-        raise Refusal(
-            "BACKUP_REJECTED",
-            f"the backup needs cluster version {cluster_version(backup)}, and this cluster has "
-            f"{cluster_version(state)}; upgrade every member, then start the restore again",
-        )
-    lacking = sorted(
-        e for e, root in backup.roots.items() if root.state in _IN_USE and e not in record.commitments
-    )
-    if lacking:
-        raise Refusal("BACKUP_REJECTED", f"the backup lacks the roots of epochs {lacking}, which it needs")
+    require_restorable(backup, cluster_version(state), record.commitments)
     _replace(state, backup)
     _own_roots(state, command, record)
     if command.now_ms is not msgspec.UNSET:
+        _merge(state, backup)
         start_history(state, HistoryCause.BACKUP_RESTORED, command.now_ms, backup.revision, backup.time_ms)
     state.access_revision = state.revision + 1
     state.restores.become({record.restore_id: replace(record, commitments={}, finished=True)})
@@ -141,6 +151,21 @@ def _replace(state: State, backup: State) -> None:
     for due in sorted({*own, *backup.due}):
         state.schedule(*due)
     state.just_scheduled.clear()  # they are not the restoring caller's
+
+
+def _merge(state: State, backup: State) -> None:
+    """From cluster version 8 on, adds the backup's inventory, tokens and revocations to the cluster's own."""
+    for fingerprint, known in backup.certificates.items():
+        own = state.certificates.get(fingerprint)
+        # Revocations that keep known certificates go by the first sighting. The backup's members are gone.
+        first = min(filter(None, (known, own)), key=lambda record: record.known_ms)
+        latest = own or replace(known, in_use_ms=0)
+        state.certificates[fingerprint] = replace(
+            latest, known_ms=first.known_ms, first_issuers=first.first_issuers
+        )
+    for _, revocation in sorted(backup.revocations.items(), key=lambda item: item[0]):
+        add_revocation(state, revocation)
+    state.tokens.update({name: token for name, token in backup.tokens.items() if name not in state.tokens})
 
 
 def _own_roots(state: State, command: FinishRestore, record: RestoreRecord) -> None:

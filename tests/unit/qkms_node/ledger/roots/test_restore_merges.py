@@ -1,0 +1,49 @@
+"""What a restore merges with the cluster's own records, from cluster version 8 on."""
+
+import pytest
+from msgspec import UNSET
+
+from ledger_world import HOUR_MS, request, seeded
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.certificates.matching import find_revocation
+from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
+from qkms_node.ledger.store.snapshot import snapshot
+
+ISSUER = "ab" * 32
+SHOP = CertificateId("f1", "0A", "shop", 5, (ISSUER,))
+
+
+def begin(version, name):
+    world = seeded()
+    world.do(c.RaiseVersion(version))
+    world.do(c.CreateToken(request(), name, "vault", HOUR_MS))
+    return world
+
+
+def restore(source, target, now_ms):
+    target.do(c.RestorePart("r", 0, tuple(snapshot(source.state)), {1: b"own"}))
+    assert target.do(c.FinishRestore(request(), "r", 1, "node-1", ("node-1",), True, now_ms)).changed
+
+
+@pytest.mark.parametrize(("version", "tokens"), [(7, {"own"}), (8, {"own", "saved"})])
+def test_tokens_come_back(version, tokens):
+    source, target = begin(7, "saved"), begin(version, "own")
+    restore(source, target, target.time_ms if version == 8 else UNSET)
+    assert set(target.state.tokens) == tokens
+    target.do(c.AdvanceTime(), 2 * HOUR_MS)
+    assert not target.state.tokens
+
+
+def test_revocations_of_both_stay_and_known_certificates_stay_known():
+    source, target = begin(8, "saved"), begin(8, "own")
+    target.time_ms += 1_000
+    for world, banned, before_ms in ((source, "old thief", 50), (target, "new thief", 10)):
+        world.do(c.RecordCertificates("node-1", (c.ReportedCertificate(SHOP, 9 * HOUR_MS, Source.FIRST_USE),)))
+        for principal in (banned, "both"):
+            world.do(c.RevokeCertificates(request(), Selector(principal=principal, issued_before_ms=before_ms)))
+    source.do(c.RevokeCertificates(request(), Selector(issuer=ISSUER, keep_known_before_ms=source.time_ms)))
+    restore(source, target, target.time_ms)
+    for principal, issued_ms in (("old thief", 5), ("new thief", 5), ("both", 20)):
+        assert find_revocation(target.state, CertificateId("f2", "0B", principal, issued_ms, ()))
+    assert not find_revocation(target.state, SHOP)
+    assert find_revocation(target.state, CertificateId("f3", "0C", "shop", 5, (ISSUER,)))
