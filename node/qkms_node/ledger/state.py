@@ -27,7 +27,14 @@ from qkms_node.ledger.backups.records import BackupRecord
 from qkms_node.ledger.certificates.records import RevocationRecord
 from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
-from qkms_node.ledger.members.records import HandoverRecord, JoinTokenRecord, MemberRecord, MemberRole
+from qkms_node.ledger.members.records import (
+    FormerMemberRecord,
+    HandoverRecord,
+    JoinTokenRecord,
+    MemberRecord,
+    MemberRole,
+    SettingsRecord,
+)
 from qkms_node.ledger.records import EventRecord, EventType, RequestRecord
 from qkms_node.ledger.roots.records import (
     LinkAlarmRecord,
@@ -97,6 +104,8 @@ class State:
     requests: Queue[str, RequestRecord] = field(default_factory=lambda: Queue(RequestRecord))
     qkd_key_epochs: Table[str, int] = field(default_factory=Table)
     members: Table[str, MemberRecord] = field(default_factory=Table)
+    member_settings: Table[str, SettingsRecord] = field(default_factory=Table)
+    former_members: Table[str, FormerMemberRecord] = field(default_factory=Table)
     join_tokens: Table[str, JoinTokenRecord] = field(default_factory=Table)
     handovers: Table[str, HandoverRecord] = field(default_factory=Table)
     # At most one: what the operator has declared about the topology.

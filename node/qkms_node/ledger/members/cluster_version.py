@@ -15,6 +15,7 @@ first log entry or snapshot that it cannot read.
 | 6 | 0.2.0 | DeactivateVersion, SettleVersion, `Request.forget`, token limits and evictions; `schedule.cancel` |
 | 7 | 0.2.0 | sites, witnesses and the root policy; roots travel hop by hop; notes between members; two alarms |
 | 8 | 0.2.0 | histories, and gaps in version numbers; certificate revocations and the inventory; backup reports |
+| | | the settings of members, former members, and replacements |
 """
 
 from qkms_node.ledger.commands import (
@@ -38,6 +39,7 @@ from qkms_node.ledger.commands import (
     ReportAttachment,
     ReportBackup,
     ReportLinkAlarm,
+    ReportSettings,
     RevokeCertificates,
     RevokeToken,
     SettleVersion,
@@ -66,6 +68,8 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
+    if isinstance(command, ReportSettings) or (isinstance(command, AddMember) and command.replaces):
+        return RECOVERY
     if _needs_sites(command):
         return SITES
     match command:

@@ -3,13 +3,13 @@
 from msgspec import UNSET, UnsetType
 
 from qkms_node.ledger.command import Command, Mutation
-from qkms_node.ledger.members.records import MemberRecord
+from qkms_node.ledger.members.records import MemberRecord, SettingsRecord
 
 
 class AddMember(Mutation, frozen=True, tag="add_member"):
     """Adds a node as a learner. `token_hash`: SHA-256 (32 bytes) of its one-time token, or empty.
 
-    `site` and `witness` need cluster version 7.
+    `site` and `witness` need cluster version 7. `replaces`: the member whose successor it is; needs version 8.
     """
 
     node_id: str
@@ -20,6 +20,7 @@ class AddMember(Mutation, frozen=True, tag="add_member"):
     token_ttl_ms: int = 0
     site: str | UnsetType = UNSET
     witness: bool | UnsetType = UNSET
+    replaces: str | UnsetType = UNSET
 
 
 class PromoteMember(Mutation, frozen=True, tag="promote_member"):
@@ -55,6 +56,13 @@ class BootstrapMembers(Command, frozen=True, tag="found_members"):
     """Records the members from the configuration file; sent by the first leader."""
 
     members: tuple[MemberRecord, ...]
+
+
+class ReportSettings(Command, frozen=True, tag="report_settings"):
+    """Records what a member's successor would inherit."""
+
+    node_id: str
+    settings: SettingsRecord
 
 
 class RaiseVersion(Command, frozen=True, tag="raise_version"):

@@ -2,6 +2,8 @@
 
 from enum import IntEnum
 
+from msgspec import UNSET, UnsetType
+
 from qkms_node.ledger.records import Record
 
 
@@ -16,7 +18,7 @@ class MemberRecord(Record, frozen=True):
     """The operator's intent: this node is a member, in this role.
 
     Addresses are host:port; `sae_id` identifies the node to its KMEs. `added_by` is the principal that
-    added it, empty for a initial member.
+    added it, empty for an initial member. `replaces`: the member whose successor it is.
     """
 
     node_id: str
@@ -26,6 +28,25 @@ class MemberRecord(Record, frozen=True):
     role: MemberRole
     added_by: str = ""
     add_ms: int = 0
+    replaces: str | UnsetType = UNSET
+
+
+class SettingsRecord(Record, frozen=True):
+    """What a member's successor inherits, as TOML without secrets; empty if that is too long for the ledger."""
+
+    inherited: str
+    duties: tuple[str, ...]
+    seal_mode: str
+
+
+class FormerMemberRecord(Record, frozen=True):
+    """A member as it was when it was removed, at `revision`. `site`: empty unless it was declared."""
+
+    member: MemberRecord
+    site: str
+    witness: bool
+    settings: SettingsRecord | None
+    revision: int
 
 
 class JoinTokenRecord(Record, frozen=True):

@@ -20,6 +20,7 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.members.joining import drop_token, invite
 from qkms_node.ledger.members.records import HandoverRecord, MemberRecord, MemberRole
+from qkms_node.ledger.members.succession import check_predecessor, forget_successors, remember
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.links import forget_alarms_of
@@ -48,6 +49,7 @@ def bootstrap_members(state: State, command: BootstrapMembers) -> Outcome:
 def add_member(state: State, command: AddMember) -> Outcome:
     """Adds a learner, with a join token if one is given. Adding the same member again replaces its token."""
     _require_bootstrapped(state)
+    check_predecessor(state, command)
     known = state.members.get(command.node_id)
     member = known or MemberRecord(
         node_id=command.node_id,
@@ -57,10 +59,12 @@ def add_member(state: State, command: AddMember) -> Outcome:
         role=MemberRole.LEARNER,
         added_by=command.request.principal,
         add_ms=state.time_ms,
+        replaces=command.replaces,
     )
     if known is None:
         _check_free(state, command)
         place_member(state, command.node_id, command.site or "", bool(command.witness))
+        forget_successors(state, member.node_id)
         state.members[member.node_id] = member
         _emit(state, member)
     elif (known.raft_address, known.rpc_address, known.sae_id) != (
@@ -76,9 +80,11 @@ def add_member(state: State, command: AddMember) -> Outcome:
         )
     else:
         _check_same_place(state, command)
+        if command.replaces and known.replaces != command.replaces:
+            state.members[known.node_id] = member = replace(known, replaces=command.replaces)
     if command.token_hash:
         invite(state, member.node_id, command.token_hash, command.token_ttl_ms)
-    elif known is not None:
+    elif known == member:
         return Outcome(state.revision, note="already a member", member=known)
     return Outcome(state.revision + 1, changed=True, member=member)
 
@@ -120,6 +126,7 @@ def remove_member(state: State, command: RemoveMember) -> Outcome:
         raise Refusal(
             "LAST_VOTER", f"{member.node_id} is the last voter that is no witness; it must hold the root"
         )
+    remember(state, member)
     del state.members[member.node_id]
     forget_member(state, member.node_id)
     drop_token(state, member.node_id)

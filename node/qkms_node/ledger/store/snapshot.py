@@ -29,7 +29,13 @@ from qkms_node.ledger.certificates.records import CertificateRecord, RevocationR
 from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.cluster_version import SUPPORTED
-from qkms_node.ledger.members.records import HandoverRecord, JoinTokenRecord, MemberRecord
+from qkms_node.ledger.members.records import (
+    FormerMemberRecord,
+    HandoverRecord,
+    JoinTokenRecord,
+    MemberRecord,
+    SettingsRecord,
+)
 from qkms_node.ledger.records import EventRecord, RequestRecord
 from qkms_node.ledger.roots.records import (
     LinkAlarmRecord,
@@ -81,6 +87,8 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "restores": (str, RestoreRecord),
     "restore_parts": (int, bytes),
     "members": (str, MemberRecord),
+    "member_settings": (str, SettingsRecord),
+    "former_members": (str, FormerMemberRecord),
     "join_tokens": (str, JoinTokenRecord),
     "handovers": (str, HandoverRecord),
     "policies": (str, PolicyRecord),

@@ -1,5 +1,6 @@
 """Renders the configuration that enrolment hands to a new node."""
 
+import tomllib
 from typing import Any
 
 import msgspec
@@ -9,6 +10,7 @@ from qkms_node.config.inheritance import Inheritance, Origin, select_inherited, 
 from qkms_node.config.node import Config
 from qkms_node.config.sections import Member, SiteLink
 from qkms_node.ledger.members.records import MemberRecord
+from qkms_node.ledger.members.succession import find_predecessor
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
@@ -33,10 +35,35 @@ class SharedConfig:
         return tomli_w.dumps({"cluster": cluster, **shared})
 
     def render_inherited(self, node_id: str) -> str:
-        """Returns what a new node inherits, as TOML."""
-        me = self._config.me
-        origin = Origin(me.id, me.raft_address, me.rpc_address, me.witness)
-        return tomli_w.dumps(msgspec.to_builtins(Inheritance(origin, select_inherited(self._config))))
+        """Returns what a new node inherits, as TOML: from its predecessor, or else from this node.
+
+        A witness has no seal or listeners for a node that holds roots, so it passes on those of another member.
+        """
+        with self._store.view() as state:
+            topology, member = self._members.topology(state), state.members.get(node_id)
+            old = find_predecessor(state, member) if member else None
+            reported = {n: each for n, each in state.member_settings.items() if n not in topology.witnesses}
+            members = self._members.of(state)
+        me = self._config.node.id
+        holder = next((n for n in sorted(reported) if reported[n].inherited and n != node_id), None)
+        if old is not None and old.settings is not None and old.settings.inherited:
+            site = topology.site_of[node_id] if topology.is_placed(node_id) else ""
+            # Without a declaration, the site is that of the KME. Declaring OLD's site places both nodes.
+            origin = _describe_origin(old.member, witness=old.witness, same_site=site == old.site)
+            settings = tomllib.loads(old.settings.inherited)
+        elif me in topology.witnesses and node_id not in topology.witnesses and holder is not None:
+            origin, settings = _describe_origin(members[holder]), tomllib.loads(reported[holder].inherited)
+        else:
+            own = self._config.me
+            origin = Origin(me, own.raft_address, own.rpc_address, me in topology.witnesses)
+            settings = select_inherited(self._config)
+        replaces = (member.replaces or "") if member else ""
+        seal_modes = tuple(sorted({each.seal_mode for each in reported.values()}))
+        return tomli_w.dumps(msgspec.to_builtins(Inheritance(origin, settings, replaces, seal_modes)))
+
+
+def _describe_origin(member: MemberRecord, *, witness: bool = False, same_site: bool = False) -> Origin:
+    return Origin(member.node_id, member.raft_address, member.rpc_address, witness, same_site)
 
 
 def _describe_cluster(members: list[MemberRecord], topology: Topology) -> dict[str, Any]:

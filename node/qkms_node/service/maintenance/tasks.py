@@ -6,6 +6,7 @@ from collections.abc import Callable
 from qkms_node.ledger.commands import AdvanceTime
 from qkms_node.service.cluster.losses import AcceptedLoss
 from qkms_node.service.cluster.reconciler import Membership
+from qkms_node.service.cluster.settings_report import SettingsReporter
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.versions import Versions
@@ -124,6 +125,18 @@ class MemberMaintenance:
         """Clears what this node reported as the leader."""
         if current.has_leader and not current.leads:
             self._membership.reset()
+
+
+class SettingsMaintenance:
+    """Keeps this node's settings in the ledger, for its successor."""
+
+    def __init__(self, reporter: SettingsReporter) -> None:
+        self._reporter = reporter
+
+    async def step(self, current: Pass) -> None:
+        """Runs on every member."""
+        if current.has_leader and current.is_member:
+            await current.attempt("recording this node's settings", self._reporter.step())
 
 
 class EpochMaintenance:

@@ -8,9 +8,9 @@ from hypothesis.stateful import initialize, invariant, rule
 from ledger_machine import FEW_AND_MANY, LedgerMachine, run
 from ledger_world import request
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.members.cluster_version import SUPPORTED, cluster_version
+from qkms_node.ledger.members.cluster_version import RECOVERY, SUPPORTED, cluster_version
 from qkms_node.ledger.members.joining import MEMORY_MS
-from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.members.records import MemberRecord, MemberRole, SettingsRecord
 from qkms_node.ledger.roots.records import AlarmKind, AlarmSeverity, alarm_name
 
 FOUNDERS = ("node-1", "node-2")
@@ -36,6 +36,7 @@ class MembersInAnyOrder(LedgerMachine):
         {
             *(c.BootstrapMembers, c.AddMember, c.PromoteMember, c.RemoveMember, c.TransferLeadership),
             *(c.SettleHandover, c.RedeemToken, c.RegisterNode, c.ReportLinkAlarm, c.AdvanceTime, c.RaiseVersion),
+            c.ReportSettings,
         }
     )
 
@@ -47,6 +48,8 @@ class MembersInAnyOrder(LedgerMachine):
         self.wish = 0
         self.alarms: dict[str, AlarmSeverity] = {}
         self.version = 1
+        self.settings: dict[str, SettingsRecord] = {}
+        self.former: dict[str, tuple[bool, SettingsRecord | None]] = {}
 
     @initialize(founded=st.sampled_from((True, True, False)))
     def begin(self, founded: bool) -> None:
@@ -111,6 +114,9 @@ class MembersInAnyOrder(LedgerMachine):
             refusal = "LAST_VOTER"
         self.do(c.RemoveMember(request(), name), refusal)
         if not refusal:
+            settings = self.settings.pop(name, None)
+            if self.version >= RECOVERY:
+                self.former[name] = name in self.voters, settings
             del self.members[name]
             self.joined.discard(name)
             self.tokens.pop(name, None)
@@ -124,6 +130,13 @@ class MembersInAnyOrder(LedgerMachine):
         self.do(c.ReportLinkAlarm(name, peer, AlarmKind.QBER_RISE, severity), refusal, changes=changes)
         if not refusal:
             self.alarms[alarm] = severity
+
+    @rule(name=names, mode=st.sampled_from(("keyfile", "pkcs11")))
+    def report_settings(self, name: str, mode: str) -> None:
+        settings, refusal = SettingsRecord("", (), mode), "" if name in self.members else "NOT_A_MEMBER"
+        self.do(c.ReportSettings(name, settings), refusal, changes=self.settings.get(name) != settings)
+        if not refusal:
+            self.settings[name] = settings
 
     @rule(name=names)
     def come_and_go(self, name: str) -> None:
@@ -188,6 +201,9 @@ class MembersInAnyOrder(LedgerMachine):
         state = self.world.state
         found = {n: (m.sae_id, m.role is MemberRole.VOTER) for n, m in state.members.items()}
         assert found == self.members
+        assert dict(state.member_settings) == self.settings
+        former = {n: (f.member.role is MemberRole.VOTER, f.settings) for n, f in state.former_members.items()}
+        assert former == self.former
         assert set(state.nodes) == self.joined
         raised = {name: s for name, s in self.alarms.items() if s is not AlarmSeverity.CLEARED}
         assert {name: alarm.severity for name, alarm in state.link_alarms.items()} == raised
