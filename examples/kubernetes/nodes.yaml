@@ -133,6 +133,7 @@ spec:
               - {key: node.toml, path: qkms-0/node.toml}
               - {key: ca.key, path: qkms-0/ca.key}
               - {key: ca.passphrase, path: qkms-0/ca.passphrase}
+              - {key: ca-chain.pem, path: qkms-0/ca-chain.pem}
           - secret:
               name: qkms-1
               items:
@@ -142,6 +143,7 @@ spec:
               - {key: node.toml, path: qkms-1/node.toml}
               - {key: ca.key, path: qkms-1/ca.key}
               - {key: ca.passphrase, path: qkms-1/ca.passphrase}
+              - {key: ca-chain.pem, path: qkms-1/ca-chain.pem}
           - secret:
               name: qkms-2
               items:

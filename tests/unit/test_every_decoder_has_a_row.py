@@ -96,7 +96,10 @@ ELSEWHERE = {
     "certificates in the configuration, read by `qkms_node.pki.tls_files` before": {
         "qkms_node.cli.check",
     },
-    "signed by the cluster's CA and checked where it is used": {"qkms_node.service.cluster.certificates"},
+    "signed by the cluster's CA and checked where it is used": {"qkms_node.service.cluster.enrolment"},
+    "the CA's own folder, and the operator's files: test_existing_ca, test_cert_intermediate": {
+        *("qkms.pki.intermediates", "qkms_node.setup.existing_ca", "qkms_client.cli.commands.cert_intermediate"),
+    },
 }
 # Benchmarks, simulations, faults and encryptors read data written by themselves, the kernel, or a node under test.
 TOOLS = (

@@ -5,18 +5,15 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from qkms.pki.authority import Authority
-from qkms.tls.reload import Reloader
 from qkms_node.assembly.foundation import Foundation, monotonic_ms, now_ms
 from qkms_node.assembly.signers import NodeSigners
-from qkms_node.config.node import Config
-from qkms_node.pki.ca import load_ca
 from qkms_node.service.audit.anchoring import Anchorer
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.cluster.enrolment import Enrolment
 from qkms_node.service.cluster.leadership import Leadership
 from qkms_node.service.cluster.losses import AcceptedLoss
 from qkms_node.service.cluster.reconciler import Membership
+from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.cluster.successors import Successors
 from qkms_node.service.keys.evidence import VersionValidator
 from qkms_node.service.keys.key_material import Materials
@@ -62,10 +59,9 @@ class Background:
             time.monotonic,
         )
         signers = NodeSigners(config, base.members, replica, store)
-        self.enrolment = Enrolment(
-            config, base.members, make_ca(config), signers, store, proposer, freshness, now_ms
-        )
-        self.certificates = Certificates(config, self.enrolment.renew_own)
+        signing = Signing(config, base.guard, lambda cas: False)
+        self.enrolment = Enrolment(config, base.members, signing, signers, store, proposer, freshness, now_ms)
+        self.certificates = Certificates(config, self.enrolment.renew_own, signing=signing)
         self.voter = Voter(config, store, roots, links, base.notes, proposer, time.monotonic)
         self.attachment = attachment = Attachment(config, base.members, store, links, proposer)
         base.reports.addresses = attachment.addresses
@@ -147,11 +143,3 @@ class Background:
         self.versions.wipe()
         self._factory.wipe()
         self._base.work.wipe()
-
-
-def make_ca(config: Config) -> Reloader[Authority] | None:
-    """Opens the CA at a node that can sign. Raises AuthorityUnusable."""
-    ca = config.ca
-    if ca is None:
-        return None
-    return load_ca(config.tls.ca, ca.key_file, ca.passphrase_file)

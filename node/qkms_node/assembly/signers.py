@@ -23,6 +23,7 @@ from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
+from qkms_node.pki.ca import Issued
 from qkms_node.service.cluster.enrolment import Application
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
@@ -49,22 +50,23 @@ class NodeSigners:
         self._replica = replica
         self._store = store
 
-    async def enrol(self, application: Application) -> bytes:
+    async def enrol(self, application: Application) -> Issued:
         """See service.cluster.enrolment.Signers."""
         request = pb.EnrolRequest(
             request_id=application.request_id,
             node_id=application.node_id,
             token=application.token,
             csr=application.csr,
+            accepts_chain=application.accepts_chain,
         )
         response = await self._ask(lambda stub: stub.Enrol(request, timeout=CALL_TIMEOUT_S))
-        return bytes(response.certificate)
+        return Issued(response.certificate, tuple(response.chain))
 
-    async def renew(self, csr: bytes) -> bytes:
+    async def renew(self, csr: bytes) -> Issued:
         """See service.cluster.enrolment.Signers."""
-        request = pb.RenewCertificateRequest(csr=csr)
+        request = pb.RenewCertificateRequest(csr=csr, accepts_chain=True)
         response = await self._ask(lambda stub: stub.RenewCertificate(request, timeout=CALL_TIMEOUT_S))
-        return bytes(response.certificate)
+        return Issued(response.certificate, tuple(response.chain))
 
     async def _ask(self, call: Callable[[Any], Awaitable[R]]) -> R:
         with self._store.view() as state:
@@ -87,7 +89,7 @@ class NodeSigners:
         raise QkmsError(
             "CA_UNAVAILABLE",
             f"no node signed the certificate ({'; '.join(answers) or 'there are no other nodes'}); "
-            "start a node with a [ca] section",
+            "start a signing node, or make one: qkms cert intermediate NODE --ca FOLDER",
             retry_after_s=RETRY_AFTER_S,
         )
 

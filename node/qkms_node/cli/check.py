@@ -34,7 +34,7 @@ from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.pki import tls_files
-from qkms_node.pki.ca import load_ca
+from qkms_node.pki.node_ca import NodeCa
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
 from qkms_node.service.root_store.seals.seal import SealError
 from qkms_node.telemetry.files import earliest_expiry
@@ -63,11 +63,10 @@ def command(config_file: Path | None) -> None:
 def errors(config: Config) -> Iterator[str]:
     """Yields each problem that would stop this node or cut it off; begins with the field."""
     yield from _certificate_errors(config)
-    if config.ca is not None:
-        try:
-            load_ca(config.tls.ca, config.ca.key_file, config.ca.passphrase_file)
-        except AuthorityUnusable as error:
-            yield str(error)
+    try:
+        NodeCa(config.tls, config.ca)
+    except AuthorityUnusable as error:
+        yield str(error)
     seal = config.seal
     if seal.mode == "keyfile" and seal.key_file is not None and seal.key_file.exists():
         try:
@@ -99,10 +98,13 @@ def warnings(config: Config) -> Iterator[str]:
     """Yields each possible problem; begins with the field. Call it only if there are no errors."""
     leaf = x509.load_pem_x509_certificate(read_pem(config.tls.certificate))
     left = leaf.not_valid_after_utc - datetime.now(UTC)
-    if left < SOON and config.ca is None:
+    ca = NodeCa(config.tls, config.ca)
+    if advice := ca.describe_root_key():
+        yield f"ca.key_file: {advice}"
+    if left < SOON and ca.get_current() is None:
         yield (
             f"tls.certificate: expires on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC; a running node renews it "
-            "at a node with [ca]"
+            "at a signing node"
         )
     host, _ = split_address(config.me.rpc_address)
     try:

@@ -136,6 +136,10 @@ def _bootstrap(
     notes.append(f"Cluster {spec.cluster} with the trust domain {spec.trust_domain} reuses the CA in {ca.folder}.")
     if ca.trust_domain is None and not options.trust_domain:
         notes.append("The CA does not tell its trust domain: compare it with `qkms cert list FILE` of a client.")
+    if ca.authority.allows_intermediates:
+        notes.append(f"Clients of 0.1.0 need the new {ca.folder / 'ca.pem'} before they renew their certificates.")
+    else:
+        notes.append("This CA allows no intermediates, so nodes get its key; see docs/operate/certificates.md.")
     return folder, ca.folder, notes + bootstrap_cluster(folder, spec, ca=ca)
 
 

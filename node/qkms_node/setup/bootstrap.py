@@ -1,7 +1,7 @@
 """Bootstraps a cluster (`qkms-node init`): writes its CA, a folder for each node, and the operator's profile.
 
-    DIR/ca/          the CA; keep it apart from the nodes
-    DIR/NODE/        node.toml, certificate and key: copy it to that machine
+    DIR/ca/          the root CA; keep it offline
+    DIR/NODE/        node.toml, certificate and key, and a signing node's intermediate: copy it to that machine
     DIR/operator/    profile and certificate of the first administrator
     DIR/kmes/KME/    with a topology file: certificate and key of each KME that has no vendor's CA
 
@@ -10,7 +10,6 @@ With an existing CA there is none either, and DIR may exist: see `_merge`.
 """
 
 import re
-import secrets
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -20,11 +19,14 @@ from typing import Any, Self
 
 import msgspec
 import tomli_w
+from cryptography import x509
 
 from qkms.fs.atomic import write_durably
 from qkms.fs.redaction import redact
-from qkms.pki.authority import KEY, PASSPHRASE, Authority, Subject, certificate_request
+from qkms.pki.authority import KEY, PASSPHRASE, Authority, Subject, certificate_request, create_passphrase
+from qkms.pki.chains import to_pem
 from qkms.pki.development import MAX_COMMON_NAME
+from qkms.pki.intermediates import CaFiles, record_intermediate, write_intermediate
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.kme_checks import derive_kme_id, is_kme_url
 from qkms_node.config.node import load
@@ -45,7 +47,7 @@ from qkms_qkd.topology.addresses import (
 from qkms_qkd.topology.file import KME_FOLDER
 
 SIGNERS = 2
-"""Nodes that hold the CA's key, to renew certificates and admit members: one may be down."""
+"""Nodes that get an intermediate CA, to renew certificates and admit members: one may be down."""
 OPERATOR = "operator"
 
 _ID = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
@@ -166,29 +168,30 @@ def bootstrap_cluster(
         shutil.rmtree(staging, ignore_errors=True)
         staging.mkdir(mode=0o700, parents=True)
         if ca is None and not company_ca:
-            created = Authority.create(staging / "ca", f"{spec.cluster[: MAX_COMMON_NAME - 3]} CA")
+            name, uri = f"{spec.cluster[: MAX_COMMON_NAME - 3]} CA", f"spiffe://{spec.trust_domain}"
+            created = Authority.create(staging / "ca", name, uris=[uri])
             ca = ExistingCa(staging / "ca", created, spec.cluster, spec.trust_domain)
         authority = ca.authority if ca is not None else None
         signers = _choose_signers(spec.nodes) if authority is not None else []
+        intermediates = _write_cas(staging, authority, signers) if authority is not None else {}
+        trusted = to_pem([*authority.trusted, *intermediates.values()]) if authority is not None else b""
         for node in spec.nodes:
-            home, signs = staging / node.id, node in signers
+            home = staging / node.id
             subject = Subject(node_uri(spec.trust_domain, node.id), node.id, (node.host,))
-            _write_identity(home, "node", authority, subject)
-            if signs and ca is not None:
-                ca.authority.save_key(home / KEY, passphrase := secrets.token_urlsafe(32).encode())
-                write_durably(home / PASSPHRASE, passphrase + b"\n")
+            _write_identity(home, "node", authority, trusted, subject)
             for name, content in spec.files.get(node.id, {}).items():
                 write_durably(home / name, content)
-            write_durably(home / "node.toml", tomli_w.dumps(_build_config(spec, node, signs=signs)).encode())
+            table = _build_config(spec, node, signs=node in signers)
+            write_durably(home / "node.toml", tomli_w.dumps(table).encode())
             if authority is not None:
                 load(home / "node.toml")
         for kme_id, url in spec.certified_kmes.items():
             (staging / KME_FOLDER).mkdir(mode=0o700, exist_ok=True)
             uri, host = f"spiffe://{spec.trust_domain}/kme/{kme_id}", parse_kme_url(url)[0]
             subject = Subject(uri, f"kme {kme_id}"[:MAX_COMMON_NAME], (host,))
-            _write_identity(staging / KME_FOLDER / kme_id, "kme", authority, subject)
+            _write_identity(staging / KME_FOLDER / kme_id, "kme", authority, trusted, subject)
         uri = _operator_uri(spec.trust_domain)
-        _write_identity(staging / OPERATOR, OPERATOR, authority, Subject(uri, f"operator {OPERATOR}"))
+        _write_identity(staging / OPERATOR, OPERATOR, authority, trusted, Subject(uri, f"operator {OPERATOR}"))
         profile = {
             "ca": "ca.pem",
             "certificate": f"{OPERATOR}.pem",
@@ -197,6 +200,9 @@ def bootstrap_cluster(
             "endpoints": {node.id: node.address(RPC_OFFSET) for node in spec.nodes},
         }
         write_durably(staging / OPERATOR / "profile.toml", tomli_w.dumps(profile).encode())
+        for node_id, certificate in intermediates.items():
+            assert ca is not None
+            record_intermediate(ca.folder, node_id, certificate)
         if merges:
             return list(_merge(staging, folder, spec))
         staging.rename(folder)
@@ -207,6 +213,21 @@ def bootstrap_cluster(
         raise BootstrapFailed(f"a node would refuse {str(error).replace(f'{staging}/', '')}") from None
     finally:
         shutil.rmtree(staging, ignore_errors=True)
+
+
+def _write_cas(staging: Path, root: Authority, signers: Sequence[InitialNode]) -> dict[str, x509.Certificate]:
+    """Writes what each signing node signs with. Returns the intermediates, by node.
+
+    The CAs of 0.1.0 allow no intermediates, so their nodes get the root's key.
+    """
+    intermediates = {}
+    for node in signers:
+        (home := staging / node.id).mkdir(mode=0o700)
+        if root.allows_intermediates:
+            intermediates[node.id] = write_intermediate(root, node.id, CaFiles(home / KEY, home / PASSPHRASE))
+        else:
+            root.save_key(home / KEY, create_passphrase(home / PASSPHRASE))
+    return intermediates
 
 
 def _merge(staging: Path, folder: Path, spec: ClusterSpec) -> Iterator[str]:
@@ -290,14 +311,14 @@ def _build_config(spec: ClusterSpec, node: InitialNode, *, signs: bool) -> dict[
     return table
 
 
-def _write_identity(home: Path, name: str, authority: Authority | None, subject: Subject) -> None:
-    """Writes a certificate, or a request for one, and the key."""
-    home.mkdir(mode=0o700)
+def _write_identity(home: Path, name: str, authority: Authority | None, trusted: bytes, subject: Subject) -> None:
+    """Writes a certificate, or a request for one, and the key. `trusted`: the content of ca.pem."""
+    home.mkdir(mode=0o700, exist_ok=True)
     if authority is None:
         request, key = certificate_request(subject)
         write_durably(home / f"{name}.csr", request, 0o644)
     else:
         certificate, key = authority.issue(subject)
         write_durably(home / f"{name}.pem", certificate, 0o644)
-        write_durably(home / "ca.pem", authority.trusted_pem, 0o644)
+        write_durably(home / "ca.pem", trusted, 0o644)
     write_durably(home / f"{name}.key", key)

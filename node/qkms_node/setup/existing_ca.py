@@ -9,7 +9,7 @@ from cryptography import x509
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import read_pem
-from qkms.pki.authority import Authority, AuthorityUnusable, is_issued_by
+from qkms.pki.authority import Authority, AuthorityUnusable, has_expired, is_issued_by
 from qkms.pki.leaf import common_name_of, list_uris
 
 _CA_NAME = re.compile(r"([a-z0-9._-]+) CA( \d+)?")
@@ -29,7 +29,7 @@ def open_existing_ca(folder: Path, passphrase: Path | None) -> ExistingCa:
     """Raises AuthorityUnusable."""
     authority = Authority.open(folder, passphrase)
     named = _CA_NAME.fullmatch(common_name_of(authority.certificate))
-    if authority.has_expired():
+    if has_expired(authority.certificate):
         raise AuthorityUnusable(f"the CA in {folder} has expired; leave the option out to create a new one")
     return ExistingCa(folder, authority, named and named[1], _find_trust_domain(folder, authority))
 

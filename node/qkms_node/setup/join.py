@@ -193,7 +193,7 @@ def _load_or_create_request(options: JoinOptions, node_id: str, trust_domain: st
 def _enrol(server: str, node: str, pending: _PendingRequest, secret: bytes) -> pb.EnrolResponse:
     """Sends the token to the node with this certificate (PEM), and to no other."""
     request = pb.EnrolRequest(
-        request_id=pending.request_id, node_id=pending.node_id, token=secret, csr=pending.csr
+        request_id=pending.request_id, node_id=pending.node_id, token=secret, csr=pending.csr, accepts_chain=True
     )
     service_config = json.dumps({"methodConfig": [{"name": [{}], "retryPolicy": RETRY_POLICY}]})
     options = (*DIRECT, ("grpc.service_config", service_config))
@@ -216,7 +216,7 @@ def _install(
     trust_domain: str,
 ) -> Joined:
     trusted = verify_bundle(server, normalize_pem(response.ca_certificate), ca)
-    certificate = verify_issued(server, response.certificate, trusted)
+    certificate = verify_issued(server, response.certificate, trusted, response.chain)
     config = options.folder.resolve() / "node.toml"
     inherited, is_complete = None, True
     try:

@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki import authority
+from qkms.pki.chains import leads_to, to_pem
 from qkms.pki.leaf import list_uris
 from qkms_node.config.sections import ClusterSection, Member
 
@@ -68,19 +68,19 @@ def find_trusted_ca(server: str, presented: Sequence[bytes], fingerprint: str) -
     for certificate in certificates:
         if certificate.fingerprint(hashes.SHA256()).hex() == wanted:
             pem = certificate.public_bytes(serialization.Encoding.PEM)
-            return pem, _trust_domain(server, certificates[0], certificate)
+            return pem, _trust_domain(server, certificates, certificate)
     raise JoinFailed(
         f"{server} presents no CA with this fingerprint: it belongs to another cluster, or the connection is "
         "being intercepted. Nothing was sent to it"
     )
 
 
-def verify_issued(server: str, certificate: bytes, ca: bytes) -> bytes:
-    """Converts the issued certificate from DER to PEM, if one of the CAs (PEM) signed it. Raises JoinFailed."""
+def verify_issued(server: str, certificate: bytes, ca: bytes, chain: Sequence[bytes] = ()) -> bytes:
+    """Converts a certificate and its chain from DER to PEM, if they lead to a CA (PEM). Raises JoinFailed."""
     try:
-        leaf = x509.load_der_x509_certificate(certificate)
-        is_signed = any(authority.is_issued_by(leaf, by) for by in x509.load_pem_x509_certificates(ca))
-        pem = leaf.public_bytes(serialization.Encoding.PEM)
+        issued = [x509.load_der_x509_certificate(der) for der in (certificate, *chain)]
+        is_signed = leads_to(issued, x509.load_pem_x509_certificates(ca))
+        pem = to_pem(issued)
     except UNREADABLE:
         is_signed = False
     if not is_signed:
@@ -92,9 +92,10 @@ def verify_issued(server: str, certificate: bytes, ca: bytes) -> bytes:
 
 
 def verify_bundle(server: str, bundle: bytes, ca: bytes) -> bytes:
-    """Returns the CAs (PEM) that a server sent, if `ca`, which the operator named, is one. Raises JoinFailed."""
+    """Returns the CAs (PEM) that a server sent, if the operator's `ca` is or is under one. Raises JoinFailed."""
     try:
-        known = x509.load_pem_x509_certificate(ca) in x509.load_pem_x509_certificates(bundle)
+        named, trusted = x509.load_pem_x509_certificate(ca), x509.load_pem_x509_certificates(bundle)
+        known = named in trusted or leads_to([named], trusted)
     except UNREADABLE:
         known = False
     if not known:
@@ -116,11 +117,10 @@ def parse_shared_config(server: str, shared: str, node_id: str) -> SharedConfig:
         ) from None
 
 
-def _trust_domain(server: str, leaf: x509.Certificate, ca: x509.Certificate) -> str:
+def _trust_domain(server: str, presented: Sequence[x509.Certificate], ca: x509.Certificate) -> str:
     """Returns the host part of the server's SPIFFE id. Raises JoinFailed if it is not a node under the CA."""
     try:
-        leaf.verify_directly_issued_by(ca)
-        [uri] = list_uris(leaf)
+        [uri] = list_uris(presented[0]) if leads_to(presented, [ca]) else [""]
     except UNREADABLE:
         uri = ""
     match = re.fullmatch(r"spiffe://([^/]+)/node/[^/]+", uri)

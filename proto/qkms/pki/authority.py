@@ -1,14 +1,14 @@
 """The certificate authority of a cluster. `Authority` alone holds a CA's key and signs with it.
 
-`qkms-node init` creates one in a folder, which is kept apart from the nodes:
+`qkms-node init` creates the root in a folder, which is kept offline:
 
-    ca.pem            the certificate, which every client and node trusts
+    ca.pem            the certificate, which every client and node trusts, then those of its intermediates
     ca.key            its EC P-256 key, encrypted (PKCS#8)
     ca.passphrase     decrypts ca.key; keep it elsewhere, and give its path when it is needed
-    bundle.pem        only while this CA replaces another one: its certificate, then the other's
+    bundle.pem        only while this CA replaces another one: its ca.pem and the other's
+    intermediates/    the latest intermediate of each signing node; its key is on that node
 
-A CA that exists elsewhere, such as a company's, signs requests instead: `certificate_request`. There is no
-revocation: certificates are valid until they expire, so lifetimes are short.
+A CA that exists elsewhere, such as a company's, signs requests instead: `certificate_request`.
 """
 
 import secrets
@@ -30,15 +30,21 @@ from qkms.fs.passphrases import list_candidates
 from qkms.fs.pem import normalize_pem, read_pem
 from qkms.fs.permissions import describe_exposure
 from qkms.fs.redaction import describe_secret_file
+from qkms.pki.chains import count_levels_below, find_issuers, is_root, leads_to, to_pem
+from qkms.pki.chains import is_issued_by as is_issued_by
+from qkms.pki.identifiers import generate_renewal_serial
 from qkms.pki.leaf import (
     CLIENT_AND_SERVER,
     LeafKey,
+    authority_key_id,
     build_key_usage,
     build_name,
+    common_name_of,
     create_request,
     generate_key,
     host_names,
     list_names,
+    list_uris,
     private_pem,
     sign_leaf,
     usages_of,
@@ -46,6 +52,7 @@ from qkms.pki.leaf import (
 
 CERTIFICATE, KEY, PASSPHRASE, BUNDLE = "ca.pem", "ca.key", "ca.passphrase", "bundle.pem"
 CA_LIFETIME = timedelta(days=3650)
+INTERMEDIATE_LIFETIME = timedelta(days=1825)
 LEAF_LIFETIME = timedelta(days=90)
 CLOCK_SLACK = timedelta(minutes=5)
 """Certificates start in the past, so that peers with a slow clock accept them."""
@@ -71,17 +78,27 @@ class Subject:
 
 
 class Authority:
-    """Signs certificates. `trusted`: the certificates of this CA and of the one that it replaces."""
+    """Signs certificates, as a root or an intermediate.
 
-    def __init__(self, key: ec.EllipticCurvePrivateKey, trusted: Sequence[x509.Certificate]) -> None:
+    `trusted`: the certificates in `ca.pem`. `issuers`: the CAs above this one. `chain`: the intermediates that
+    belong after each certificate that it signs.
+    """
+
+    def __init__(
+        self,
+        key: ec.EllipticCurvePrivateKey,
+        trusted: Sequence[x509.Certificate],
+        intermediates: Sequence[x509.Certificate] = (),
+    ) -> None:
         """Raises AuthorityUnusable unless the key belongs to one of the certificates."""
         try:
-            mine = [each for each in trusted if each.public_key() == key.public_key()]
-        except UNREADABLE:
-            mine = []
-        if not mine:
-            raise AuthorityUnusable("the key belongs to none of the CA's certificates")
-        self._key, self.trusted, self.certificate = key, trusted, mine[0]
+            below = [each for each in intermediates if not is_root(each)]
+            self.certificate = next(each for each in (*below, *trusted) if each.public_key() == key.public_key())
+            self.issuers = find_issuers(self.certificate, [*trusted, *below])
+            self.chain = [each for each in (self.certificate, *self.issuers) if not is_root(each)]
+        except (StopIteration, *UNREADABLE):
+            raise AuthorityUnusable("the key belongs to none of the CA's certificates") from None
+        self._key, self.trusted = key, trusted
 
     @classmethod
     def open(cls, folder: Path, passphrase: Path | None = None) -> Self:
@@ -91,67 +108,92 @@ class Authority:
         return cls.load(certificates, folder / KEY, passphrase or folder / PASSPHRASE)
 
     @classmethod
-    def load(cls, certificates: Path, key: Path, passphrase: Path | None) -> Self:
-        """Opens a CA from its files; only a development CA has no `passphrase`. Raises AuthorityUnusable."""
+    def load(cls, certificates: Path, key: Path, passphrase: Path | None, chain: Path | None = None) -> Self:
+        """Opens a CA from its files. Raises AuthorityUnusable.
+
+        Only a development CA has no `passphrase`. `chain`: the certificate of an intermediate, and any above it.
+        """
+        trusted, intermediates = read_certificates(certificates), read_certificates(chain) if chain else ()
+        private_key = read_key(key, passphrase)
         try:
-            trusted = x509.load_pem_x509_certificates(read_pem(certificates))
-            key_pem = read_pem(key)
-        except OSError as error:
-            raise AuthorityUnusable(f"{error.filename}: cannot be read: {error.strerror}") from None
-        except UNREADABLE as error:
-            raise AuthorityUnusable(f"{certificates} is not a PEM certificate ({type(error).__name__})") from None
-        private_key = _load_key(key, key_pem, passphrase)
-        try:
-            return cls(private_key, trusted)
+            return cls(private_key, trusted, intermediates)
         except AuthorityUnusable:
-            raise AuthorityUnusable(f"{key} is not the key of {certificates}") from None
+            raise AuthorityUnusable(
+                f"{key} is not the key of {certificates}{f' or {chain}' if chain else ''}"
+            ) from None
 
     @classmethod
-    def create(cls, folder: Path, name: str, replaced: bytes = b"") -> Self:
-        """Creates a CA in a new folder. `replaced`: the CA that it replaces (PEM). Raises OSError."""
+    def create(cls, folder: Path, name: str, replaced: bytes = b"", uris: Sequence[str] = ()) -> Self:
+        """Creates a root in a new folder. `replaced`: the CA that it replaces (PEM). Raises OSError."""
         folder.mkdir(mode=0o700, parents=True)
-        authority, passphrase = cls.generate(name), secrets.token_urlsafe(32).encode()
-        authority.save_key(folder / KEY, passphrase)
-        write_durably(folder / PASSPHRASE, passphrase + b"\n")
+        authority = cls.generate(name, uris)
+        authority.save_key(folder / KEY, create_passphrase(folder / PASSPHRASE))
         write_durably(folder / CERTIFICATE, authority.certificate_pem, 0o644)
         if replaced:
             write_durably(folder / BUNDLE, authority.certificate_pem + replaced, 0o644)
         return cls.open(folder)
 
     @classmethod
-    def generate(cls, name: str) -> Self:
-        """Creates a self-signed CA in memory."""
+    def generate(cls, name: str, uris: Sequence[str] = ()) -> Self:
+        """Creates a root in memory. `uris`: its trust domain, as spiffe://DOMAIN."""
         key = generate_key()
-        return cls(key, [_self_sign(key, name)])
+        begin = datetime.now(UTC) - CLOCK_SLACK
+        builder = _build_ca(name, key.public_key(), begin, begin + CA_LIFETIME, 1).issuer_name(build_name(name))
+        if uris:
+            names = x509.SubjectAlternativeName(map(x509.UniformResourceIdentifier, uris))
+            builder = builder.add_extension(names, critical=False)
+        return cls(key, [builder.sign(key, hashes.SHA256())])
 
     @property
     def certificate_pem(self) -> bytes:
         """The certificate of this CA."""
-        return _pem(self.certificate)
+        return to_pem([self.certificate])
 
     @property
-    def trusted_pem(self) -> bytes:
-        """The content of `ca.pem` for the owners of its certificates."""
-        return b"".join(map(_pem, self.trusted))
-
-    def has_expired(self) -> bool:
-        """Whether the CA's own certificate has expired."""
-        return self.certificate.not_valid_after_utc <= datetime.now(UTC)
+    def allows_intermediates(self) -> bool:
+        """False for an intermediate, and for the roots that 0.1.0 made: their path length is 0."""
+        return count_levels_below(self.certificate) > 1
 
     def save_key(self, path: Path, passphrase: bytes | None) -> None:
         """Writes the key (PKCS#8, mode 0600); only a development CA has no `passphrase`. Raises OSError."""
         replace_durably(path, private_pem(self._key, passphrase))
 
     def issue(self, subject: Subject, lifetime: timedelta = LEAF_LIFETIME) -> tuple[bytes, bytes]:
-        """Returns a new certificate and its unencrypted private key, both PEM."""
+        """Returns a new certificate with its chain, and its unencrypted private key, both PEM."""
         key = generate_key()
-        return _pem(self.sign(key.public_key(), subject, lifetime)), private_pem(key)
+        return to_pem([self.sign(key.public_key(), subject, lifetime), *self.chain]), private_pem(key)
 
-    def sign(self, key: LeafKey, subject: Subject, lifetime: timedelta) -> x509.Certificate:
-        """Returns a new certificate for a key that its owner keeps."""
-        return self._sign_from_now(
-            key, build_name(subject.common_name), subject.names(), lifetime, CLIENT_AND_SERVER
+    def sign(
+        self, key: LeafKey, subject: Subject, lifetime: timedelta, serial: int | None = None
+    ) -> x509.Certificate:
+        """Returns a new certificate for a key that its owner keeps. Without `serial`, it begins a lineage."""
+        owner = build_name(subject.common_name)
+        return self.sign_for_period(key, owner, subject.names(), *self._plan_period(lifetime), serial=serial)
+
+    def sign_intermediate(
+        self, key: ec.EllipticCurvePublicKey, node_id: str, lifetime: timedelta = INTERMEDIATE_LIFETIME
+    ) -> x509.Certificate:
+        """Returns a node's intermediate, which can sign only leaves. Raises AuthorityUnusable."""
+        self.require_intermediates()
+        # TLS libraries find a CA by its name, so each needs its own.
+        name = f"{common_name_of(self.certificate)[:28]} {node_id[:28]} {secrets.token_hex(3)}"
+        return (
+            _build_ca(name, key, *self._plan_period(lifetime), 0)
+            .issuer_name(self.certificate.subject)
+            .add_extension(authority_key_id(self.certificate, self._key.public_key()), critical=False)
+            .sign(self._key, hashes.SHA256())
         )
+
+    def require_intermediates(self) -> None:
+        """Raises AuthorityUnusable unless this CA can sign intermediates."""
+        name = common_name_of(self.certificate)
+        if has_expired(self.certificate):
+            raise AuthorityUnusable(f"{name} has expired; replace it (docs/operate/certificates.md)")
+        if not self.allows_intermediates:
+            raise AuthorityUnusable(
+                f"{name} has the path length 0, like every CA of 0.1.0, so it cannot sign intermediates; "
+                "replace it with one that can (docs/operate/certificates.md#take-the-root-offline)"
+            )
 
     def renew(
         self,
@@ -159,22 +201,23 @@ class Authority:
         lifetime: timedelta = LEAF_LIFETIME,
         new_key: ec.EllipticCurvePublicKey | None = None,
     ) -> bytes:
-        """Returns a new certificate (PEM) with the same names, usages, and key, unless a new one is given.
+        """Returns a new certificate and its chain (PEM) with the same names, usages, and key, unless one is given.
 
-        Raises AuthorityUnusable unless this CA, or the one that it replaces, issued the old certificate.
+        Raises AuthorityUnusable unless the old certificate, followed by its chain, is under a trusted CA.
         """
         try:
-            old = x509.load_pem_x509_certificate(normalize_pem(certificate))
-            if not any(is_issued_by(old, by) for by in self.trusted):
+            old, *chain = x509.load_pem_x509_certificates(normalize_pem(certificate))
+            if not leads_to([old, *chain], self.trusted):
                 raise ValueError
             key = new_key or old.public_key()
             names = list_names(old)
-            usages = usages_of(old)
+            usages, serial = usages_of(old), generate_renewal_serial(old)
         except UNREADABLE:
             raise AuthorityUnusable("this CA did not issue the certificate, or it cannot be read") from None
         if not isinstance(key, LeafKey):
             raise AuthorityUnusable("the certificate's key is neither EC nor RSA")
-        return _pem(self._sign_from_now(key, old.subject, names, lifetime, usages))
+        renewed = self.sign_for_period(key, old.subject, names, *self._plan_period(lifetime), usages, serial)
+        return to_pem([renewed, *self.chain])
 
     def sign_for_period(
         self,
@@ -184,28 +227,21 @@ class Authority:
         not_before: datetime,
         not_after: datetime,
         usages: x509.ExtendedKeyUsage = CLIENT_AND_SERVER,
+        serial: int | None = None,
     ) -> x509.Certificate:
         """Returns a new certificate with exactly this validity period (aware datetimes)."""
-        return sign_leaf(self.certificate, self._key, key, owner, names, not_before, not_after, usages)
+        return sign_leaf(self.certificate, self._key, key, owner, names, not_before, not_after, usages, serial)
 
-    def _sign_from_now(
-        self,
-        key: LeafKey,
-        owner: x509.Name,
-        names: Sequence[x509.GeneralName],
-        lifetime: timedelta,
-        usages: x509.ExtendedKeyUsage,
-    ) -> x509.Certificate:
+    def _plan_period(self, lifetime: timedelta) -> tuple[datetime, datetime]:
         now = datetime.now(UTC)
-        begin = now - min(CLOCK_SLACK, lifetime / 10)
-        end = min(now + lifetime, self.certificate.not_valid_after_utc)
-        return self.sign_for_period(key, owner, names, begin, end, usages)
+        return now - min(CLOCK_SLACK, lifetime / 10), min(now + lifetime, self.certificate.not_valid_after_utc)
 
 
 def create_successor(folder: Path, present: bytes) -> Authority:
     """Creates a CA in a new folder, to replace the present one (PEM). Raises OSError, AuthorityUnusable."""
     try:
-        old = x509.load_pem_x509_certificate(normalize_pem(present))
+        old, *others = x509.load_pem_x509_certificates(normalize_pem(present))
+        intermediates = [each for each in others if not is_root(each) and is_issued_by(each, old)]
         name = str(old.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
     except (IndexError, *UNREADABLE):
         raise AuthorityUnusable("it is not a PEM certificate with a common name") from None
@@ -213,16 +249,43 @@ def create_successor(folder: Path, present: bytes) -> Authority:
     base, _, number = name.rpartition(" ")
     if not (base and number.isdecimal() and len(number) < 5):
         base, number = name, "1"
-    return Authority.create(folder, f"{base[:58]} {int(number) + 1}", _pem(old))
-
-
-def is_issued_by(certificate: x509.Certificate, by: x509.Certificate) -> bool:
-    """Whether a CA has signed the certificate."""
     try:
-        certificate.verify_directly_issued_by(by)
+        uris = list_uris(old)
     except UNREADABLE:
-        return False
-    return True
+        uris = []
+    return Authority.create(folder, f"{base[:58]} {int(number) + 1}", to_pem([old, *intermediates]), uris)
+
+
+def has_expired(certificate: x509.Certificate) -> bool:
+    """Whether the end of a certificate has passed."""
+    return certificate.not_valid_after_utc <= datetime.now(UTC)
+
+
+def read_certificates(path: Path) -> list[x509.Certificate]:
+    """Reads a PEM file. Raises AuthorityUnusable."""
+    try:
+        return x509.load_pem_x509_certificates(read_pem(path))
+    except OSError as error:
+        raise AuthorityUnusable(f"{error.filename}: cannot be read: {error.strerror}") from None
+    except UNREADABLE as error:
+        raise AuthorityUnusable(f"{path} is not a PEM certificate ({type(error).__name__})") from None
+
+
+def create_passphrase(path: Path) -> bytes:
+    """Writes a random passphrase into a file, and returns it. Raises OSError."""
+    passphrase = secrets.token_urlsafe(32).encode()
+    replace_durably(path, passphrase + b"\n")
+    return passphrase
+
+
+def save_encrypted(key: ec.EllipticCurvePrivateKey, path: Path, passphrase: Path) -> None:
+    """Writes a CA's key under the passphrase in a file, which is created if it is missing.
+
+    Raises OSError, AuthorityUnusable.
+    """
+    if not passphrase.exists():
+        create_passphrase(passphrase)
+    replace_durably(path, private_pem(key, _read_passphrases(passphrase)[0]))
 
 
 def _read_passphrases(path: Path) -> list[bytes]:
@@ -237,7 +300,12 @@ def _read_passphrases(path: Path) -> list[bytes]:
     return candidates
 
 
-def _load_key(path: Path, pem: bytes, passphrase: Path | None) -> ec.EllipticCurvePrivateKey:
+def read_key(path: Path, passphrase: Path | None) -> ec.EllipticCurvePrivateKey:
+    """Reads the key of a CA. Raises AuthorityUnusable."""
+    try:
+        pem = read_pem(path)
+    except OSError as error:
+        raise AuthorityUnusable(f"{error.filename}: cannot be read: {error.strerror}") from None
     if passphrase is not None:
         key = _decrypt_key(path, pem, passphrase)
     else:
@@ -270,22 +338,17 @@ def certificate_request(subject: Subject) -> tuple[bytes, bytes]:
     return request.public_bytes(serialization.Encoding.PEM), key
 
 
-def _pem(certificate: x509.Certificate) -> bytes:
-    return certificate.public_bytes(serialization.Encoding.PEM)
-
-
-def _self_sign(key: ec.EllipticCurvePrivateKey, name: str) -> x509.Certificate:
-    begin = datetime.now(UTC) - CLOCK_SLACK
+def _build_ca(
+    name: str, key: ec.EllipticCurvePublicKey, begin: datetime, end: datetime, path_length: int
+) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(build_name(name))
-        .issuer_name(build_name(name))
-        .public_key(key.public_key())
+        .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(begin)
-        .not_valid_after(begin + CA_LIFETIME)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .not_valid_after(end)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
         .add_extension(build_key_usage(key_cert_sign=True, crl_sign=True), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .sign(key, hashes.SHA256())
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )

@@ -12,6 +12,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from qkms.pki.identifiers import generate_serial
+
 LeafKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 CLIENT_AND_SERVER = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH])
 
@@ -48,14 +50,15 @@ def sign_leaf(
     not_before: datetime,
     not_after: datetime,
     usages: x509.ExtendedKeyUsage = CLIENT_AND_SERVER,
+    serial: int | None = None,
 ) -> x509.Certificate:
-    """Signs a leaf certificate for `public_key`; times are aware."""
+    """Signs a leaf certificate for `public_key`; times are aware. Without `serial`, it begins a lineage."""
     return (
         x509.CertificateBuilder()
         .subject_name(owner)
         .issuer_name(issuer.subject)
         .public_key(public_key)
-        .serial_number(x509.random_serial_number())
+        .serial_number(serial or generate_serial())
         .not_valid_before(not_before)
         .not_valid_after(not_after)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -66,7 +69,7 @@ def sign_leaf(
         .add_extension(usages, critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
-        .add_extension(_authority_key_id(issuer, issuer_key.public_key()), critical=False)
+        .add_extension(authority_key_id(issuer, issuer_key.public_key()), critical=False)
         .sign(issuer_key, hashes.SHA256())
     )
 
@@ -95,7 +98,7 @@ def usages_of(certificate: x509.Certificate) -> x509.ExtendedKeyUsage:
         return CLIENT_AND_SERVER
 
 
-def _authority_key_id(issuer: x509.Certificate, key: ec.EllipticCurvePublicKey) -> x509.AuthorityKeyIdentifier:
+def authority_key_id(issuer: x509.Certificate, key: ec.EllipticCurvePublicKey) -> x509.AuthorityKeyIdentifier:
     """Copies the issuer's own key id. CAs derive it in different ways, and verifiers compare the two."""
     try:
         given = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value

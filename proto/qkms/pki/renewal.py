@@ -6,7 +6,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki.authority import is_issued_by
+from qkms.pki.chains import find_issuers, is_issued_by, is_root
 from qkms.pki.leaf import create_request, list_names
 
 RENEW_AT = 1 / 3
@@ -37,13 +37,12 @@ def needs_new_ca(certificate: bytes, ca: bytes) -> bool:
     read are reported where TLS uses them.
     """
     try:
-        leaf = x509.load_pem_x509_certificate(certificate)
+        leaf, *chain = x509.load_pem_x509_certificates(certificate)
         first, *others = x509.load_pem_x509_certificates(ca)
+        path = [leaf, *find_issuers(leaf, [first, *others, *chain])]
+        return not any(is_issued_by(each, first) for each in path) and path[-1] in others and is_root(path[-1])
     except UNREADABLE:
         return False
-    return not is_issued_by(leaf, first) and any(
-        is_issued_by(leaf, each) for each in others if each.issuer == each.subject
-    )
 
 
 def issuer(certificate: bytes, ca: bytes) -> bytes | None:

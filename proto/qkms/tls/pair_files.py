@@ -92,7 +92,7 @@ def recover_replacement(paths: PairPaths) -> None:
     sync_folder(certificate_file.parent)
 
 
-def check_handshake(ca: PemSource, certificate: Path, private_key: Path) -> None:
+def check_handshake(ca: PemSource, certificate: PemSource, private_key: PemSource) -> None:
     """Tests that two ends with this certificate accept each other under the CA. Raises TlsError, TlsFilesError."""
     client = tls.Session(tls.client_context([ca], certificate, private_key))
     server = tls.Session(tls.server_context([ca], certificate, private_key))

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from qkms.v1 import common_pb2 as qkms_dot_v1_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13qkms/v1/enrol.proto\x12\x07qkms.v1\x1a\x14qkms/v1/common.proto\"O\n\x0c\x45nrolRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\x0c\x12\x0b\n\x03\x63sr\x18\x04 \x01(\x0c\"\xa8\x01\n\rEnrolResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x03 \x01(\x0c\x12\x15\n\rshared_config\x18\x04 \x01(\t\x12\x10\n\x08replayed\x18\x05 \x01(\x08\x12\x18\n\x10inherited_config\x18\x07 \x01(\t\"&\n\x17RenewCertificateRequest\x12\x0b\n\x03\x63sr\x18\x01 \x01(\x0c\"p\n\x18RenewCertificateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x03 \x01(\x0c\x32\x9f\x01\n\x0c\x45nrolService\x12\x36\n\x05\x45nrol\x12\x15.qkms.v1.EnrolRequest\x1a\x16.qkms.v1.EnrolResponse\x12W\n\x10RenewCertificate\x12 .qkms.v1.RenewCertificateRequest\x1a!.qkms.v1.RenewCertificateResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13qkms/v1/enrol.proto\x12\x07qkms.v1\x1a\x14qkms/v1/common.proto\"f\n\x0c\x45nrolRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\x0c\x12\x0b\n\x03\x63sr\x18\x04 \x01(\x0c\x12\x15\n\raccepts_chain\x18\x05 \x01(\x08\"\xb7\x01\n\rEnrolResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x03 \x01(\x0c\x12\x15\n\rshared_config\x18\x04 \x01(\t\x12\x10\n\x08replayed\x18\x05 \x01(\x08\x12\r\n\x05\x63hain\x18\x06 \x03(\x0c\x12\x18\n\x10inherited_config\x18\x07 \x01(\t\"=\n\x17RenewCertificateRequest\x12\x0b\n\x03\x63sr\x18\x01 \x01(\x0c\x12\x15\n\raccepts_chain\x18\x02 \x01(\x08\"\x7f\n\x18RenewCertificateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x03 \x01(\x0c\x12\r\n\x05\x63hain\x18\x04 \x03(\x0c\"-\n\x1aRequestIntermediateRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\"S\n\x1bRequestIntermediateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x0b\n\x03\x63sr\x18\x02 \x01(\x0c\"<\n\x1aInstallIntermediateRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\r\n\x05\x63hain\x18\x02 \x01(\x0c\"F\n\x1bInstallIntermediateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader2\xe3\x02\n\x0c\x45nrolService\x12\x36\n\x05\x45nrol\x12\x15.qkms.v1.EnrolRequest\x1a\x16.qkms.v1.EnrolResponse\x12W\n\x10RenewCertificate\x12 .qkms.v1.RenewCertificateRequest\x1a!.qkms.v1.RenewCertificateResponse\x12`\n\x13RequestIntermediate\x12#.qkms.v1.RequestIntermediateRequest\x1a$.qkms.v1.RequestIntermediateResponse\x12`\n\x13InstallIntermediate\x12#.qkms.v1.InstallIntermediateRequest\x1a$.qkms.v1.InstallIntermediateResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,13 +33,21 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'qkms.v1.enrol_pb2', _global
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ENROLREQUEST']._serialized_start=54
-  _globals['_ENROLREQUEST']._serialized_end=133
-  _globals['_ENROLRESPONSE']._serialized_start=136
-  _globals['_ENROLRESPONSE']._serialized_end=304
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=306
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=344
-  _globals['_RENEWCERTIFICATERESPONSE']._serialized_start=346
-  _globals['_RENEWCERTIFICATERESPONSE']._serialized_end=458
-  _globals['_ENROLSERVICE']._serialized_start=461
-  _globals['_ENROLSERVICE']._serialized_end=620
+  _globals['_ENROLREQUEST']._serialized_end=156
+  _globals['_ENROLRESPONSE']._serialized_start=159
+  _globals['_ENROLRESPONSE']._serialized_end=342
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=344
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=405
+  _globals['_RENEWCERTIFICATERESPONSE']._serialized_start=407
+  _globals['_RENEWCERTIFICATERESPONSE']._serialized_end=534
+  _globals['_REQUESTINTERMEDIATEREQUEST']._serialized_start=536
+  _globals['_REQUESTINTERMEDIATEREQUEST']._serialized_end=581
+  _globals['_REQUESTINTERMEDIATERESPONSE']._serialized_start=583
+  _globals['_REQUESTINTERMEDIATERESPONSE']._serialized_end=666
+  _globals['_INSTALLINTERMEDIATEREQUEST']._serialized_start=668
+  _globals['_INSTALLINTERMEDIATEREQUEST']._serialized_end=728
+  _globals['_INSTALLINTERMEDIATERESPONSE']._serialized_start=730
+  _globals['_INSTALLINTERMEDIATERESPONSE']._serialized_end=800
+  _globals['_ENROLSERVICE']._serialized_start=803
+  _globals['_ENROLSERVICE']._serialized_end=1158
 # @@protoc_insertion_point(module_scope)

@@ -44,6 +44,16 @@ class EnrolServiceStub:
                 request_serializer=qkms_dot_v1_dot_enrol__pb2.RenewCertificateRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_enrol__pb2.RenewCertificateResponse.FromString,
                 _registered_method=True)
+        self.RequestIntermediate = channel.unary_unary(
+                '/qkms.v1.EnrolService/RequestIntermediate',
+                request_serializer=qkms_dot_v1_dot_enrol__pb2.RequestIntermediateRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_enrol__pb2.RequestIntermediateResponse.FromString,
+                _registered_method=True)
+        self.InstallIntermediate = channel.unary_unary(
+                '/qkms.v1.EnrolService/InstallIntermediate',
+                request_serializer=qkms_dot_v1_dot_enrol__pb2.InstallIntermediateRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_enrol__pb2.InstallIntermediateResponse.FromString,
+                _registered_method=True)
 
 
 class EnrolServiceServicer:
@@ -78,6 +88,32 @@ class EnrolServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RequestIntermediate(self, request, context):
+        """Returns a signing request for an intermediate CA of the responding node. The key stays on that node, and is the
+        same until InstallIntermediate succeeds.
+
+        Action: `certificates.intermediate`.
+        Idempotency: a retry returns a request for the same key.
+        Consistency: concerns only the responding node; needs no quorum.
+        Errors: CA_NOT_HERE, if the node cannot write the key.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def InstallIntermediate(self, request, context):
+        """Installs the certificate for that request. The responding node then signs with it, and deletes the key of its
+        previous intermediate. It refuses a certificate under which nodes would not accept what it signs.
+
+        Action: `certificates.intermediate`.
+        Idempotency: installing the current intermediate changes nothing.
+        Consistency: concerns only the responding node; needs no quorum.
+        Errors: CA_NOT_HERE, if the node cannot write the files.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_EnrolServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -90,6 +126,16 @@ def add_EnrolServiceServicer_to_server(servicer, server):
                     servicer.RenewCertificate,
                     request_deserializer=qkms_dot_v1_dot_enrol__pb2.RenewCertificateRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_enrol__pb2.RenewCertificateResponse.SerializeToString,
+            ),
+            'RequestIntermediate': grpc.unary_unary_rpc_method_handler(
+                    servicer.RequestIntermediate,
+                    request_deserializer=qkms_dot_v1_dot_enrol__pb2.RequestIntermediateRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_enrol__pb2.RequestIntermediateResponse.SerializeToString,
+            ),
+            'InstallIntermediate': grpc.unary_unary_rpc_method_handler(
+                    servicer.InstallIntermediate,
+                    request_deserializer=qkms_dot_v1_dot_enrol__pb2.InstallIntermediateRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_enrol__pb2.InstallIntermediateResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -146,6 +192,60 @@ class EnrolService:
             '/qkms.v1.EnrolService/RenewCertificate',
             qkms_dot_v1_dot_enrol__pb2.RenewCertificateRequest.SerializeToString,
             qkms_dot_v1_dot_enrol__pb2.RenewCertificateResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RequestIntermediate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.EnrolService/RequestIntermediate',
+            qkms_dot_v1_dot_enrol__pb2.RequestIntermediateRequest.SerializeToString,
+            qkms_dot_v1_dot_enrol__pb2.RequestIntermediateResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def InstallIntermediate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.EnrolService/InstallIntermediate',
+            qkms_dot_v1_dot_enrol__pb2.InstallIntermediateRequest.SerializeToString,
+            qkms_dot_v1_dot_enrol__pb2.InstallIntermediateResponse.FromString,
             options,
             channel_credentials,
             insecure,

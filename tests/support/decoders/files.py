@@ -11,15 +11,16 @@ from decoders.proto import HEAD, LINE, START
 from decoders.table import NO_TOML, Decoder, file, folder, text
 from qkms import audit
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki import authority, development, renewal
+from qkms.pki import authority, chains, development, renewal
 from qkms.tls import node_identity, pair_files
 from qkms_client.cli.commands import cert
 from qkms_node.api.handlers.audit import record
 from qkms_node.audit import archive, chain_files
 from qkms_node.config import node
 from qkms_node.config.fields import ConfigError
+from qkms_node.config.sections import CaSection
 from qkms_node.consensus.journal.starts import Starts
-from qkms_node.pki import ca, csr, tls_files
+from qkms_node.pki import csr, node_ca, tls_files
 from qkms_node.service.audit import reader as audit_reading
 from qkms_node.service.audit import verifier as audit_verifying
 from qkms_node.service.root_store.seals import keyfile
@@ -109,6 +110,18 @@ def _settle() -> None:
 ALTERED_CA = PKI / "altered-ca.pem"
 ALTERED_KEY = PKI / "altered-ca.key"
 ALTERED_PASSPHRASE = PKI / "altered-ca.pass"
+SIGNER = Pair("signer")
+SIGNER.ca.write_bytes(OFFLINE_CA.certificate_pem)
+SIGNER_CA = node_ca.NodeCa(SIGNER, None)
+REQUESTED = x509.load_pem_x509_csr(SIGNER_CA.create_request("node-1")).public_key()
+INTERMEDIATE = OFFLINE_CA.sign_intermediate(REQUESTED, "node-1")
+
+
+def _load_ca(certificate, key, passphrase) -> None:
+    paths = development.Material(certificate, LEAF.certificate, LEAF.private_key)
+    node_ca.NodeCa(paths, CaSection(key_file=key, passphrase_file=passphrase))
+
+
 JOIN = folder("join")
 CONFIGURED = folder("configuration")
 for _name in ("ca.pem", "node.pem", "node.key"):
@@ -149,25 +162,32 @@ DECODERS = (
     ),
     Decoder(
         "certificate of the CA",
-        ("qkms_node.pki.ca",),
-        file(ALTERED_CA, lambda: ca.load_ca(ALTERED_CA, CA_KEY, PASSPHRASE)),
+        ("qkms_node.pki.node_ca",),
+        file(ALTERED_CA, lambda: _load_ca(ALTERED_CA, CA_KEY, PASSPHRASE)),
         CA_PEM,
         (authority.AuthorityUnusable,),
     ),
     Decoder(
         "key of the CA",
-        ("qkms_node.pki.ca",),
-        file(ALTERED_KEY, lambda: ca.load_ca(AUTHORITY.certificate_path, ALTERED_KEY, PASSPHRASE)),
+        ("qkms_node.pki.node_ca",),
+        file(ALTERED_KEY, lambda: _load_ca(AUTHORITY.certificate_path, ALTERED_KEY, PASSPHRASE)),
         CA_KEY.read_bytes(),
         (authority.AuthorityUnusable,),
     ),
     Decoder(
         "passphrase of the CA",
-        ("qkms_node.pki.ca",),
-        file(ALTERED_PASSPHRASE, lambda: ca.load_ca(AUTHORITY.certificate_path, CA_KEY, ALTERED_PASSPHRASE)),
+        ("qkms_node.pki.node_ca",),
+        file(ALTERED_PASSPHRASE, lambda: _load_ca(AUTHORITY.certificate_path, CA_KEY, ALTERED_PASSPHRASE)),
         b"passphrase\n",
         (authority.AuthorityUnusable,),
         regressions=(b"", bytes(2_000), b"\xff"),
+    ),
+    Decoder(
+        "intermediate for a node",
+        ("qkms_node.pki.node_ca", "qkms.pki.chains"),
+        lambda pem: SIGNER_CA.check_response(pem, authority.Subject("spiffe://example/node/node-1", "node-1")),
+        chains.to_pem([INTERMEDIATE]),
+        (authority.AuthorityUnusable,),
     ),
     Decoder(
         "certificate to renew",

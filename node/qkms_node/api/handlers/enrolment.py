@@ -13,6 +13,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.cluster.enrolment import Application, Enrolment
 from qkms_node.service.cluster.shared_config import SharedConfig
+from qkms_node.service.cluster.signing import ACTION
 from qkms_node.service.ledger.freshness import STALE_OK
 
 
@@ -34,14 +35,19 @@ class EnrolHandlers(Handlers):
         # Use the same principal whether or not a node forwarded the request: it belongs to the token's holder.
         identity = mutation_request(f"join:{node_id}", request)
         application = Application(
-            identity.request_id, node_id, fields.sized("token", request.token, 32), request.csr
+            identity.request_id,
+            node_id,
+            fields.sized("token", request.token, 32),
+            request.csr,
+            request.accepts_chain,
         )
         # Do not forward a request that another node has forwarded.
         forward = not caller.principal.startswith(self._nodes)
-        certificate, replayed = await self._enrolment.enrol(identity, application, forward=forward)
+        issued, replayed = await self._enrolment.enrol(identity, application, forward=forward)
         return pb.EnrolResponse(
             header=self._headers.make(),
-            certificate=certificate,
+            certificate=issued.certificate,
+            chain=issued.chain,
             ca_certificate=self._enrolment.ca_pem(),
             shared_config=self._shared.render_shared(),
             inherited_config=self._shared.render_inherited(node_id),
@@ -58,7 +64,33 @@ class EnrolHandlers(Handlers):
                 "renewing a certificate requires the current one; call the main listener, which asks for it. "
                 "A node whose certificate has expired must join again with a token",
             )
-        certificate = await self._enrolment.renew(caller.principal, caller.certificate, request.csr)
-        return pb.RenewCertificateResponse(
-            header=self._headers.make(STALE_OK), certificate=certificate, ca_certificate=self._enrolment.ca_pem()
+        issued = await self._enrolment.renew(
+            caller.principal, caller.certificate, request.csr, accepts_chain=request.accepts_chain
         )
+        return pb.RenewCertificateResponse(
+            header=self._headers.make(STALE_OK),
+            certificate=issued.certificate,
+            chain=issued.chain,
+            ca_certificate=self._enrolment.ca_pem(),
+        )
+
+    @write(ACTION)
+    async def RequestIntermediate(
+        self, caller: Caller, request: pb.RequestIntermediateRequest
+    ) -> pb.RequestIntermediateResponse:
+        csr = self._enrolment.signing.create_request(_require_certificate(caller), request.node_id)
+        return pb.RequestIntermediateResponse(header=self._headers.make(STALE_OK), csr=csr)
+
+    @write(ACTION)
+    async def InstallIntermediate(
+        self, caller: Caller, request: pb.InstallIntermediateRequest
+    ) -> pb.InstallIntermediateResponse:
+        self._enrolment.signing.install(_require_certificate(caller), request.node_id, request.chain)
+        return pb.InstallIntermediateResponse(header=self._headers.make(STALE_OK))
+
+
+def _require_certificate(caller: Caller) -> str:
+    """Returns the principal. A rule for `*` must not admit the callers of the enrolment listener."""
+    if caller.principal == ANONYMOUS:
+        raise QkmsError("PERMISSION_DENIED", "this call requires a certificate; call the main listener")
+    return caller.principal

@@ -14,16 +14,17 @@ from collections.abc import Awaitable, Callable, Sequence
 from datetime import UTC, datetime, timedelta
 
 import structlog
-from cryptography import x509
-from cryptography.hazmat.primitives import serialization
 
 from qkms.fs.pem import read_pem
+from qkms.pki.chains import der_to_pem
 from qkms.pki.renewal import is_due, is_expiring, needs_new_ca
 from qkms_node.config.node import Config
 from qkms_node.config.qkd import KmeSection
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
+from qkms_node.pki.ca import Issued
 from qkms_node.pki.csr import make_csr
+from qkms_node.service.cluster.signing import Signing
 from qkms_qkd.http.tls import TlsFiles
 
 log = structlog.get_logger(__name__)
@@ -34,16 +35,22 @@ RETRY_MOVING = timedelta(minutes=1)
 """While another CA replaces this certificate's, until the signing nodes have the new CA's key."""
 WARN_EVERY = timedelta(hours=6)
 
-Renew = Callable[[bytes], Awaitable[bytes]]
-"""Turns a certificate request (DER) into a certificate (DER). Raises QkmsError."""
+Renew = Callable[[bytes], Awaitable[Issued]]
+"""Turns a certificate request (DER) into a certificate. Raises QkmsError."""
 
 
 class Certificates:
-    """Monitors this node's certificate files. `renew` requests a new certificate."""
+    """Monitors this node's certificate files, and its CA. `renew` requests a new certificate."""
 
     def __init__(
-        self, config: Config, renew: Renew, now: Callable[[], datetime] = lambda: datetime.now(UTC)
+        self,
+        config: Config,
+        renew: Renew,
+        now: Callable[[], datetime] = lambda: datetime.now(UTC),
+        *,
+        signing: Signing | None = None,
     ) -> None:
+        self._signing = signing
         self._tls = config.tls
         self._node_id = config.node.id
         self._renew = renew
@@ -67,7 +74,13 @@ class Certificates:
         now = self._now()
         own = describe_expiry(f"of {self._node_id}", self._begin, self._end, now)
         why = f"; renewal fails: {self._failure}" if self._failure else ""
-        return (*([own + why] if own else ()), *self._for_kmes.warnings(now))
+        of_ca = self._signing.list_warnings() if self._signing is not None else ()
+        return (*([own + why] if own else ()), *of_ca, *self._for_kmes.warnings(now))
+
+    @property
+    def signs(self) -> bool:
+        """Whether this node can sign certificates now."""
+        return self._signing is not None and self._signing.find_authority() is not None
 
     async def run(self) -> None:
         """Runs forever."""
@@ -91,8 +104,8 @@ class Certificates:
     async def _replace(self, *, only_if_moved: bool) -> None:
         try:
             key, request = make_csr(self._tls.trust_domain, self._node_id)
-            certificate = x509.load_der_x509_certificate(await self._renew(request))
-            renewed = certificate.public_bytes(serialization.Encoding.PEM)
+            issued = await self._renew(request)
+            renewed = der_to_pem(issued.certificate, *issued.chain)
             if only_if_moved and needs_new_ca(renewed, read_pem(self._tls.ca)):
                 return
             tls_files.replace_pair(self._tls, renewed, key)

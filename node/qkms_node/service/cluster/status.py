@@ -120,7 +120,7 @@ class StatusReporter:
             ),
             certificate_expire_ms=self._certificates.expire_ms,
             enrol_address=_enrol_address(self._config),
-            signs=self._config.ca is not None,
+            signs=self._certificates.signs,
             audit=self._diagnostics.audit_failure(),
         )
 

@@ -6,7 +6,6 @@ import pytest
 
 from qkms.pki.authority import Authority
 from qkms.pki.development import DevelopmentPki
-from qkms_node.pki.ca import load_ca
 
 
 @pytest.fixture
@@ -19,4 +18,4 @@ def ca(authority: DevelopmentPki, tmp_path: Path) -> Authority:
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"a passphrase\n")
     authority.authority.save_key(tmp_path / "ca.key", b"a passphrase")
-    return load_ca(authority.certificate_path, tmp_path / "ca.key", tmp_path / "pass").get_current()
+    return Authority.load(authority.certificate_path, tmp_path / "ca.key", tmp_path / "pass")

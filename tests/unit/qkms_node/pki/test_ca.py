@@ -6,8 +6,14 @@ import pytest
 from structlog.testing import capture_logs
 
 from qkms.pki.authority import Authority, AuthorityUnusable
-from qkms.pki.development import DevelopmentPki
-from qkms_node.pki.ca import load_ca
+from qkms.pki.development import DevelopmentPki, Material
+from qkms_node.config.sections import CaSection
+from qkms_node.pki.node_ca import NodeCa
+
+
+def load_ca(certificate, key, passphrase):
+    paths = Material(certificate, key.with_name("node.pem"), key.with_name("node.key"))
+    return NodeCa(paths, CaSection(key_file=key, passphrase_file=passphrase))
 
 
 def test_an_unencrypted_or_readable_ca_key_is_refused(

@@ -41,7 +41,7 @@ def uri(name: str = "node/node-4", domain: str = DOMAIN) -> x509.UniformResource
 def test_a_nodes_request_is_signed_with_the_hosts_it_may_have(ca: Authority, authority: DevelopmentPki) -> None:
     _, csr = make_csr(DOMAIN, "node-4")
     leaf = x509.load_der_x509_certificate(
-        sign_node(ca, check_csr(csr, DOMAIN, "node-4", HOSTS), DOMAIN, "node-4", HOSTS, LIFETIME)
+        sign_node(ca, check_csr(csr, DOMAIN, "node-4", HOSTS), DOMAIN, "node-4", HOSTS, LIFETIME, 1).certificate
     )
     leaf.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.certificate_path.read_bytes()))
     assert hosts_of(leaf.public_bytes(serialization.Encoding.PEM)) == HOSTS

@@ -19,7 +19,7 @@ from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls import pair_files
 from qkms_node.errors import QkmsError
 from qkms_node.pki import tls_files
-from qkms_node.pki.ca import load_ca, sign_node
+from qkms_node.pki.ca import Issued, sign_node
 from qkms_node.pki.csr import check_csr
 from qkms_node.service.cluster.certificates import Certificates
 
@@ -102,7 +102,7 @@ async def test_certificates_of_an_external_ca_are_accepted(
     (tmp_path / "pass").touch(mode=0o600)
     (tmp_path / "pass").write_bytes(b"a passphrase\n")
     authority.authority.save_key(tmp_path / "ca.key", b"a passphrase")
-    ca = load_ca(authority.certificate_path, tmp_path / "ca.key", tmp_path / "pass").get_current()
+    ca = Authority.load(authority.certificate_path, tmp_path / "ca.key", tmp_path / "pass")
     clock = Clock(authority, ca, tmp_path, ends_in=timedelta(days=1))
     clock.now += timedelta(hours=20)
     before = tls_files.read(clock.paths).certificate
@@ -141,12 +141,18 @@ class Clock:
     def warnings(self) -> tuple[str, ...]:
         return self.certificates.warnings
 
-    async def renew(self, csr: bytes) -> bytes:
+    async def renew(self, csr: bytes) -> Issued:
         self.asked += 1
         if self.refusal is not None:
             raise self.refusal
         return sign_node(
-            self._ca, check_csr(csr, DOMAIN, "node-1", set()), DOMAIN, "node-1", {"localhost"}, LIFETIME
+            self._ca,
+            check_csr(csr, DOMAIN, "node-1", set()),
+            DOMAIN,
+            "node-1",
+            {"localhost"},
+            LIFETIME,
+            self.asked,
         )
 
 

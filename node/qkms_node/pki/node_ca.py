@@ -1,0 +1,169 @@
+"""The CA with which this node signs, if it has one, and the exchange of its intermediate.
+
+The section [ca] names its files. A new intermediate replaces them, unless they hold a root's key, which may be the
+only copy. Then, and at a node without that section, it goes beside `tls.private_key`, and takes precedence.
+"""
+
+from datetime import timedelta
+from pathlib import Path
+from typing import Protocol
+
+import structlog
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from qkms import tls
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.atomic import replace_durably, sync_folder
+from qkms.fs.pem import PemText, normalize_pem
+from qkms.pki.authority import (
+    Authority,
+    AuthorityUnusable,
+    Subject,
+    read_certificates,
+    read_key,
+    save_encrypted,
+)
+from qkms.pki.chains import to_pem
+from qkms.pki.intermediates import CaFiles
+from qkms.pki.leaf import build_key_usage, build_name, common_name_of, generate_key
+from qkms.tls.pair_files import TlsPaths, check_handshake
+from qkms.tls.reload import Reloader
+
+log = structlog.get_logger(__name__)
+
+
+class CaPaths(Protocol):
+    """The section [ca]."""
+
+    @property
+    def key_file(self) -> Path: ...
+    @property
+    def passphrase_file(self) -> Path: ...
+
+
+class NodeCa:
+    """Follows the files. While replaced ones do not match, the previous CA stays. Raises AuthorityUnusable."""
+
+    def __init__(self, paths: TlsPaths, section: CaPaths | None) -> None:
+        self._trusted = paths.ca
+        self._configured = None if section is None else CaFiles(section.key_file, section.passphrase_file)
+        self._default = CaFiles.beside(paths.private_key)
+        if self._configured is not None and self._configured.key == self._default.key:
+            self._default = self._configured
+        self._subject = ""
+        every = [files for files in (self._default, self._configured) if files is not None]
+        try:
+            self._authority = Reloader(
+                [paths.ca, *(path for files in every for path in (*files, files.chain))],
+                self._load,
+                on_unusable=lambda problem: log.warning("ca.unusable", problem=problem),
+                on_reloaded=lambda: self._subject and log.info("ca.reloaded", subject=self._subject),
+                error=AuthorityUnusable,
+            )
+        except AuthorityUnusable as error:
+            raise AuthorityUnusable(f"ca: {error}") from None
+
+    def get_current(self) -> Authority | None:
+        """Returns the CA; None at a node that has none."""
+        return self._authority.get_current()
+
+    def describe_root_key(self) -> str:
+        """Advice for a node that has the key of a root, or a key that it no longer uses; otherwise empty."""
+        if self._configured is None:
+            return ""
+        if self._find_files() != self._configured:
+            return (
+                f"this node signs with {self._default.key}; delete {self._configured.key} and its passphrase, and "
+                "remove [ca] or name the intermediate's files there"
+            )
+        if (authority := self.get_current()) is not None and not authority.chain:
+            return (
+                f"{self._configured.key} is the key of the root CA, so whoever takes over this node forces you to "
+                "replace the CA everywhere; see docs/operate/certificates.md#take-the-root-offline"
+            )
+        return ""
+
+    def create_request(self, name: str) -> bytes:
+        """Returns a request (PEM) for an intermediate, with the same key until it is installed.
+
+        Raises AuthorityUnusable, OSError.
+        """
+        files = self._choose_target()
+        if not files.next_key.exists():
+            save_encrypted(generate_key(), files.next_key, files.passphrase)
+        builder = (
+            x509.CertificateSigningRequestBuilder()
+            .subject_name(build_name(name))
+            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            .add_extension(build_key_usage(key_cert_sign=True, crl_sign=True), critical=True)
+        )
+        return builder.sign(read_key(files.next_key, files.passphrase), hashes.SHA256()).public_bytes(Encoding.PEM)
+
+    def check_response(self, chain: bytes, own: Subject) -> Authority:
+        """Returns the CA that a certificate and its chain (PEM) would install. Raises AuthorityUnusable.
+
+        `own`: this node, for which the CA must be able to sign.
+        """
+        files = self._choose_target()
+        try:
+            certificates = x509.load_pem_x509_certificates(normalize_pem(chain))
+            public_keys = [each.public_key() for each in certificates]
+            current = self.get_current()
+            if current is not None and current.chain and current.certificate in certificates[:1]:
+                return current
+        except UNREADABLE as error:
+            raise AuthorityUnusable(f"it is not a PEM certificate ({type(error).__name__})") from None
+        key = read_key(files.next_key, files.passphrase) if files.next_key.exists() else None
+        if key is None or key.public_key() not in public_keys:
+            raise AuthorityUnusable("it does not answer this node's request; get the request again, and sign that")
+        try:
+            authority = Authority(key, read_certificates(self._trusted), certificates)
+            certificate, private_key = authority.issue(own, timedelta(hours=1))
+            check_handshake(self._trusted, PemText(certificate), PemText(private_key))
+            common_name_of(authority.certificate)
+        except (AuthorityUnusable, tls.TlsFilesError, tls.TlsError, *UNREADABLE) as error:
+            raise AuthorityUnusable(
+                f"nodes would refuse what it signs ({error}); it must be a valid CA for clients and servers, "
+                f"followed by any intermediates above it, and {self._trusted} must have its root"
+            ) from None
+        return authority
+
+    def install(self, authority: Authority) -> None:
+        """Installs what `check_response` has returned. The previous intermediate's key is gone. Raises OSError."""
+        if authority is not self.get_current():
+            files = self._choose_target()
+            replace_durably(files.chain, to_pem(authority.chain), 0o644)
+            self._authority.reload()
+
+    def _find_files(self) -> CaFiles | None:
+        return self._default if self._default.chain.exists() else self._configured
+
+    def _choose_target(self) -> CaFiles:
+        files, current = self._find_files(), self.get_current()
+        is_intermediate = current is not None and bool(current.chain)
+        return files if files is not None and is_intermediate and files.chain.exists() else self._default
+
+    def _load(self) -> Authority | None:
+        self._subject = ""
+        if (files := self._find_files()) is None:
+            return None
+        chain = files.chain if files.chain.exists() else None
+        if chain is not None and files.next_key.exists():
+            self._complete_installation(files)
+        authority = Authority.load(self._trusted, files.key, files.passphrase, chain)
+        self._subject = authority.certificate.subject.rfc4514_string()
+        return authority
+
+    def _complete_installation(self, files: CaFiles) -> None:
+        """The certificate is written first, and its key follows here: so a crash between them does no harm."""
+        try:
+            Authority.load(self._trusted, files.next_key, files.passphrase, files.chain)
+        except AuthorityUnusable:
+            return
+        try:
+            files.next_key.rename(files.key)
+            sync_folder(files.key.parent)
+        except OSError as error:
+            raise AuthorityUnusable(f"{files.next_key} cannot be renamed: {error.strerror}") from None

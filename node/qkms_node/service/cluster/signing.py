@@ -1,0 +1,140 @@
+"""Whether this node may sign certificates, and how it gets an intermediate CA for that.
+
+The node creates the key and a request. The operator has the root sign that, and the node installs the certificate.
+Neither step needs a quorum or a restart.
+
+An intermediate stops signing one `ca.leaf_lifetime_s` before it expires: a certificate that ended with it would be
+short, and renewals keep the lifetime.
+"""
+
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta
+
+import structlog
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from qkms.pki.authority import LEAF_LIFETIME, Authority, AuthorityUnusable, Subject
+from qkms.pki.leaf import common_name_of
+from qkms.pki.renewal import is_expiring
+from qkms_node.access.guard import Guard
+from qkms_node.config.node import Config
+from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.pki.csr import node_uri
+from qkms_node.pki.node_ca import NodeCa
+
+log = structlog.get_logger(__name__)
+
+ACTION = "certificates.intermediate"
+MAX_CHAIN_BYTES = 65_536
+
+
+class Signing:
+    """`is_revoked`: whether the ledger revokes one of these CAs (DER). Raises AuthorityUnusable."""
+
+    def __init__(
+        self,
+        config: Config,
+        guard: Guard,
+        is_revoked: Callable[[Sequence[bytes]], bool],
+        now: Callable[[], datetime] = lambda: datetime.now(UTC),
+    ) -> None:
+        self._node_id = config.node.id
+        self._own = Subject(node_uri(config.tls.trust_domain, config.node.id), config.node.id)
+        self._ca = NodeCa(config.tls, config.ca)
+        self._guard = guard
+        self._is_revoked = is_revoked
+        self._now = now
+        self._remedy = f"give it a new one: qkms cert intermediate {config.node.id} --ca FOLDER"
+        self.leaf_lifetime = timedelta(seconds=config.ca.leaf_lifetime_s) if config.ca else LEAF_LIFETIME
+        if advice := self._ca.describe_root_key():
+            log.info("ca.root_key", advice=advice)
+
+    def find_authority(self) -> Authority | None:
+        """Returns the CA, if this node has one that may sign."""
+        authority = self._ca.get_current()
+        return None if authority is None or self._find_problem(authority) else authority
+
+    def require_authority(self, *, accepts_chain: bool) -> Authority:
+        """Returns the CA. Raises CA_NOT_HERE, so that the caller asks another node.
+
+        Without `accepts_chain`, the owner will present its certificate alone, so `tls.ca` must list the issuer.
+        """
+        authority = self._ca.get_current()
+        if authority is None:
+            raise QkmsError("CA_NOT_HERE", f"{self._node_id} has no CA and cannot sign; ask another node")
+        if problem := self._find_problem(authority):
+            raise QkmsError("CA_NOT_HERE", f"{self._node_id} cannot sign: its CA {problem}; ask another node")
+        if not accepts_chain and not all(each in authority.trusted for each in authority.chain):
+            raise QkmsError(
+                "CA_NOT_HERE",
+                f"your release cannot store the chain of a certificate from {self._node_id}; upgrade, or have an "
+                "operator copy the CA's current ca.pem to all nodes, and then to you",
+            )
+        return authority
+
+    def list_warnings(self) -> list[str]:
+        """Warns of a CA that cannot sign, or will stop soon."""
+        if (authority := self._ca.get_current()) is None:
+            return []
+        if problem := self._find_problem(authority):
+            return [f"{self._node_id} cannot sign: its CA {problem}; {self._remedy}"]
+        end = self._find_last_signature(authority)
+        if not is_expiring(authority.certificate.not_valid_before_utc, end, self._now()):
+            return []
+        root = [authority.certificate, *authority.issuers][-1]
+        is_last = root.not_valid_after_utc <= authority.certificate.not_valid_after_utc
+        remedy = "replace the root CA (docs/operate/certificates.md)" if is_last else self._remedy
+        return [f"the CA of {self._node_id} expires, and signs only until {end:%Y-%m-%d %H:%M} UTC; {remedy}"]
+
+    def create_request(self, principal: str, node_id: str) -> bytes:
+        """Returns the request (PEM) for this node's next intermediate. Raises QkmsError."""
+        self._admit(principal, node_id)
+        try:
+            return self._ca.create_request(f"{self._node_id[:48]} intermediate")
+        except (AuthorityUnusable, OSError) as error:
+            raise self._explain_files(error) from None
+
+    def install(self, principal: str, node_id: str, chain: bytes) -> None:
+        """Installs the intermediate (PEM) for the request. Raises QkmsError, and then changes nothing."""
+        self._admit(principal, node_id)
+        if len(chain) > MAX_CHAIN_BYTES:
+            raise InvalidField("chain", f"has {len(chain)} bytes; the maximum is {MAX_CHAIN_BYTES}")
+        try:
+            authority = self._ca.check_response(chain, self._own)
+        except AuthorityUnusable as error:
+            raise InvalidField("chain", str(error)) from None
+        if problem := self._find_problem(authority):
+            raise InvalidField("chain", f"it {problem}")
+        try:
+            self._ca.install(authority)
+        except OSError as error:
+            raise self._explain_files(error) from None
+        log.info("ca.installed", subject=common_name_of(authority.certificate), principal=principal)
+
+    def _admit(self, principal: str, node_id: str) -> None:
+        self._guard.require(principal, ACTION)
+        if node_id != self._node_id:
+            raise InvalidField("node_id", f"is {node_id[:80]!r}, but this is {self._node_id}; check its address")
+
+    def _find_problem(self, authority: Authority) -> str:
+        path = [authority.certificate, *authority.issuers]
+        if path[-1] not in authority.trusted:
+            return "is under no root in tls.ca"
+        if self._is_revoked([each.public_bytes(Encoding.DER) for each in path]):
+            return "is revoked"
+        if self._find_last_signature(authority) <= self._now():
+            end = min(each.not_valid_after_utc for each in path)
+            return f"ends on {end:%Y-%m-%d %H:%M} UTC, before a certificate of ca.leaf_lifetime_s would"
+        return ""
+
+    def _find_last_signature(self, authority: Authority) -> datetime:
+        end = min(each.not_valid_after_utc for each in (authority.certificate, *authority.issuers))
+        return end - self.leaf_lifetime if authority.chain else end
+
+    def _explain_files(self, error: Exception) -> QkmsError:
+        reason = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else str(error)
+        return QkmsError(
+            "CA_NOT_HERE",
+            f"{self._node_id} cannot store an intermediate: {reason}; correct that, or create the files elsewhere "
+            f"and copy them: qkms cert intermediate {self._node_id} --ca FOLDER --dir NEW",
+        )
