@@ -69,7 +69,9 @@ ELSEWHERE = {
     },
     "URLs of KMEs: test_bootstrap, test_kme_checks": {"qkms_node.cli.init", "qkms_node.config.kme_checks"},
     "URLs in the node's own configuration: test_inheritance": {"qkms_node.config.inheritance"},
-    "inherited settings: test_join_inherit": {"qkms_node.setup.join_inherit"},
+    "inherited settings: test_join_inherit": {
+        *("qkms_node.setup.join_inherit", "qkms_node.service.cluster.shared_config"),
+    },
     "addresses in a topology file: test_reading": {"qkms_qkd.topology.addresses"},
     "tables of a topology file: test_topology": {"qkms_node.setup.topology"},
     "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},

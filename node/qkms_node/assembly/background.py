@@ -13,6 +13,7 @@ from qkms_node.service.cluster.enrolment import Enrolment
 from qkms_node.service.cluster.leadership import Leadership
 from qkms_node.service.cluster.losses import AcceptedLoss
 from qkms_node.service.cluster.reconciler import Membership
+from qkms_node.service.cluster.settings_report import SettingsReporter
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.service.cluster.successors import Successors
 from qkms_node.service.keys.evidence import VersionValidator
@@ -28,6 +29,7 @@ from qkms_node.service.maintenance.tasks import (
     LinkMaintenance,
     MemberMaintenance,
     RootMaintenance,
+    SettingsMaintenance,
     record_loss,
 )
 from qkms_node.service.qkd.exemptions import follow_exemptions
@@ -89,6 +91,7 @@ class Background:
         reporter = AlarmReporter(config.node.id, links.monitor, store, proposer, time.monotonic)
         members = MemberMaintenance(self.membership, base.versions, now_ms)
         epochs = EpochMaintenance(roots, seeder, rewrapper, EpochPruner(store, proposer))
+        settings = SettingsReporter(config, store, proposer, lambda: self.certificates.signs)
         tasks = (
             # A step that lacks the quorum ends the pass, so those that propose nothing come first.
             keys.sweep,
@@ -99,6 +102,7 @@ class Background:
             RootMaintenance(roots, self.voter, self.recovery, redistribution, survey, base.reports).step,
             keys.validate,
             members.step,
+            SettingsMaintenance(settings).step,
             epochs.step,
             LedgerClock(store, proposer, now_ms).step,
         )
