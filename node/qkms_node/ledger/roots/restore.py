@@ -32,6 +32,8 @@ KEPT_TABLES = frozenset(
     {
         "nodes",
         "members",
+        "member_settings",
+        "former_members",
         "declarations",
         "attachments",
         "cluster_versions",
