@@ -16,8 +16,8 @@ Every error has a stable code. gRPC carries it as `ErrorInfo.reason`, the SDK ra
 [`QkmsError`](sdk.md#qkmserror) is the base of all these classes, and stands for codes that have no class of their
 own. Classes marked ↻ are `Retryable`."""
 WITHOUT_CLASS = {
-    "CA_NOT_HERE": "This node does not have the CA's key. Call a node that has a `[ca]` section.",
-    "CA_UNAVAILABLE": "No node could sign the certificate. Start a node that has a `[ca]` section.",
+    "CA_NOT_HERE": "This node has no CA that may sign, or cannot store one. Call another node.",
+    "CA_UNAVAILABLE": "No node could sign the certificate. Start a signing node, or run `qkms cert intermediate`.",
     "CSR_REFUSED": "The certificate signing request is malformed, or does not suit the caller.",
     "JOIN_TOKEN_EXPIRED": "The join token has expired. Add the member again for a new one.",
     "JOIN_TOKEN_INVALID": "The join token is for another node, or a newer one has replaced it.",

@@ -129,10 +129,11 @@ class TlsSection(Section, frozen=True):
 
 
 class CaSection(Section, frozen=True):
-    """[ca] signing of certificates, at nodes that hold the key of `tls.ca`."""
+    """[ca] signing of certificates, with an intermediate CA under `tls.ca`, or with the key of `tls.ca` itself."""
 
     key_file: Path
-    """Private key: PKCS#8 PEM, EC P-256, encrypted."""
+    """Private key: PKCS#8 PEM, EC P-256, encrypted. The certificate of NAME.key is in NAME-chain.pem beside it,
+    or in `tls.ca`."""
     passphrase_file: Path
     """Passphrase of the key; mode 0600."""
     leaf_lifetime_s: Annotated[int, msgspec.Meta(ge=5, le=825 * 86_400)] = 90 * 86_400

@@ -12,6 +12,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from qkms.fs.pem import read_pem
+from qkms.pki.intermediates import CaFiles, is_node_intermediate
 from qkms.tls import describe_certificate
 from qkms_node.config.listeners import list_own_listeners
 from qkms_node.config.node import Config
@@ -25,6 +26,9 @@ class FileState(Collector):
 
     def __init__(self, config: Config) -> None:
         self._data_dir = config.node.data_dir
+        self._chains = [CaFiles.beside(config.tls.private_key).chain]
+        if config.ca is not None:
+            self._chains.append(CaFiles(config.ca.key_file, config.ca.passphrase_file).chain)
         kmes = config.qkd.sources if config.qkd is not None else ()
         self._certificates: dict[tuple[str, str], Path] = {
             ("node", ""): config.tls.certificate,
@@ -42,11 +46,13 @@ class FileState(Collector):
         """Yields the metrics of one scrape. Leaves out files that cannot be read."""
         expiry = GaugeMetricFamily(
             "qkms_certificate_expiry_timestamp_seconds",
-            "Unix time at which a certificate expires: of the node, its CA, its listeners, and those for a KME.",
+            "Unix time at which a certificate expires: of the node, its CAs, its listeners, and those for a KME.",
             labels=("certificate", "kme"),
         )
-        for labels, path in self._certificates.items():
-            end = earliest_expiry(path)
+        own = {("intermediate_ca", ""): path for path in reversed(self._chains) if path.exists()}
+        for labels, path in (self._certificates | own).items():
+            # A CA file lists intermediates that may have been replaced long ago.
+            end = earliest_expiry(path, with_intermediates=labels in own or not labels[0].endswith("ca"))
             if end is not None:
                 expiry.add_metric(labels, end.timestamp())
         yield expiry
@@ -55,11 +61,12 @@ class FileState(Collector):
             yield gauge("qkms_disk_size_bytes", "Size of the disk with this node's data.", size)
 
 
-def earliest_expiry(path: Path) -> datetime | None:
+def earliest_expiry(path: Path, *, with_intermediates: bool = True) -> datetime | None:
     """The earliest end of validity among the certificates of a PEM file: a chain is only valid as a whole."""
     try:
         found = map(ssl.PEM_cert_to_DER_cert, _CERTIFICATE.findall(read_pem(path).decode()))
-        end = min(ssl.cert_time_to_seconds(describe_certificate(der)["notAfter"]) for der in found)
+        counted = [der for der in found if with_intermediates or not is_node_intermediate(der)]
+        end = min(ssl.cert_time_to_seconds(describe_certificate(der)["notAfter"]) for der in counted)
     except (OSError, ValueError):
         return None
     return datetime.fromtimestamp(end, UTC)

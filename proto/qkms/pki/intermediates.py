@@ -4,17 +4,19 @@ Clients and nodes of 0.1.0 store a renewed certificate without its chain. So `ca
 their root, and TLS completes such a chain from there. That adds no trust: the root has signed them.
 """
 
+import re
 from datetime import timedelta
 from pathlib import Path
 from typing import NamedTuple, Self
 
 from cryptography import x509
 
+from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import BUNDLE, CERTIFICATE, INTERMEDIATE_LIFETIME, Authority, has_expired, save_encrypted
 from qkms.pki.chains import is_root, to_pem
-from qkms.pki.leaf import generate_key
+from qkms.pki.leaf import common_name_of, generate_key
 
 INTERMEDIATES = "intermediates"
 
@@ -39,6 +41,16 @@ class CaFiles(NamedTuple):
     def next_key(self) -> Path:
         """The key of a request that waits for its certificate."""
         return self.key.parent / f"{self.key.name}.next"
+
+
+def is_node_intermediate(der: bytes) -> bool:
+    """Whether a certificate is named as `Authority.sign_intermediate` names them."""
+    try:
+        certificate = x509.load_der_x509_certificate(der)
+        root = certificate.issuer.rfc4514_string().removeprefix("CN=")[:28]
+        return re.fullmatch(rf"{re.escape(root)} \S+ [0-9a-f]{{6}}", common_name_of(certificate)) is not None
+    except UNREADABLE:
+        return False
 
 
 def record_intermediate(folder: Path, node_id: str, certificate: x509.Certificate) -> Path:

@@ -51,6 +51,7 @@ from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluste
 ONLY_PARSED = {
     "make": "installs, measures or tests; checked against the Makefile",
     "pip install": "changes the environment that runs the tests",
+    "qkms cert intermediate": "changes the CAs of the shared cluster: test_cert_intermediate.py",
     "qkms cluster add tie-1": "would stay in the shared cluster: commands/test_sites.py",
     "qkms cluster promote": "waits for a machine that joins: test_member_runbooks.py",
     "qkms console": "runs until Ctrl-C: test_console.py",

@@ -32,7 +32,7 @@ log = structlog.get_logger(__name__)
 PERIOD_S = 0.5
 RETRY_MAX = timedelta(hours=1)
 RETRY_MOVING = timedelta(minutes=1)
-"""While another CA replaces this certificate's, until the signing nodes have the new CA's key."""
+"""While another CA replaces this certificate's, until the signing nodes sign under the new CA."""
 WARN_EVERY = timedelta(hours=6)
 
 Renew = Callable[[bytes], Awaitable[Issued]]

@@ -18,6 +18,7 @@ from qkms_node.pki.node_ca import NodeCa
 from qkms_node.service.cluster.signing import Signing
 from qkms_node.setup.bootstrap import ClusterSpec, InitialNode, bootstrap_cluster
 from qkms_node.setup.existing_ca import open_existing_ca
+from qkms_node.telemetry.files import FileState
 
 SPEC = ClusterSpec("example", [InitialNode(f"node-{n}", f"127.0.0.{n}") for n in (1, 2, 3)], "example")
 OWN = Subject("spiffe://example/node/node-1", "node-1")
@@ -126,3 +127,10 @@ def test_a_node_stops_signing_when_its_root_is_no_longer_trusted():
     Path("example/node-1/ca.pem").write_bytes(Authority.generate("other").certificate_pem)
     with pytest.raises(QkmsError, match="under no root"):
         signing.require_authority(accepts_chain=True)
+
+
+def test_metrics_tell_the_expiry_of_the_root_and_of_the_nodes_own_intermediate():
+    root, own, _ = (each.not_valid_after_utc.timestamp() for each in read_certificates(Path("example/ca/ca.pem")))
+    for node, expected in (("node-1", {"ca": root, "intermediate_ca": own}), ("node-3", {"ca": root})):
+        samples = next(FileState(load(Path("example", node, "node.toml"))).collect()).samples
+        assert {s.labels["certificate"]: s.value for s in samples if s.labels["certificate"] != "node"} == expected
