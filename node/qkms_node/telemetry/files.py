@@ -49,7 +49,8 @@ class FileState(Collector):
             "Unix time at which a certificate expires: of the node, its CAs, its listeners, and those for a KME.",
             labels=("certificate", "kme"),
         )
-        own = {("intermediate_ca", ""): path for path in reversed(self._chains) if path.exists()}
+        chain = next((path for path in self._chains if path.exists()), None)
+        own = {} if chain is None else {("intermediate_ca", ""): chain}
         for labels, path in (self._certificates | own).items():
             # A CA file lists intermediates that may have been replaced long ago.
             end = earliest_expiry(path, with_intermediates=labels in own or not labels[0].endswith("ca"))
