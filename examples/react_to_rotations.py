@@ -33,7 +33,10 @@ def replace(path: Path, content: bytes) -> None:
 
 def main() -> None:
     key, folder = sys.argv[1], Path(sys.argv[2])
-    with Client.from_profile() as kms, kms.watch_keys(key) as events:  # open before it catches up
+    with (
+        Client.from_profile() as kms,
+        kms.watch_keys(key, give_up_after=None) as events,
+    ):  # open before it catches up
         print(f"{rewrap(kms, key, folder)} files brought up to date; watching {key}", flush=True)
         for event in events:
             if event.type is EventType.KEY_ROTATED:

@@ -47,6 +47,8 @@ class Lease:
     decrypted: int = 0
     check_value: bytes = b""
     """Identifies the version's material; empty if a node of 0.1.0 granted the lease."""
+    history: int = 0
+    """The history in which it was granted."""
 
     def extend(self, begun: float, lifetime: float) -> None:
         """Records that a call that began at `begun` has granted the lease for `lifetime`."""
@@ -61,6 +63,7 @@ class LeaseBook:
         self._primary: dict[tuple[str, Context], int] = {}
         self._barred: dict[str, float] = {}
         self._renew_at = float("inf")
+        self._history = 0
         self._lock = Lock()
         CALLS.on_fork(self._reset_after_fork)
 
@@ -68,6 +71,17 @@ class LeaseBook:
         """In the child of a fork. Another thread may have held the lock; the parent reports the uses so far."""
         self._lock = Lock()
         _collect_uses(self._held.values())
+
+    def follow(self, history: int) -> None:
+        """Ends the leases of earlier histories, which may have lost the version, or the permission."""
+        if history <= self._history:
+            return
+        with self._lock:
+            self._history = max(history, self._history)
+            self._barred.clear()
+            for lease in self._held.values():
+                if lease.history < history:
+                    lease.until = lease.renew_at = self._renew_at = float("-inf")
 
     def use(self, name: str, context: Context, version: int, now: float) -> Lease | None:
         """The lease to decrypt with this version, or with 0 to encrypt; None if there is none. Counts the use."""
@@ -86,6 +100,8 @@ class LeaseBook:
     def add(self, lease: Lease) -> None:
         """Keeps a new lease, in place of an older one for the same version and context."""
         with self._lock:
+            if lease.history < self._history:
+                return
             slot = (lease.name, lease.context, lease.version)
             known = self._held.get(slot)
             if known is not None:
@@ -100,6 +116,8 @@ class LeaseBook:
     def renewed(self, lease: Lease, primary: int, begun: float, lifetime: float) -> None:
         """Records a renewal."""
         with self._lock:
+            if lease.history < self._history:
+                return
             lease.primary = primary
             lease.extend(begun, lifetime)
             self._renew_at = min(self._renew_at, lease.renew_at)

@@ -7,19 +7,22 @@
     attempt_timeout_s = 3.0          # of one attempt at one node
     renew = true                     # the client renews certificate and private_key in time; default: false
     proxy = "http://proxy:3128"      # HTTP proxy for connections to the nodes; default: none
+    pin_endpoints = true             # use only the endpoints below, in their order; default: false
+    members_file = "members.json"    # keeps the learned members; default: this file's name + .members
 
     [endpoints]                      # node id = "host:port", the nearest first
     node-1 = "127.0.0.1:9201"
 
 Paths are PEM files, relative to the profile; a running client picks up renewed
-ones. The PEM text itself may replace a path. Every error names the field, and none quotes a secret.
+ones, and changes of the profile. The PEM text itself may replace a path. Every error names the field, and
+none quotes a secret.
 """
 
 import os
 import re
 import tomllib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
 from pathlib import Path
 
@@ -41,6 +44,15 @@ _ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^:@\s\[\]]+):([0-9]{1,5})")
 
 
 _PROXY = re.compile(rf"http://{_ADDRESS.pattern}")
+
+
+@dataclass(frozen=True)
+class _Source:
+    """The file of a profile, and what it said."""
+
+    path: Path
+    stamp: Stamp
+    profile: "Profile"
 
 
 @dataclass(frozen=True)
@@ -67,26 +79,41 @@ class Profile:
     """HTTP proxy for connections to the nodes, as http://host:port; empty for none."""
     renew: bool = False
     """Whether the client renews `certificate` and `private_key` before they expire."""
+    pin_endpoints: bool = False
+    """Whether the client uses only `endpoints`, in their order. Otherwise it learns the members and prefers near
+    ones."""
+    members_file: Path | None = None
+    """Where the client keeps the members for its next start; by default beside the profile's file, if any."""
+    _source: _Source | None = field(default=None, repr=False, compare=False, kw_only=True)
 
     def __post_init__(self) -> None:
         if not self.endpoints:
             raise ProfileInvalid('endpoints: add at least one node: node id = "host:port"')
         for node, address in self.endpoints.items():
-            match = _ADDRESS.fullmatch(address) if isinstance(address, str) else None
-            if match is None or not 1 <= int(match[2]) <= 65535:
+            if not is_address(address):
                 raise ProfileInvalid(f"endpoints.{node}: {_quote(address)} is not host:port")
-        for field in ("ca", "certificate", "private_key"):
-            object.__setattr__(self, field, _parse_pem_source(field, getattr(self, field), Path()))
-        for field in ("timeout_s", "attempt_timeout_s"):
-            value = getattr(self, field)
+        for name in ("ca", "certificate", "private_key"):
+            object.__setattr__(self, name, _parse_pem_source(name, getattr(self, name), Path()))
+        for name in ("timeout_s", "attempt_timeout_s"):
+            value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= 3600:
-                raise ProfileInvalid(f"{field}: {_quote(value)} must be a number of seconds above 0, up to 3600")
-        if not isinstance(self.renew, bool):
-            raise ProfileInvalid(f"renew: {_quote(self.renew)} must be true or false")
+                raise ProfileInvalid(f"{name}: {_quote(value)} must be a number of seconds above 0, up to 3600")
+        for name in ("renew", "pin_endpoints"):
+            if not isinstance(getattr(self, name), bool):
+                raise ProfileInvalid(f"{name}: {_quote(getattr(self, name))} must be true or false")
+        if self.members_file is not None:
+            object.__setattr__(self, "members_file", _parse_members_file(self.members_file, Path()))
         if self.renew and PemText in (type(self.certificate), type(self.private_key)):
             raise ProfileInvalid("renew: PEM text cannot be renewed; give certificate and private_key as files")
         if self.proxy and _PROXY.fullmatch(self.proxy) is None:
             raise ProfileInvalid(f"proxy: {_quote(self.proxy)} is not http://host:port, without user or password")
+
+    def find_members_file(self) -> Path | None:
+        """The file for the learned members; None if there is none."""
+        source = self._source
+        if self.members_file is not None or source is None or source.profile.endpoints != self.endpoints:
+            return self.members_file
+        return source.path.with_name(f"{source.path.name}.members")
 
     def read_tls(self) -> tuple[bytes, bytes, bytes]:
         """Reads CA, certificate and private key in PEM. Raises ProfileInvalid."""
@@ -141,6 +168,7 @@ def load_profile(path: str | Path | None = None) -> Profile:
         raise ProfileInvalid(
             f"there is no home directory to look for a profile; set ${VARIABLE} or pass an absolute path"
         ) from None
+    version = stamp(chosen)  # before reading, so that no change is missed
     try:
         text = to_utf8(chosen.read_bytes()).decode()
     except FileNotFoundError:
@@ -148,13 +176,37 @@ def load_profile(path: str | Path | None = None) -> Profile:
     except (OSError, UnicodeDecodeError) as error:
         raise ProfileInvalid(f"{chosen}: cannot be read: {error}") from None
     try:
-        return _parse(tomllib.loads(text), chosen.parent)
+        profile = _parse(tomllib.loads(text), chosen.parent)
     except ProfileInvalid as error:
         raise ProfileInvalid(f"{chosen}: {error.message}") from None
     except ValueError as error:  # a number of over 4,300 digits is no TOMLDecodeError
         raise ProfileInvalid(f"{chosen}: not TOML: {error}") from None
     except RecursionError:
         raise ProfileInvalid(f"{chosen}: nested too deeply") from None
+    if not chosen.is_file() or str(chosen.parent) in ("/dev", "/dev/fd"):  # a pipe can be read only once
+        return profile
+    return replace(profile, _source=_Source(chosen.absolute(), version, profile))
+
+
+def reload_profile(profile: Profile) -> Profile:
+    """Returns the profile with the changes of its file; the same object if there are none. Raises ProfileInvalid.
+
+    A field that the program has replaced keeps its value. A file that has been deleted changes nothing.
+    """
+    source = profile._source
+    if source is None or stamp(source.path) == source.stamp or not source.path.exists():
+        return profile
+    new = load_profile(source.path)
+    names = (each.name for each in fields(profile) if each.compare)
+    return replace(
+        new, **{n: getattr(profile, n) for n in names if getattr(profile, n) != getattr(source.profile, n)}
+    )
+
+
+def is_address(value: object) -> bool:
+    """Whether it is "host:port"."""
+    match = _ADDRESS.fullmatch(value) if isinstance(value, str) else None
+    return match is not None and 1 <= int(match[2]) <= 65535
 
 
 def _choose(path: str | Path | None) -> tuple[Path, str]:
@@ -168,7 +220,16 @@ def _choose(path: str | Path | None) -> tuple[Path, str]:
 
 def _parse(data: dict[str, object], folder: Path) -> Profile:
     files = ("ca", "certificate", "private_key")
-    known = ("endpoints", *files, "timeout_s", "attempt_timeout_s", "proxy", "renew")
+    known = (
+        "endpoints",
+        *files,
+        "timeout_s",
+        "attempt_timeout_s",
+        "proxy",
+        "renew",
+        "pin_endpoints",
+        "members_file",
+    )
     for name in data:
         if name not in known:
             raise ProfileInvalid(f"{name}: unknown field; the fields are {', '.join(known)}")
@@ -184,7 +245,18 @@ def _parse(data: dict[str, object], folder: Path) -> Profile:
         attempt_timeout_s=_seconds(data, "attempt_timeout_s", Profile.attempt_timeout_s),
         proxy=str(data.get("proxy", "")),
         renew=data.get("renew", False),  # type: ignore[arg-type]  # checked by Profile
+        pin_endpoints=data.get("pin_endpoints", False),  # type: ignore[arg-type]
+        members_file=_parse_members_file(data["members_file"], folder) if "members_file" in data else None,
     )
+
+
+def _parse_members_file(value: object, folder: Path) -> Path:
+    if not isinstance(value, str | Path) or not Path(value).name or "\0" in str(value):
+        raise ProfileInvalid(f"members_file: {_quote(value)} is not the path of a file")
+    try:
+        return (folder / _parse_path("members_file", str(value), folder).expanduser()).absolute()
+    except RuntimeError:
+        raise ProfileInvalid(f"members_file: {_quote(value)}: no such user") from None
 
 
 def _path(data: dict[str, object], field: str, folder: Path) -> PemSource:

@@ -17,6 +17,9 @@ STATUS_FIELD = "status"
 REFUSED_AT_REVISION = "refused_at_revision"
 """Metadata of a refusal that a node could not confirm with a quorum: the ledger revision that it follows from."""
 
+EMPTY_AT_REVISION = "empty_at_revision"
+"""Metadata of a refusal by a cluster without keys, as before a restore: the revision of its ledger."""
+
 CRYPTO_GROUP = ("qkms-crypto-group", "X25519MLKEM768")
 """Accompanies CRYPTO_PORT: that port negotiates the hybrid group. Nodes of 0.1.0 also named ports that do not."""
 

@@ -35,6 +35,7 @@ _PROFILE_TYPES = {
     "ca": "path",
     "certificate": "path",
     "private_key": "path",
+    "members_file": "path",
 }
 _SCALARS = {bool: "boolean", int: "integer", float: "number", str: "string"}
 
@@ -44,7 +45,8 @@ def render() -> Iterator[str]:
     yield "# Configuration reference"
     yield INTRODUCTION
     yield from ("## Node", NODE, *_render_sections(mi.type_info(Config), "", "node"))
-    yield from ("## Client profile", PROFILE, table(HEADER, map(_describe_profile, dataclasses.fields(Profile))))
+    public = (field for field in dataclasses.fields(Profile) if not field.name.startswith("_"))
+    yield from ("## Client profile", PROFILE, table(HEADER, map(_describe_profile, public)))
     yield from ("## Simulated KME", KME, *_render_sections(mi.type_info(Settings), "", "KME"))
     network = mi.type_info(NetworkFile)
     assert isinstance(network, mi.StructType)
@@ -103,7 +105,7 @@ def _describe_profile(field: "dataclasses.Field[object]") -> tuple[str, ...]:
     required = field.default is dataclasses.MISSING
     return (
         code(field.name),
-        _PROFILE_TYPES[field.name] if required else _SCALARS[type(field.default)],
+        _PROFILE_TYPES.get(field.name) or _SCALARS[type(field.default)],
         "required" if required else _format_value(field.default),
         inline(describe_attribute(Profile, field.name)),
     )

@@ -40,7 +40,7 @@ def config_path(site, node):
 
 def client_of(site, node):
     address = load(config_path(site, node)).me.rpc_address
-    return Client(replace(load_profile(site.profile), endpoints={node: address}))
+    return Client(replace(load_profile(site.profile), pin_endpoints=True, endpoints={node: address}))
 
 
 def empty(site, node):

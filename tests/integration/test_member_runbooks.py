@@ -145,7 +145,7 @@ def assert_serves(site: Site, node: str) -> None:
     address = re.search(rf"^{node} +voter +voter .*?(127\.0\.0\.1:\d+)", members, re.MULTILINE)
     assert address is not None, members
     known = load_profile(site.profile)
-    with Client(replace(known, endpoints={node: address[1]})) as client:
+    with Client(replace(known, pin_endpoints=True, endpoints={node: address[1]})) as client:
         versions = client.list_versions("payments")
         assert [each.version for each in versions] == list(range(1, len(versions) + 1))
         assert client.decrypt("payments", client.encrypt("payments", b"x")).plaintext == b"x"

@@ -75,7 +75,9 @@ def test_a_joiner_gets_the_root_within_its_site(make_world, declared):
         with world_of(world.cluster) as now:
             profile = load_profile(now.cluster.layout.profile)
             with Client(
-                dataclasses.replace(profile, endpoints={joiner.id: now.cluster.network.rpc(joiner.id)})
+                dataclasses.replace(
+                    profile, pin_endpoints=True, endpoints={joiner.id: now.cluster.network.rpc(joiner.id)}
+                )
             ) as there:
                 assert there.decrypt("early", ciphertext, timeout=patient(10)).plaintext == b"before"
             assert_crosses_only_under_qkd(now, now.observer.wait_agreement().active_root)

@@ -80,7 +80,7 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
         assert revoke_over_kmip() is VersionState.ACTIVE, "only the label is set"
         profile = load_profile(cluster.layout.profile)
         for node, problem in (("node-1", "needs cluster version 6"), ("node-3", "ignored max_ttl")):
-            only = replace(profile, endpoints={node: profile.endpoints[node]})
+            only = replace(profile, pin_endpoints=True, endpoints={node: profile.endpoints[node]})
             with Client(only) as client, pytest.raises(errors.NotCommitted, match=problem):
                 client.create_token(SERVICE, ttl=MINUTE, max_ttl=MINUTE, timeout=patient(2))
         observer.wait_agreement()

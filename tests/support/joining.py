@@ -4,10 +4,10 @@ from directed import wait_for_root
 from qkms_chaos.simulation.cluster.configuration import get_member
 
 
-async def add_learner(sim, name):
+async def add_learner(sim, name, **place):
     """Adds a spare machine; returns it once it holds the root."""
     member = get_member(name)
-    await sim.operator.add_member(name, member.raft_address, member.rpc_address)
+    await sim.operator.add_member(name, member.raft_address, member.rpc_address, **place)
     sim.install(name, sim.truth.members, joining=True)
     await wait_for_root(sim)
     return sim.hosts[name]

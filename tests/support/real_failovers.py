@@ -58,7 +58,9 @@ def measure(round_trip_ms, count):
         network.slow(set(between(world.nodes, world.nodes)), round_trip_ms // 2)
         profile = load_profile(layout.service_profile("payments"))
         clients = {
-            node: stack.enter_context(Client(replace(profile, endpoints={node: network.rpc(node)})))
+            node: stack.enter_context(
+                Client(replace(profile, pin_endpoints=True, endpoints={node: network.rpc(node)}))
+            )
             for node in world.nodes
         }
         for death in ("crash", "silence"):

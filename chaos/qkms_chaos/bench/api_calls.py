@@ -122,7 +122,7 @@ def calls_to_a_cluster(folder: Path, keys: Sequence[str]) -> Iterator[Calls]:
             profile = load_profile(layout.service_profile("payments"))
 
             def target(node: str) -> Target:
-                only = replace(profile, endpoints={node: profile.endpoints[node]})
+                only = replace(profile, pin_endpoints=True, endpoints={node: profile.endpoints[node]})
                 return Target(cluster.member(node).pid, only)
 
             pids = [cluster.member(node).pid for node in cluster.nodes]

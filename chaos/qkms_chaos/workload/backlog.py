@@ -130,6 +130,7 @@ async def _write(profile: Profile, keys: Sequence[str], recorder: Recorder) -> _
             own = replace(
                 profile,
                 endpoints=_from(profile, number),
+                pin_endpoints=True,
                 timeout_s=TIMEOUT_S,
                 attempt_timeout_s=TIMEOUT_S / 2,
             )

@@ -33,7 +33,7 @@ async def create_keys(profile: Profile, load: Load, recorder: Recorder) -> None:
 async def read_final_state(profile: Profile, load: Load, recorder: Recorder) -> None:
     """Reads every key at each node of the profile, at the levels LINEARIZABLE and STALE_OK."""
     for node, endpoint in profile.endpoints.items():
-        async with AsyncClient(replace(profile, endpoints={node: endpoint})) as client:
+        async with AsyncClient(replace(profile, pin_endpoints=True, endpoints={node: endpoint})) as client:
             one = LoadClient(f"end@{node}", client, random.Random(load.seed), recorder, load, node)  # noqa: S311
             for key in load.keys:
                 for named in (LINEARIZABLE, STALE):
@@ -71,7 +71,9 @@ async def run_clients(
             name = f"c{number}" + (f"@{node}" if node else "")
             endpoints = {node: profile.endpoints[node]} if node else _rotated(profile, rng)
             time_s = BOUND_TIMEOUT_S if node else TIMEOUT_S
-            own = replace(profile, endpoints=endpoints, timeout_s=time_s, attempt_timeout_s=time_s / 2)
+            own = replace(
+                profile, pin_endpoints=True, endpoints=endpoints, timeout_s=time_s, attempt_timeout_s=time_s / 2
+            )
             group.create_task(_run(own, name, random.Random(rng.random()), recorder, load, node, stop))  # noqa: S311
         roams = replace(profile, timeout_s=TIMEOUT_S, attempt_timeout_s=TIMEOUT_S / 2)
         for watcher in watchers:

@@ -102,7 +102,7 @@ def run_faulted(
             _follow_the_root(now, run)
             run.routes_lost = _routes_lost(world) - lost_before
         at = {node: world.cluster.network.rpc(node) for node in now.observer.serving_nodes}
-        asyncio.run(read_final_state(replace(profile, endpoints=at), load, recorder))
+        asyncio.run(read_final_state(replace(profile, pin_endpoints=True, endpoints=at), load, recorder))
         if not run.disagreement:
             _read_the_records(now, at, watchers, recorder)
         run.statuses = now.observer.statuses()

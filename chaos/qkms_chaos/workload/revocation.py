@@ -81,13 +81,17 @@ async def revocation_under_partition(
     alone = replace(
         profile,
         endpoints={node: profile.endpoints[node]},
+        pin_endpoints=True,
         timeout_s=ATTEMPT_S,
         attempt_timeout_s=ATTEMPT_S,
     )
     await create_keys(profile, load, recorder)
     world.observer.wait_agreement()
     rng = random.Random(seed)  # noqa: S311
-    async with AsyncClient(replace(profile, endpoints=majority)) as outside, AsyncClient(alone) as inside:
+    async with (
+        AsyncClient(replace(profile, pin_endpoints=True, endpoints=majority)) as outside,
+        AsyncClient(alone) as inside,
+    ):
         operator = LoadClient("operator", outside, rng, recorder, load)
         user = LoadClient(f"c0@{node}", inside, rng, recorder, load, node)
         run.begun = time.monotonic()

@@ -104,7 +104,9 @@ async def rotation_under_load(
     run.agreed = time.monotonic()
     for node in world.nodes:
         on_progress(f"decrypting {len(run.encrypted):,} ciphertexts at {node}")
-        await _decrypt_all(replace(profile, endpoints={node: profile.endpoints[node]}), node, run, recorder)
+        await _decrypt_all(
+            replace(profile, pin_endpoints=True, endpoints={node: profile.endpoints[node]}), node, run, recorder
+        )
     await read_final_state(profile, LOAD, recorder)
     await asyncio.to_thread(read_records, world.operator, world.nodes, recorder)
     return run

@@ -42,7 +42,7 @@ class Watcher:
 
     async def begin(self, endpoints: Mapping[str, str]) -> None:
         """Makes sure that there is a watch to resume at these endpoints, if the cluster permits it."""
-        self._profile = replace(self._profile, endpoints=dict(endpoints))
+        self._profile = replace(self._profile, pin_endpoints=True, endpoints=dict(endpoints))
         until = time.monotonic() + FINISH_S
         while self._token is None and time.monotonic() < until:
             await self._watch(BEGIN_S, asyncio.Event())
@@ -67,7 +67,9 @@ class Watcher:
     async def _watch(self, lasts_s: float, stop: asyncio.Event, last: str = "") -> bool:
         """Runs one watch for `lasts_s` or until the event of the key `last`; returns True if it came."""
         start, resumed = time.monotonic(), self._token is not None
-        profile = replace(self._profile, endpoints=_shuffled(self._profile.endpoints, self._rng))
+        profile = replace(
+            self._profile, pin_endpoints=True, endpoints=_shuffled(self._profile.endpoints, self._rng)
+        )
         async with AsyncClient(profile) as client:
             watch = client.watch_keys(resume_token=self._token, give_up_after=lasts_s)
             ending = asyncio.create_task(_close(watch, lasts_s, stop))

@@ -72,7 +72,7 @@ def world_of(cluster: Cluster, on_progress: OnProgress = lambda _: None) -> Iter
 
     def client(profile: Path, nodes: dict[str, str]) -> Client:
         known = load_profile(profile)
-        return Client(replace(known, endpoints=nodes, timeout_s=patient(known.timeout_s)))
+        return Client(replace(known, endpoints=nodes, pin_endpoints=True, timeout_s=patient(known.timeout_s)))
 
     with (
         client(layout.service_profile("payments"), serving) as payments,

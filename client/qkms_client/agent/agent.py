@@ -80,6 +80,7 @@ class Agent:
         self._done = False
         self._finished: Turn | None = None
         self._unfinished: deque[Turn] = deque(maxlen=ATTEMPTS)
+        self._revision = 0
         self.stop = Event()
 
     @property
@@ -105,8 +106,12 @@ class Agent:
     def step(self) -> None:
         """Makes one attempt, or waits once."""
         rotation = rotation_at(self._now_s(), self._period_s)
-        if rotation != self._turn.rotation:
+        # A new history may have lost the sessions of this rotation, so both ends begin it again.
+        is_lost, self._revision = 0 < self._revision < self._client.history, self._client.revision
+        if rotation != self._turn.rotation or is_lost:
             self._set_turn(Turn(rotation))
+            self._agreement.forget()
+            self._finished = None
             self._done = False
             self._reporter.reset()
         self._installer.check()

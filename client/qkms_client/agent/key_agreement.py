@@ -81,6 +81,10 @@ class KeyAgreement(ABC):
             self._begin()
         return self._agree(turn)
 
+    def forget(self) -> None:
+        """Makes the next `agree` begin anew, even for the same turn."""
+        self._turn = None
+
     def has_confirmed(self, turn: Turn) -> bool:
         """Whether this end has confirmed to the other that it holds the key. The other end may then install it."""
         return turn == self._turn and bool(self._pending.proof)

@@ -13,7 +13,7 @@ from qkms_client.types.access import AuditAnchor, AuditChain, AuditHeads, AuditK
 
 
 class AsyncAuditCalls(AsyncRunner):
-    """Methods of AuditService. `node`: a node id of the profile; None: any healthy node. Each node has its own log
+    """Methods of AuditService. `node`: the id of a member; None: any healthy node. Each node has its own log
     of calls.
     """
 
@@ -69,7 +69,8 @@ class AsyncAuditCalls(AsyncRunner):
 
     def _pin(self, node: str | None, responder: str) -> str | None:
         """The node from which the rest of a chain must come."""
-        return self._check_node(responder) if node is None and len(self.endpoints) > 1 else node
+        has_choice = len(self.endpoints) > 1 or not self.profile.pin_endpoints
+        return self._check_node(responder) if node is None and has_choice else node
 
     async def verify_audit(self, node: str | None = None, *, timeout: float | None = None) -> list[AuditVerdict]:
         """Makes a node verify its own audit files against the ledger. To verify an export, see

@@ -3,34 +3,51 @@
 from uuid import UUID
 
 from qkms_client.aio.runner import AsyncRunner
-from qkms_client.errors import QkmsError
+from qkms_client.errors import QkmsError, Unavailable
 from qkms_client.flows import cluster as flows
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
 
 
 class AsyncClusterCalls(AsyncRunner):
-    """Methods of ClusterService and QkdService. `node`: a node id of the profile; None: any healthy node."""
+    """Methods of ClusterService and QkdService. `node`: the id of a member; None: any healthy node."""
 
     async def status(self, node: str | None = None, *, timeout: float | None = None) -> NodeStatus:
         """Returns a node's view of itself and the cluster; also works without a quorum."""
         return await self._run(flows.status(self._rules, self._check_node(node), timeout))
 
     async def status_of_all(self, *, timeout: float | None = None) -> dict[str, NodeStatus | QkmsError]:
-        """Returns the status of every node in the profile, or the error of its call.
+        """Returns the status of every node in the profile and of every other member, or the error of its call.
 
         `timeout` applies to each node; the default is the time limit of one attempt.
         """
         limit = self.profile.attempt_timeout_s if timeout is None else timeout
 
         async def fetch(node: str) -> NodeStatus | QkmsError:
+            if not nodes[node]:
+                return Unavailable(f"{node} has been added, but has not joined yet")
             try:
                 return await self.status(node, timeout=limit)
             except QkmsError as error:
                 return error
 
-        results = [result async for result in self._in_order(fetch, self.endpoints, len(self.endpoints))]
-        return dict(zip(self.endpoints, results, strict=True))
+        found: dict[str, NodeStatus | QkmsError] = {}
+        while True:  # A status may name further members.
+            nodes = await self._run(flows.list_known_nodes(self._rules))
+            new = [node for node in nodes if node not in found]
+            if not new:
+                return {node: found[node] for node in nodes}
+            results = [result async for result in self._in_order(fetch, new, len(new))]
+            found |= zip(new, results, strict=True)
+
+    async def list_nodes(self, *, timeout: float | None = None) -> list[str]:
+        """Returns the ids of the members that have joined, including witnesses; those in the profile first.
+
+        Returns the profile's nodes if it has `pin_endpoints`, and those known so far if no node responds
+        within `timeout`, by default the time limit of one attempt.
+        """
+        limit = self.profile.attempt_timeout_s if timeout is None else timeout
+        return await self._run(flows.list_nodes(self._rules, limit))
 
     async def list_links(self, node: str | None = None, *, timeout: float | None = None) -> list[Link]:
         """Returns the QKD links of a node."""

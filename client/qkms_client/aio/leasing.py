@@ -111,6 +111,7 @@ class AsyncLeasedKey:
 
     async def _lease(self, version: int, context: Context, now: float) -> Lease | None:
         """The lease for a version (0: the one to encrypt with); None if the cluster must be called."""
+        self._leases.follow(self._client.history)
         due = self._leases.due(now)
         if due:
             # Half of their time is left, so no caller waits for the response.
@@ -160,6 +161,7 @@ def _build_lease(name: str, context: Context, response: LeaseKeyResponse, begun:
         begun,
         begun,
         check_value=response.check_value,
+        history=response.header.history,
     )
     lease.extend(begun, response.lifetime.ToMilliseconds() / 1000)
     return lease

@@ -2,12 +2,13 @@
 
 import asyncio
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, ParamSpec, TypeVar
+from weakref import WeakSet, ref
 
 import grpc
 import grpc.aio
@@ -17,9 +18,22 @@ from qkms_client.errors import ClientClosed, DeadlineExceeded, QkmsError, Unavai
 from qkms_client.profile import Profile
 from qkms_client.transport.channel_options import options
 from qkms_client.transport.client_state import ClientState
-from qkms_client.transport.credentials import Credentials
 from qkms_client.transport.crypto_channels import PROBE_S, CryptoChannels, is_connection_error
-from qkms_client.transport.flow import MIN_CONNECT_S, Callback, Event, Flow, OpenStream, Pause, Receive, Send, Step
+from qkms_client.transport.flow import (
+    HEAD_START_S,
+    MIN_CONNECT_S,
+    Callback,
+    Disconnect,
+    Event,
+    Flow,
+    OpenStream,
+    Pause,
+    Race,
+    Receive,
+    Send,
+    Step,
+)
+from qkms_client.transport.following import TICK_S
 from qkms_client.transport.status import NotSent, error_of
 
 T = TypeVar("T")
@@ -35,7 +49,6 @@ class AsyncRunner(ClientState):
     def __init__(self, profile: Profile, *, revision: int = 0, streams: bool = True) -> None:
         super().__init__(profile, revision=revision)
         self._streams = streams
-        self._credentials = Credentials(profile)
         self._closing: set[asyncio.Future[None]] = set()
         self._background: set[asyncio.Future[None]] = set()
         self._closed = False
@@ -46,10 +59,31 @@ class AsyncRunner(ClientState):
         self._loop = loop
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._stream_pools: dict[str, StreamPool] = {}
-        self._crypto: CryptoChannels[grpc.aio.Channel] = CryptoChannels(self.profile.endpoints)
+        self._crypto: CryptoChannels[grpc.aio.Channel] = CryptoChannels()
         # Channels with a certificate that has since been renewed; kept until their calls have ended.
         self._retired: list[tuple[float, grpc.aio.Channel]] = []
-        self._probe_locks = {endpoint: asyncio.Lock() for endpoint in self.profile.endpoints}
+        self._probe_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._open_streams: WeakSet[AsyncStream] = WeakSet()
+        self._following: asyncio.TimerHandle | asyncio.Task[None] | None = None
+
+    def _schedule_round(self) -> None:
+        """The timer does not keep the client alive."""
+        client = ref(self)
+
+        def start() -> None:
+            if (self := client()) is not None:
+                self._following = asyncio.ensure_future(self._run_round())
+
+        self._following = asyncio.get_running_loop().call_later(TICK_S, start)
+
+    async def _run_round(self, *, closing: bool = False) -> None:
+        with suppress(ClientClosed):
+            content = await self._run(self._follow(closing=closing))
+            if content is not None and self._member_file is not None:
+                await self._compute(self._member_file.write, content)
+            if not closing:
+                self._renew(time.monotonic())
+                self._schedule_round()
 
     def _run_in_background(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Runs `work` in the background."""
@@ -64,11 +98,15 @@ class AsyncRunner(ClientState):
 
     async def close(self) -> None:
         """Ends all calls and watches and closes all connections."""
+        if self._loop is asyncio.get_running_loop():
+            await self._run_round(closing=True)
+            if self._following is not None:
+                self._following.cancel()
         self._closed = True
         for pool in self._stream_pools.values():
             pool.close()
         channels = [*self._channels.values(), *(channel for _, channel in self._retired)]
-        channels += self._crypto.remove(self.profile.endpoints)
+        channels += self._crypto.remove(self._crypto.endpoints)
         self._channels, self._retired = {}, []
         for channel in channels:
             await channel.close()
@@ -107,6 +145,9 @@ class AsyncRunner(ClientState):
             except StopIteration as done:
                 result: T = done.value
                 return result
+            finally:
+                if self._following is None and self._can_follow:
+                    self._schedule_round()
             event = await self._perform(step, stream)
 
     async def _perform(self, step: Step, stream: "AsyncStream | None") -> Event:
@@ -122,8 +163,16 @@ class AsyncRunner(ClientState):
                 return Event(time.monotonic())
             case Send():
                 return await self._send(step)
+            case Race():
+                winner = await self._race(step)
+                return Event(time.monotonic(), endpoint=winner)
+            case Disconnect(keep):
+                busy = {*keep, *(each.endpoint for each in self._open_streams if each.is_open)}
+                self._disconnect([endpoint for endpoint in self._channels if endpoint not in busy])
+                return Event(time.monotonic())
             case OpenStream():
                 assert stream is not None
+                self._open_streams.add(stream)
                 try:
                     stream.open(await self._channel(step.endpoint, self.profile.attempt_timeout_s), step)
                 except NotSent as error:
@@ -155,13 +204,41 @@ class AsyncRunner(ClientState):
                 with suppress(StreamsUnsupported):
                     return self._record(step.endpoint, await pool.send(channel, step))
             event, metadata = await self._send_alone(channel, step)
-        if event.error is None and (address := self._crypto.wanted(step, metadata)):
-            await self._open_crypto(step.endpoint, address)
+        if event.error is None and (port := self._crypto.wanted(step, metadata)):
+            await self._open_crypto(step.endpoint, port)
         return self._record(step.endpoint, event)
 
-    async def _open_crypto(self, endpoint: str, address: str) -> None:
+    async def _race(self, step: Race) -> str:
+        end, waiting = time.monotonic() + step.timeout, deque(step.endpoints)
+        running: dict[asyncio.Task[bool], str] = {}
+
+        async def connect(endpoint: str) -> bool:
+            with suppress(NotSent, ClientClosed):
+                await self._channel(endpoint, max(end - time.monotonic(), MIN_CONNECT_S))
+                return True
+            return False
+
         try:
-            await self._probe(address, PROBE_S)
+            while (waiting or running) and (left := end - time.monotonic()) > 0:
+                for _ in range(len(waiting) if running else 1):
+                    running[asyncio.create_task(connect(waiting[0]))] = waiting[0]
+                    waiting.popleft()
+                limit = min(left, HEAD_START_S) if waiting else left
+                await asyncio.wait(running, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
+                for task in [task for task in running if task.done()]:
+                    endpoint = running.pop(task)
+                    if task.result():
+                        return endpoint
+            return ""
+        finally:
+            for task in running:
+                task.cancel()
+
+    async def _open_crypto(self, endpoint: str, port: str) -> None:
+        try:
+            address, node = self._find_address(endpoint)
+            address = f"{address.rpartition(':')[0]}:{port}"
+            await self._probe(address, PROBE_S, node)
         except NotSent:
             return
         if not self._closed:
@@ -193,7 +270,7 @@ class AsyncRunner(ClientState):
         self._renew(begun)
         if endpoint in self._channels:
             return self._channels[endpoint]
-        address, lock = self.profile.endpoints[endpoint], self._probe_locks[endpoint]
+        (address, node), lock = self._find_address(endpoint), self._probe_locks[endpoint]
         try:
             async with asyncio.timeout(timeout):
                 await lock.acquire()
@@ -202,9 +279,11 @@ class AsyncRunner(ClientState):
         try:
             if endpoint not in self._channels:
                 left = max(timeout - (time.monotonic() - begun), MIN_CONNECT_S)
-                await self._probe(address, left)
+                credentials = self._credentials
+                await self._probe(address, left, node)
                 if self._closed:
                     raise ClientClosed("the client was closed during the call")
+                self._require_unchanged(endpoint, address, credentials)
                 self._channels[endpoint] = grpc.aio.secure_channel(
                     address, self._credentials.current(), options=options(self.profile.proxy)
                 )
@@ -212,11 +291,13 @@ class AsyncRunner(ClientState):
         finally:
             lock.release()
 
-    async def _probe(self, address: str, timeout: float) -> None:
+    async def _probe(self, address: str, timeout: float, node: str) -> None:
         """Uses a thread of its own: those of the event loop may be busy for long, for example with files."""
         thread = ThreadPoolExecutor(1, "qkms-probe")
         try:
-            await asyncio.get_running_loop().run_in_executor(thread, self._credentials.probe, address, timeout)
+            await asyncio.get_running_loop().run_in_executor(
+                thread, self._credentials.probe, address, timeout, node
+            )
         finally:
             thread.shutdown(wait=False)
 
@@ -229,14 +310,17 @@ class AsyncRunner(ClientState):
         return event
 
     def _renew(self, now: float) -> None:
-        if self._credentials.renewed(now):
-            self._crypto.renewed()
-            self._retire(list(self.profile.endpoints))
+        if outdated := self._list_outdated(now):
+            self._disconnect(outdated)
         while self._retired and self._retired[0][0] <= now:
             channel = self._retired.pop(0)[1]
             closing = asyncio.ensure_future(channel.close())
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
+
+    def _disconnect(self, endpoints: list[str]) -> None:
+        self._crypto.reset(endpoints)
+        self._retire(endpoints)
 
     def _retire(self, endpoints: list[str]) -> None:
         until = time.monotonic() + self.profile.timeout_s
@@ -258,6 +342,11 @@ class AsyncStream:
         self._reading_since = 0.0
         self._cancelled = False
         self.endpoint = ""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it may still need its channel."""
+        return not self._cancelled
 
     def open(self, channel: grpc.aio.Channel, step: OpenStream) -> None:
         """Starts the call in place of the previous one."""

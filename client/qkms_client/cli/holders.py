@@ -5,10 +5,10 @@ from qkms_client.sync.client import Client
 
 
 def list_holders(client: Client, timeout: float | None) -> list[str]:
-    """Returns the nodes of the profile without the witnesses; all of them if no node names the members."""
+    """Returns the members without the witnesses; the nodes of the profile if no node names the members."""
     try:
         members = client.status(timeout=timeout or client.profile.attempt_timeout_s).members
     except QkmsError:
-        members = ()
-    witnesses = {member.id for member in members if member.witness}
-    return [node for node in client.endpoints if node not in witnesses] or list(client.endpoints)
+        return list(client.endpoints)
+    witnesses, nodes = {member.id for member in members if member.witness}, client.list_nodes(timeout=timeout)
+    return [node for node in nodes if node not in witnesses] or nodes

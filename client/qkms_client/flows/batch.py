@@ -10,7 +10,7 @@ from typing import Any
 from qkms.batchable import BY_PATH, MAX_BATCH_BYTES, MAX_BATCH_CALLS
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client.errors import AnswerNotUnderstood, BatchFull, DeadlineExceeded, QkmsError, Unavailable
-from qkms_client.transport.flow import Event, Flow, Pause, Send
+from qkms_client.transport.flow import Event, Flow, Pause, Race, Send
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.status import event_of
 
@@ -42,6 +42,8 @@ def run(flows: Sequence[Flow[Any]]) -> Flow[list[Any]]:
             event = yield Pause(max(call.step.seconds for call in pausing if isinstance(call.step, Pause)))
             for call in pausing:
                 call.advance(event)
+                if isinstance(call.step, Race):  # before the other calls choose their node
+                    call.advance((yield call.step))
         else:
             return [call.result for call in calls]
 

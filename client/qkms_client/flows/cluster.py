@@ -1,19 +1,42 @@
 """Cluster: status of nodes, QKD links, and the root."""
 
+from contextlib import suppress
+
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import qkd_pb2
 from qkms_client.codec import decode
-from qkms_client.errors import OutcomeUnknown
-from qkms_client.transport.call import Rules, call
-from qkms_client.transport.flow import Flow
+from qkms_client.errors import OutcomeUnknown, QkmsError
+from qkms_client.transport.call import Rules, call, learn_members
+from qkms_client.transport.flow import Flow, Pause
 from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
 
 
 def status(rules: Rules, node: str | None, timeout: float | None) -> Flow[NodeStatus]:
     """GetStatus of one node, or of any healthy one."""
     response = yield from call(rules, pb.GetStatusRequest(), pb.GetStatusResponse, timeout=timeout, only=node)
-    rules.router.record_members({member.id: member.witness for member in response.status.members})
+    rules.record_members(response.status.members, response.header, response.status.cluster_id)
     return decode.node_status(response.status, decode.header(response.header))
+
+
+def list_nodes(rules: Rules, timeout: float | None, *, witnesses: bool = True) -> Flow[list[str]]:
+    """The profile's nodes and, unless it pins them, the other members as far as a node names them."""
+    if rules.directory is not None:
+        with suppress(QkmsError):
+            yield from learn_members(rules, timeout)
+    if rules.directory is None or not rules.directory.members:
+        return list(rules.router.list_candidates(keys=not witnesses))
+    return rules.directory.list_nodes(witnesses=witnesses)
+
+
+def list_known_nodes(rules: Rules) -> Flow[dict[str, bool]]:
+    """The profile's nodes and the other known members, and whether each may be running."""
+    yield Pause(0)
+    directory = rules.directory
+    if directory is None:
+        return dict.fromkeys(rules.router.endpoints, True)
+    return {
+        name: name in directory.configured or directory.members[name].joined for name in directory.list_names()
+    }
 
 
 def list_links(rules: Rules, node: str | None, timeout: float | None) -> Flow[list[Link]]:

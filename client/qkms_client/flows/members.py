@@ -93,5 +93,5 @@ def transfer_leadership(
 
 def _fetch_members(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.ListMembersResponse]:
     response = yield from call(rules, pb.ListMembersRequest(), pb.ListMembersResponse, timeout=timeout, only=node)
-    rules.router.record_members({member.id: member.witness for member in response.members})
+    rules.record_members(response.members, response.header)
     return response

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from qkms.v1 import key_pb2 as pb
 from qkms_client.errors import AuditUnavailable, VersionIsPrimary, VersionNotFound
 from qkms_client.flows.audit import audit_filter, audit_page
+from qkms_client.flows.cluster import list_nodes
 from qkms_client.flows.keys import change_version, get_key, list_versions
 from qkms_client.retirement import Retirement
 from qkms_client.transport.call import Rules
@@ -45,23 +46,23 @@ def retire_version(
         disable = pb.DisableVersionRequest(request_id=request_ids[0], name=current.name)
         disabled = yield from change_version(rules, disable, pb.DisableVersionResponse, timeout)
         return Retirement(disabled, now, now + quiet)
-    since = yield from _find_disable_time(rules, name, timeout)
-    wanted = yield from _list_refused_calls(rules, parent, since, timeout)
-    nodes = rules.router.list_candidates()
+    nodes = tuple((yield from list_nodes(rules, timeout, witnesses=False)))  # services may call any of them
+    since = yield from _find_disable_time(rules, nodes, name, timeout)
+    wanted = yield from _list_refused_calls(rules, nodes, parent, since, timeout)
     if wanted or now < since + quiet:
         return Retirement(current, since, since + quiet, wanted, nodes)
-    yield from _require_all_calls(rules, name, since, timeout)
+    yield from _require_all_calls(rules, nodes, name, since, timeout)
     destroy = pb.DestroyVersionRequest(request_id=request_ids[1], name=current.name)
     scheduled = yield from change_version(rules, destroy, pb.DestroyVersionResponse, timeout)
     return Retirement(scheduled, since, since + quiet, (), nodes)
 
 
-def _find_disable_time(rules: Rules, name: str, timeout: float | None) -> Flow[datetime]:
+def _find_disable_time(rules: Rules, nodes: tuple[str, ...], name: str, timeout: float | None) -> Flow[datetime]:
     """Returns when the version was last disabled. Asks several nodes, because one that joined later has no record
     of it.
     """
     times = []
-    for node in rules.router.list_candidates():
+    for node in nodes:
         records = yield from _query_records(
             rules, node, AuditChain.MUTATIONS, name, "disable_version", "", None, timeout
         )
@@ -72,11 +73,11 @@ def _find_disable_time(rules: Rules, name: str, timeout: float | None) -> Flow[d
 
 
 def _list_refused_calls(
-    rules: Rules, parent: str, since: datetime, timeout: float | None
+    rules: Rules, nodes: tuple[str, ...], parent: str, since: datetime, timeout: float | None
 ) -> Flow[tuple[AuditRecord, ...]]:
     """Requires a response from every node that serves keys: each records only the calls that it refused itself."""
     found: list[AuditRecord] = []
-    for node in rules.router.list_candidates():
+    for node in nodes:
         records = yield from _query_records(
             rules, node, AuditChain.CALLS, parent, "", "VERSION_DISABLED", since, timeout
         )
@@ -84,10 +85,12 @@ def _list_refused_calls(
     return tuple(found)
 
 
-def _require_all_calls(rules: Rules, name: str, since: datetime, timeout: float | None) -> Flow[None]:
+def _require_all_calls(
+    rules: Rules, nodes: tuple[str, ...], name: str, since: datetime, timeout: float | None
+) -> Flow[None]:
     """Raises AuditUnavailable if a node has archived calls since then: it may have refused one of them."""
     anything = audit_filter("", "", "", "", "", None, None)
-    for node in rules.router.list_candidates():
+    for node in nodes:
         oldest, _, _ = yield from audit_page(rules, AuditChain.CALLS, anything, node, "", 1, timeout)
         for record in oldest:
             if record.number > 1 and record.time is not None and record.time > since:

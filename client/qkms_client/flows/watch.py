@@ -6,6 +6,9 @@ event once.
 
 The watch leaves a node that has lost contact with the quorum, because its events would be late, and one that has
 fallen silent: nodes send a bookmark every 5 seconds if there are no events.
+
+After a restore or `continue-alone`, the node sends HISTORY_STARTED and continues. Until then the watch waits,
+and it takes no events from an earlier history than the client has seen.
 """
 
 from datetime import timedelta
@@ -13,8 +16,8 @@ from datetime import timedelta
 from qkms.v1 import common_pb2
 from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode, mapping
-from qkms_client.errors import AnswerNotUnderstood, QkmsError, TooStale
-from qkms_client.transport.call import Rules
+from qkms_client.errors import AnswerNotUnderstood, QkmsError, RevisionNotReached, TooStale
+from qkms_client.transport.call import Rules, explain_earlier_history, unless_emptied
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.retry import Verdict, verdict
@@ -57,11 +60,14 @@ class WatchState:
             assert self._endpoint is not None
             event = yield Receive(MAX_SILENCE_S)
             response = event.response
-            if event.error is None and isinstance(response, pb.WatchKeysResponse):
+            if event.error is not None:
+                self._failed(event, unless_emptied(event.error, self._rules.token.revision))
+            elif not isinstance(response, pb.WatchKeysResponse):
+                self._failed(event, AnswerNotUnderstood("the response to a watch has the wrong message type"))
+            elif self._rules.saw(self._endpoint, response.header):
                 return self._accept(event, response, self._endpoint)
-            self._failed(
-                event, event.error or AnswerNotUnderstood("the response to a watch has the wrong message type")
-            )
+            else:
+                self._failed(event, explain_earlier_history(self._rules, self._endpoint))
 
     def delivered(self) -> None:
         """Records that all events of the current batch have been delivered."""
@@ -100,6 +106,8 @@ class WatchState:
 
     def _failed(self, event: Event, error: QkmsError) -> None:
         self._leave(event.time, error)
+        if isinstance(error, RevisionNotReached):  # The node responds, and may be waiting for a restore.
+            self._lost_at = None
         silent = 0.0 if self._lost_at is None else event.time - self._lost_at
         if verdict(error) is Verdict.REFUSED:
             raise error

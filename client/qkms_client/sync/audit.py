@@ -14,7 +14,7 @@ from qkms_client.types.access import AuditAnchor, AuditChain, AuditHeads, AuditK
 
 
 class AuditCalls(Runner):
-    """Methods of AuditService. `node`: a node id of the profile; None: any healthy node. Each node has its own log
+    """Methods of AuditService. `node`: the id of a member; None: any healthy node. Each node has its own log
     of calls.
     """
 
@@ -70,7 +70,8 @@ class AuditCalls(Runner):
 
     def _pin(self, node: str | None, responder: str) -> str | None:
         """The node from which the rest of a chain must come."""
-        return self._check_node(responder) if node is None and len(self.endpoints) > 1 else node
+        has_choice = len(self.endpoints) > 1 or not self.profile.pin_endpoints
+        return self._check_node(responder) if node is None and has_choice else node
 
     def verify_audit(self, node: str | None = None, *, timeout: float | None = None) -> list[AuditVerdict]:
         """Makes a node verify its own audit files against the ledger. To verify an export, see

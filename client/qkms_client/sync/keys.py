@@ -252,7 +252,8 @@ class KeyCalls(Runner):
         """Returns the events of one key or of all keys, from now on or from `resume_token`.
 
         Continues at another node if one fails. Raises the last error after `give_up_after` seconds without contact
-        (None: never), and HistoryCompacted if the token is too old.
+        (None: never), and HistoryCompacted if the token is too old. After a restore or `continue-alone`, it yields
+        HISTORY_STARTED and continues: read the keys again then.
         """
         name = "" if key is None else key_name(key)
         return KeyWatch(self, WatchState(self._rules, name, resume_token, give_up_after))

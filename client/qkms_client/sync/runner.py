@@ -2,10 +2,13 @@
 
 import threading
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from queue import Empty, SimpleQueue
 from typing import Any, ParamSpec, TypeVar
+from weakref import WeakSet, ref
 
 import grpc
 
@@ -13,9 +16,22 @@ from qkms_client.errors import ClientClosed, DeadlineExceeded, QkmsError, Unavai
 from qkms_client.profile import Profile
 from qkms_client.transport.channel_options import options
 from qkms_client.transport.client_state import ClientState
-from qkms_client.transport.credentials import Credentials
 from qkms_client.transport.crypto_channels import PROBE_S, CryptoChannels, is_connection_error
-from qkms_client.transport.flow import MIN_CONNECT_S, Callback, Event, Flow, OpenStream, Pause, Receive, Send, Step
+from qkms_client.transport.flow import (
+    HEAD_START_S,
+    MIN_CONNECT_S,
+    Callback,
+    Disconnect,
+    Event,
+    Flow,
+    OpenStream,
+    Pause,
+    Race,
+    Receive,
+    Send,
+    Step,
+)
+from qkms_client.transport.following import TICK_S
 from qkms_client.transport.forking import CALLS
 from qkms_client.transport.status import NotSent, error_of
 
@@ -31,7 +47,6 @@ class Runner(ClientState):
 
     def __init__(self, profile: Profile, *, revision: int = 0) -> None:
         super().__init__(profile, revision=revision)
-        self._credentials = Credentials(profile)
         self._closed = threading.Event()
         self._begin()
         CALLS.on_fork(self._reset_after_fork)
@@ -40,10 +55,12 @@ class Runner(ClientState):
         self._channels: dict[str, grpc.Channel] = {}
         # Channels with a certificate that has since been renewed; kept until their calls have ended.
         self._retired: list[tuple[float, grpc.Channel]] = []
-        self._crypto: CryptoChannels[grpc.Channel] = CryptoChannels(self.profile.endpoints)
+        self._crypto: CryptoChannels[grpc.Channel] = CryptoChannels()
         self._lock = threading.Lock()
         self._background: list[threading.Thread] = []
-        self._probe_locks = {endpoint: threading.Lock() for endpoint in self.profile.endpoints}
+        self._probe_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
+        self._open_streams: WeakSet[Stream] = WeakSet()
+        self._is_following = False
 
     def _reset_after_fork(self) -> None:
         """In the child of a fork."""
@@ -51,6 +68,15 @@ class Runner(ClientState):
         if closed:
             self._closed.set()
         self._begin()
+
+    def _run_round(self, *, closing: bool = False) -> None:
+        with suppress(ClientClosed):
+            content = self._run(self._follow(closing=closing))
+            if content is not None and self._member_file is not None:
+                self._member_file.write(content)
+            if not closing:
+                with self._lock:
+                    self._renew(time.monotonic())
 
     def _run_in_background(self, work: Callable[[], None]) -> None:
         """Runs `work` in the background."""
@@ -70,10 +96,11 @@ class Runner(ClientState):
 
     def close(self) -> None:
         """Ends calls and watches in progress and closes all connections."""
+        self._run_round(closing=True)
         self._closed.set()
         with self._lock:
             channels = [*self._channels.values(), *(channel for _, channel in self._retired)]
-            channels += self._crypto.remove(self.profile.endpoints)
+            channels += self._crypto.remove(self._crypto.endpoints)
             self._channels, self._retired = {}, []
         for channel in channels:
             channel.close()
@@ -106,7 +133,11 @@ class Runner(ClientState):
             try:
                 # Flows share the router and the token; between two steps they do no IO.
                 with self._lock:
-                    step = next(flow) if event is None else flow.send(event)
+                    try:
+                        step = next(flow) if event is None else flow.send(event)
+                    finally:
+                        if not self._is_following and self._can_follow:
+                            self._is_following = _start("qkms-following", _follow_cluster, ref(self), self._closed)
             except StopIteration as done:
                 result: T = done.value
                 return result
@@ -125,8 +156,18 @@ class Runner(ClientState):
                 return Event(time.monotonic())
             case Send():
                 return self._send(step)
+            case Race():
+                winner = self._race(step)
+                return Event(time.monotonic(), endpoint=winner)
+            case Disconnect(keep):
+                with self._lock:
+                    busy = {*keep, *(each.endpoint for each in self._open_streams if each.is_open)}
+                    self._disconnect([endpoint for endpoint in self._channels if endpoint not in busy])
+                return Event(time.monotonic())
             case OpenStream():
                 assert stream is not None
+                with self._lock:
+                    self._open_streams.add(stream)
                 try:
                     stream.open(self._channel(step.endpoint, self.profile.attempt_timeout_s), step)
                 except NotSent as error:
@@ -155,9 +196,9 @@ class Runner(ClientState):
         event, metadata = self._send_over(channel, step, step.timeout - (time.monotonic() - begun))
         if event.error is None:
             with self._lock:
-                address = self._crypto.wanted(step, metadata)
-            if address is not None:
-                self._open_crypto(step.endpoint, address)
+                port = self._crypto.wanted(step, metadata)
+            if port is not None:
+                self._open_crypto(step.endpoint, port)
         return self._record(step.endpoint, event)
 
     def _send_over(self, channel: grpc.Channel, step: Send, timeout: float) -> tuple[Event, Metadata]:
@@ -178,12 +219,39 @@ class Runner(ClientState):
             raise
         return Event(time.monotonic(), response=response), ended.trailing_metadata() or ()
 
-    def _open_crypto(self, endpoint: str, address: str) -> None:
+    def _race(self, step: Race) -> str:
+        end, waiting, running = time.monotonic() + step.timeout, deque(step.endpoints), 0
+        results: SimpleQueue[str] = SimpleQueue()
+
+        def connect(endpoint: str) -> None:
+            try:
+                self._channel(endpoint, max(end - time.monotonic(), MIN_CONNECT_S))
+            except (NotSent, ClientClosed):
+                endpoint = ""
+            results.put(endpoint)
+
+        while (waiting or running) and (left := end - time.monotonic()) > 0:
+            for _ in range(len(waiting) if running else 1):
+                running += _start("qkms-probe", connect, waiting.popleft())
+            if running:
+                with suppress(Empty):
+                    if winner := results.get(timeout=min(left, HEAD_START_S) if waiting else left):
+                        return winner
+                    running -= 1
+        return ""
+
+    def _create_channel(self, address: str) -> grpc.Channel:
+        with CALLS:
+            return grpc.secure_channel(address, self._credentials.current(), options=options(self.profile.proxy))
+
+    def _open_crypto(self, endpoint: str, port: str) -> None:
         try:
-            self._credentials.probe(address, PROBE_S)
+            address, node = self._find_address(endpoint)
+            address = f"{address.rpartition(':')[0]}:{port}"
+            self._credentials.probe(address, PROBE_S, node)
         except NotSent:
             return
-        made = grpc.secure_channel(address, self._credentials.current(), options=options(self.profile.proxy))
+        made = self._create_channel(address)
         with self._lock:
             if not self._closed.is_set():
                 self._crypto.opened(endpoint, made)
@@ -196,17 +264,21 @@ class Runner(ClientState):
         known = self._known_channel(endpoint)
         if known is not None:
             return known
-        address, lock = self.profile.endpoints[endpoint], self._probe_locks[endpoint]
+        with self._lock:
+            (address, node), lock = self._find_address(endpoint), self._probe_locks[endpoint]
         if not lock.acquire(timeout=timeout):
             raise NotSent(f"{address} accepted no connection in time")
         try:
             known = self._known_channel(endpoint)
             if known is not None:
                 return known
-            self._credentials.probe(address, max(timeout - (time.monotonic() - begun), MIN_CONNECT_S))
-            made = grpc.secure_channel(address, self._credentials.current(), options=options(self.profile.proxy))
+            credentials = self._credentials
+            credentials.probe(address, max(timeout - (time.monotonic() - begun), MIN_CONNECT_S), node)
             with self._lock:
-                self._channels[endpoint] = made
+                if self._closed.is_set():
+                    raise ClientClosed("the client was closed during the call")
+                self._require_unchanged(endpoint, address, credentials)
+                self._channels[endpoint] = made = self._create_channel(address)
             return made
         finally:
             lock.release()
@@ -226,11 +298,15 @@ class Runner(ClientState):
         return event
 
     def _renew(self, now: float) -> None:
-        if self._credentials.renewed(now):
-            self._crypto.renewed()
-            self._retire(list(self.profile.endpoints))
+        if outdated := self._list_outdated(now):
+            self._disconnect(outdated)
         while self._retired and self._retired[0][0] <= now:
-            self._retired.pop(0)[1].close()
+            with CALLS:
+                self._retired.pop(0)[1].close()
+
+    def _disconnect(self, endpoints: list[str]) -> None:
+        self._crypto.reset(endpoints)
+        self._retire(endpoints)
 
     def _retire(self, endpoints: list[str]) -> None:
         until = time.monotonic() + self.profile.timeout_s
@@ -250,6 +326,11 @@ class Stream:
         self._call: Any = None
         self._cancelled = False
         self.endpoint = ""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it may still need its channel."""
+        return not self._cancelled
 
     def open(self, channel: grpc.Channel, step: OpenStream) -> None:
         """Begins the call, in place of the one before."""
@@ -292,6 +373,22 @@ class Stream:
     def _end(self) -> None:
         if self._call is not None:
             self._call.cancel()
+
+
+def _start(name: str, function: Callable[..., None], *args: object) -> bool:
+    """Starts a thread that does not keep the program alive. Returns False if the interpreter is ending."""
+    try:
+        threading.Thread(target=function, args=args, name=name, daemon=True).start()
+    except RuntimeError:
+        return False
+    return True
+
+
+def _follow_cluster(client: "ref[Runner]", closed: threading.Event) -> None:
+    """Ends when the client is closed or no longer referenced."""
+    while not closed.wait(TICK_S) and (runner := client()) is not None:
+        runner._run_round()
+        del runner
 
 
 def _give_up(call: Any, silent: threading.Event) -> None:

@@ -11,24 +11,39 @@ have not been asked, an attempt gets at most half of the remaining time.
 
 A mutation that was refused without effect is not sent again if too little time is
 left for a response: a timeout would turn a definite refusal into an unknown outcome.
+
+Once a client has seen a history, it accepts nothing from an earlier one, unless the caller names the node.
 """
 
+import logging
 import random
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 
 from google.protobuf.message import Message
 
-from qkms.batchable import REFUSED_AT_REVISION
-from qkms.v1 import common_pb2
+from qkms.batchable import EMPTY_AT_REVISION, REFUSED_AT_REVISION
+from qkms.v1 import cluster_pb2, common_pb2
 from qkms_client.codec.validation import check_size
 from qkms_client.consistency import Consistency
-from qkms_client.errors import AnswerNotUnderstood, DeadlineExceeded, QkmsError, RevisionNotReached, Unavailable
-from qkms_client.transport.flow import Event, Flow, Pause, Send
+from qkms_client.errors import (
+    AnswerNotUnderstood,
+    DeadlineExceeded,
+    PermissionDenied,
+    ProfileInvalid,
+    QkmsError,
+    RevisionNotReached,
+    Unavailable,
+)
+from qkms_client.transport.directory import Directory, Endpoint
+from qkms_client.transport.flow import Event, Flow, Pause, Race, Send
 from qkms_client.transport.latency import LatencyTracker
 from qkms_client.transport.methods import Method, Request, Response, RevisionToken, method_of
 from qkms_client.transport.retry import Verdict, build_outcome_unknown, settles, verdict
 from qkms_client.transport.routing import MAX_SLOWNESS, Router
 from qkms_client.transport.status import CertificateExpired, NotSent, Rejected
+
+log = logging.getLogger(__name__)
 
 MIN_ATTEMPT_S = 0.02
 MIN_RETRY_S = 0.5
@@ -42,11 +57,16 @@ CONNECT_S = 0.5
 _NO_RESPONSE = (Unavailable, DeadlineExceeded)
 
 
+class _OtherHistory(RevisionNotReached):
+    """The node will not catch up in a moment, so the client backs off as after a failure."""
+
+
 @dataclass
 class Rules:
     """State that all calls of a client share. `timeout` and `attempt_timeout` are in seconds.
 
     `pace`: the latencies so far; None for calls that share a message, whose time says little about each.
+    `directory`: None if the profile pins its endpoints.
     """
 
     router: Router
@@ -55,6 +75,50 @@ class Rules:
     timeout: float
     attempt_timeout: float
     pace: LatencyTracker | None = field(default_factory=LatencyTracker)
+    directory: Directory | None = None
+
+    def saw(self, endpoint: str, header: common_pb2.ResponseHeader) -> bool:
+        """Records what a response says about the cluster. Returns False if it is from an earlier history."""
+        token, directory = self.token, self.directory
+        if header.node_id and header.revision < token.history:
+            if directory is not None:
+                directory.record_outdated(endpoint)
+            return False
+        if header.history > token.history:
+            self._enter_history(header)
+        token.saw(header.revision)
+        if token.current is not None:
+            token.current.add(endpoint)
+        if directory is not None:
+            directory.record_header(endpoint, header)
+        if header.leader_id:
+            self.router.record_leader(header.leader_id, header.term)
+        return True
+
+    def record_members(
+        self, members: Sequence[cluster_pb2.Member], header: common_pb2.ResponseHeader, cluster_id: str = ""
+    ) -> None:
+        """Records the members in a status or a list of members."""
+        self.router.record_members({member.id: member.witness for member in members})
+        if self.directory is not None:
+            recorded = (one for one in members if one.rpc_address)  # not those that are being removed
+            found = {
+                one.id: Endpoint(one.rpc_address, one.witness, one.holds_root, one.joined) for one in recorded
+            }
+            self.directory.record_members(found, header.revision, cluster_id)
+
+    def _enter_history(self, header: common_pb2.ResponseHeader) -> None:
+        self.token.history = header.history
+        self.router.forget_term()
+        if 0 < self.token.revision < header.history:
+            self.token.current = set()
+            log.warning(
+                "%s is in the new history %d, after a restore or continue-alone: changes up to revision %d, which "
+                "this client has seen, may be lost; it drops its leased keys and continues",
+                header.node_id,
+                header.history,
+                self.token.revision,
+            )
 
     def failed(
         self, endpoint: str, now: float, error: QkmsError, *, begun: float | None = None, early: bool = False
@@ -67,7 +131,7 @@ class Rules:
         error.endpoint = endpoint
         if _is_from_witness(error):
             self.router.record_members({endpoint: True})
-        if isinstance(error, RevisionNotReached):
+        if isinstance(error, RevisionNotReached) and not isinstance(error, _OtherHistory):
             self.router.record_lag(endpoint, begun, now)
         elif verdict(error) is not Verdict.REFUSED and not early:
             spread = self.spread.random()
@@ -93,9 +157,7 @@ class Rules:
         """
         cut_off = bool(header.node_id) and not header.leader_known
         self.router.record_response(endpoint, begun, now, MAX_SLOWNESS if cut_off else slowness)
-        self.token.saw(header.revision)
-        if header.leader_id:
-            self.router.record_leader(header.leader_id, header.term)
+        self.saw(endpoint, header)
 
 
 def call(
@@ -118,6 +180,12 @@ def call(
     check_size(request)
     allowed = rules.timeout if timeout is None else timeout
     deadline = now + allowed
+    if only is not None:
+        only, now = yield from locate(rules, only, now, allowed / 2)
+    elif (directory := rules.directory) is not None and len(rivals := directory.start_race()) > 1:
+        event = yield Race(rivals, min(allowed / 4, max(CONNECT_S, rules.attempt_timeout * CONNECT_SHARE)))
+        now = event.time
+        directory.record_winner(event.endpoint)
     last: QkmsError = DeadlineExceeded("the time limit is too short for any attempt")
     reported: QkmsError | None = None
     nodes = len(rules.router.list_candidates(keys=method.uses_keys)) if only is None else 1
@@ -138,23 +206,33 @@ def call(
         limit = min(left, rules.attempt_timeout * 2 ** (slow // nodes))
         failover_timeout = rules.pace.failover_timeout(method) if rules.pace and fail_fast else limit
         connect = max(CONNECT_S, limit * CONNECT_SHARE) if nodes > 1 else limit
-        event = yield Send(choice.endpoint, method, request, min(limit, failover_timeout), connect)
+        send = Send(choice.endpoint, method, request, min(limit, failover_timeout), connect)
+        if method.mutation and only is None and rules.token.current is not None:
+            event = yield from _send_within_history(rules, send, now)
+        else:
+            event = yield send
         begun, now = now, event.time
         took, early = now - begun, failover_timeout < limit and isinstance(event.error, DeadlineExceeded)
         slowest = max(slowest, took)
         if event.error is None:
             result = _response(event, method)
             header = _header(result)
-            if not seen.too_old(header.revision, consistency, method.fresh):
+            if method.name == "RestoreBackup":  # Its caller begins the history, and needs no warning.
+                rules.token.history = max(rules.token.history, header.history)
+            if only is None and header.revision < rules.token.history and not rules.saw(choice.endpoint, header):
+                last, unknown = explain_earlier_history(rules, choice.endpoint), unknown or method.mutation
+            elif not seen.too_old(header.revision, consistency, method.fresh):
                 slowness = rules.pace.record(method, took) if rules.pace else 1.0
                 rules.served(choice.endpoint, header, begun, now, slowness)
                 return result
-            last = RevisionNotReached(
-                f"{choice.endpoint} responded from revision {header.revision}, "
-                f"older than {seen.revision}, which this client has seen"
-            )
+            else:
+                last = RevisionNotReached(
+                    f"{choice.endpoint} responded from revision {header.revision}, "
+                    f"older than {seen.revision}, which this client has seen"
+                )
         else:
-            last = _unless_outdated(event.error, seen.revision) if consistency is None else event.error
+            last = _unless_outdated(event.error, seen.revision if consistency is None else rules.token.history)
+            last = unless_emptied(last, seen.revision) if only is None else last
         rules.failed(choice.endpoint, now, last, begun=begun, early=early)
         last.request_id = getattr(request, "request_id", None) or None
         timed_out = isinstance(last, DeadlineExceeded) or (isinstance(last, NotSent) and took >= connect)
@@ -178,6 +256,88 @@ def call(
     if unknown:
         raise build_outcome_unknown(final.request_id or "", method.name, final) from final
     raise final
+
+
+def locate(rules: Rules, node: str, now: float, timeout: float) -> Flow[tuple[str, float]]:
+    """Returns the name under which to call a node, and the time. Raises ProfileInvalid for an unknown node."""
+    directory = rules.directory
+    if directory is None:
+        return node, now
+    if name := directory.find(node):
+        return name, now
+    problem = ""
+    try:
+        yield from learn_members(rules, timeout)
+    except QkmsError as error:
+        problem = f", and no node named the other members: {error}"
+    if name := directory.find(node):
+        return name, (yield Pause(0)).time
+    raise ProfileInvalid(f"endpoints: {node} is not among {', '.join(directory.list_names())}{problem}")
+
+
+def learn_members(rules: Rules, timeout: float | None) -> Flow[None]:
+    """Like `fetch_endpoints`, but also from nodes before 0.2.0, if the caller may read their status."""
+    try:
+        yield from fetch_endpoints(rules, timeout)
+    except QkmsError as error:
+        if not (is_unimplemented(error) or isinstance(error, PermissionDenied)):
+            raise
+        found = yield from call(
+            rules, cluster_pb2.GetStatusRequest(), cluster_pb2.GetStatusResponse, timeout=timeout
+        )
+        rules.record_members(found.status.members, found.header, found.status.cluster_id)
+
+
+def fetch_endpoints(rules: Rules, timeout: float | None) -> Flow[None]:
+    """Asks any node for the members. Raises QkmsError."""
+    directory, request = rules.directory, cluster_pb2.ListEndpointsRequest()
+    response = yield from call(rules, request, cluster_pb2.ListEndpointsResponse, timeout=timeout)
+    if directory is not None:
+        directory.record_members(read_endpoints(response), response.header.revision, response.cluster_id)
+
+
+def read_endpoints(response: cluster_pb2.ListEndpointsResponse) -> dict[str, Endpoint]:
+    """The members by id."""
+    return {
+        one.node_id: Endpoint(one.address, one.witness, one.holds_root, one.joined) for one in response.endpoints
+    }
+
+
+def is_unimplemented(error: QkmsError | None) -> bool:
+    """Whether the node's release lacks the method."""
+    return error is not None and error.reason == "UNIMPLEMENTED"
+
+
+def _send_within_history(rules: Rules, send: Send, now: float) -> Flow[Event]:
+    """Sends a mutation only to a node that has responded in the new history: those of the old may run on."""
+    if send.endpoint not in (rules.token.current or ()):
+        request = cluster_pb2.ListEndpointsRequest()
+        event = yield replace(send, method=method_of(request, cluster_pb2.ListEndpointsResponse), request=request)
+        if event.response is not None and not rules.saw(send.endpoint, _header(event.response)):
+            return Event(event.time, error=explain_earlier_history(rules, send.endpoint))
+        if event.error is not None and not isinstance(event.error, PermissionDenied):
+            return Event(event.time, error=NotSent(event.error.message))
+        send = replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now)))
+    return (yield send)
+
+
+def explain_earlier_history(rules: Rules, endpoint: str) -> QkmsError:
+    """The error for a response from an earlier history."""
+    return _OtherHistory(
+        f"{endpoint} is not in the history {rules.token.history}, which this client has seen; a node from before "
+        "a restore or continue-alone must be stopped"
+    )
+
+
+def unless_emptied(error: QkmsError, seen: int) -> QkmsError:
+    """Returns the error, or a retryable one if a cluster without keys has taken the place of the known one."""
+    revision = error.metadata.get(EMPTY_AT_REVISION, "")
+    if not revision.isdecimal() or int(revision) >= seen:
+        return error
+    return _OtherHistory(
+        f"the cluster has no keys, and is at revision {revision}, older than {seen}, which this client has seen; "
+        "it may be waiting for a restore"
+    )
 
 
 def _is_from_witness(error: QkmsError) -> bool:

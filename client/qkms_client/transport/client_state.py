@@ -1,15 +1,31 @@
 """State and helpers that both clients share."""
 
+import logging
 import random
+from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
+from typing import Any
 from uuid import UUID, uuid4
 
-from qkms_client.errors import ProfileInvalid
-from qkms_client.profile import Profile
-from qkms_client.transport.call import Rules
+from qkms_client.errors import PermissionDenied, ProfileInvalid, QkmsError
+from qkms_client.profile import Profile, reload_profile
+from qkms_client.transport.call import Rules, fetch_endpoints
+from qkms_client.transport.credentials import CHECK_INTERVAL_S, Credentials
+from qkms_client.transport.directory import Directory
+from qkms_client.transport.flow import Flow
+from qkms_client.transport.following import Follower
+from qkms_client.transport.member_file import MemberFile, dump_members, load_members
 from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
+from qkms_client.transport.status import NotSent
 from qkms_client.types import names
+
+log = logging.getLogger(__name__)
+
+LAST_CALL_S = 1.0
+"""Time to ask for changed members while the client is being closed."""
+_CONNECTION = ("ca", "certificate", "private_key", "proxy", "renew")
 
 
 class ClientState:
@@ -17,7 +33,7 @@ class ClientState:
 
     def __init__(self, profile: Profile, *, revision: int = 0) -> None:
         self.profile = profile
-        """The profile that the client was created from."""
+        """The profile in effect. If it came from a file, it follows the file's changes."""
         self.principal: str = profile.principal()
         """The identity in the profile's certificate."""
         self._rules = Rules(
@@ -27,10 +43,22 @@ class ClientState:
             timeout=profile.timeout_s,
             attempt_timeout=profile.attempt_timeout_s,
         )
+        self._credentials = Credentials(profile)
+        self._reread_at = float("-inf")
+        self._profile_problem = ""
+        self._use_endpoints()
+        self._dialled = self._addresses
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Pickles the client as a new one with the same profile and revision, for example for a process pool."""
-        return partial(type(self), revision=self.revision), (self.profile,)
+        """Pickles the client as a new one that knows as much, for example for a process pool."""
+        directory = self._rules.directory
+        known = self.history, dump_members(directory) if directory else None
+        return partial(type(self), revision=self.revision), (self.profile,), known
+
+    def __setstate__(self, known: tuple[int, dict[str, Any] | None]) -> None:
+        self._rules.token.history, members = known
+        if self._rules.directory is not None:
+            load_members(self._rules.directory, members)
 
     @property
     def revision(self) -> int:
@@ -38,14 +66,123 @@ class ClientState:
         return self._rules.token.revision
 
     @property
+    def history(self) -> int:
+        """The newest history seen. It grows with a restore or `continue-alone`: drop what you have cached then."""
+        return self._rules.token.history
+
+    @property
     def endpoints(self) -> tuple[str, ...]:
-        """The ids of the nodes in the profile."""
-        return self._rules.router.endpoints
+        """The ids of the nodes in the profile. `list_nodes` also has the other members."""
+        return tuple(self.profile.endpoints)
+
+    @property
+    def addresses(self) -> dict[str, str]:
+        """The address of each node in the profile, and of the other members known so far."""
+        return dict(self._addresses)
+
+    @property
+    def _addresses(self) -> Mapping[str, str]:
+        directory = self._rules.directory
+        return self.profile.endpoints if directory is None else directory.addresses
 
     def _check_node(self, node: str | None) -> str | None:
-        if node is not None and node not in self.profile.endpoints:
+        """Raises ProfileInvalid for a node that a pinned profile lacks. Otherwise the call looks for it."""
+        if node is not None and self.profile.pin_endpoints and node not in self.profile.endpoints:
             raise ProfileInvalid(f"endpoints: {node} is not among {', '.join(self.endpoints)}")
         return node
+
+    def _find_address(self, endpoint: str) -> tuple[str, str]:
+        """Returns the address, and the id that the node there must prove; none for the profile's addresses."""
+        address = self._addresses.get(endpoint)
+        if address is None:
+            raise NotSent(f"{endpoint} is neither in the profile nor a member any more")
+        return address, "" if endpoint in self.profile.endpoints else endpoint
+
+    def _require_unchanged(self, endpoint: str, address: str, credentials: Credentials) -> None:
+        """Raises NotSent if a probe has been overtaken by a new profile or list of members."""
+        if self._addresses.get(endpoint) != address or self._credentials is not credentials:
+            raise NotSent(f"the profile or the address of {endpoint} changed while connecting")
+
+    def _list_outdated(self, now: float) -> list[str]:
+        """Looks for changed files. Returns the nodes whose channels no longer fit the credentials or address."""
+        credentials = self._credentials
+        if now >= self._reread_at:
+            self._reread_at = now + CHECK_INTERVAL_S
+            self._reread_profile()
+        before, addresses = self._dialled, self._addresses
+        self._dialled = addresses
+        if self._credentials.renewed(now, self._select_signers) or self._credentials is not credentials:
+            return list({**before, **addresses})
+        if addresses is before:
+            return []
+        return [name for name, address in before.items() if addresses.get(name) != address]
+
+    def _select_signers(self) -> Profile:
+        """The profile with every node that may renew its certificate, the preferred ones first."""
+        addresses = self._addresses
+        ordered = (*self._rules.router.endpoints, *addresses)
+        return replace(self.profile, endpoints={name: addresses[name] for name in ordered})
+
+    def _reread_profile(self) -> None:
+        old = self.profile
+        try:
+            new = reload_profile(old)
+            if new is old:
+                return
+            if any(getattr(old, field) != getattr(new, field) for field in _CONNECTION):
+                self._credentials, self.principal = Credentials(new), new.principal()
+        except ProfileInvalid as error:
+            if error.message != self._profile_problem:
+                log.warning("the client keeps its earlier profile: %s", error.message)
+            self._profile_problem = error.message
+            return
+        self.profile, self._profile_problem = new, ""
+        self._rules.timeout, self._rules.attempt_timeout = new.timeout_s, new.attempt_timeout_s
+        if _describe_nodes(old) != _describe_nodes(new):
+            log.info("the profile has changed; its nodes are %s", ", ".join(new.endpoints))
+            self._use_endpoints()
+
+    def _use_endpoints(self) -> None:
+        """Starts anew from the profile's endpoints, which may be those of a cluster that replaces the last."""
+        profile, rules = self.profile, self._rules
+        rules.router, rules.directory = Router(profile.endpoints), None
+        if rules.token.current is not None:
+            rules.token.current.clear()
+        self._follower: Follower | None = None
+        self._member_file: MemberFile | None = None
+        if not profile.pin_endpoints:
+            rules.directory = Directory(profile.endpoints, rules.router, rules.spread)
+            self._follower = Follower(rules, rules.directory)
+            if path := profile.find_members_file():
+                self._member_file = MemberFile(path, rules.directory)
+
+    @property
+    def _can_follow(self) -> bool:
+        """Whether the cluster is known to name its members: nodes before 0.2.0 are never asked."""
+        directory = self._rules.directory
+        return directory is not None and bool(directory.announced or directory.was_remembered)
+
+    def _follow(self, *, closing: bool = False) -> Flow[bytes | None]:
+        """One round of following the cluster. Returns new content for the member file, if there is any.
+
+        A program that ends before its first round only asks for members that have changed, and only if it can keep
+        them for its next run.
+        """
+        follower, directory, file = self._follower, self._rules.directory, self._member_file
+        if not closing and follower is not None and self._can_follow:
+            yield from follower.follow()
+        elif directory is not None and directory.is_stale and file is not None and file.is_writable:
+            try:
+                yield from fetch_endpoints(self._rules, LAST_CALL_S)
+            except PermissionDenied:
+                directory.hash = directory.announced  # so that the next run does not ask again
+            except QkmsError:
+                return None
+        return file.encode_changes() if file is not None and file is self._member_file else None
+
+
+def _describe_nodes(profile: Profile) -> object:
+    return list(profile.endpoints.items()), profile.pin_endpoints, profile.members_file
 
 
 def new_request_id(given: str | UUID | None) -> str:

@@ -12,13 +12,14 @@ in flight finish on the old ones, which are closed after the longest call. Files
 that do not match, as in the middle of a renewal, are ignored.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 
 import grpc
 
 from qkms.fs.pem import is_pem
 from qkms.pki.pem_pair import PairInvalid, check_pair
-from qkms.tls.node_identity import NoConnection, NotANode, node_certificate
+from qkms.tls.node_identity import NoConnection, NotANode, node_certificate, require_node_id
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
 from qkms_client.transport.expiry import Expiry
@@ -40,8 +41,11 @@ class Credentials:
         self._nodes: dict[str, None] = {}
         self._expired = False
 
-    def probe(self, address: str, timeout: float) -> None:
-        """Learns the certificate of the node at `address`; blocks. Raises NotSent if there is no node."""
+    def probe(self, address: str, timeout: float, node: str = "") -> None:
+        """Learns the certificate of the node at `address`; blocks. Raises NotSent if there is no node.
+
+        `node`: the id that it must have; empty: any.
+        """
         profile = self._profile
         if problem := self._expiry.problem:
             raise CertificateExpired(problem)
@@ -49,6 +53,8 @@ class Credentials:
             seen = node_certificate(
                 address, self._files[0], profile.certificate, profile.private_key, timeout, profile.proxy
             )
+            if node:
+                require_node_id(address, seen, node)
         except NoConnection as error:
             raise NotSent(str(error)) from None
         except NotANode as error:
@@ -60,12 +66,15 @@ class Credentials:
         _, certificate, private_key = self._files
         return grpc.ssl_channel_credentials("".join(self._nodes).encode(), private_key, certificate)
 
-    def renewed(self, now: float) -> bool:
-        """Whether to connect again: the files have changed, or the certificate expired. Checks once a second."""
+    def renewed(self, now: float, signers: Callable[[], Profile] | None = None) -> bool:
+        """Whether to connect again: the files have changed, or the certificate expired. Checks once a second.
+
+        `signers`: returns the profile with the nodes at which to renew the certificate.
+        """
         if self._checked_at is not None and now - self._checked_at < CHECK_INTERVAL_S:
             return False
         self._checked_at = now
-        self._expiry.check()
+        self._expiry.check(signers)
         stamp = self._profile.tls_stamp()
         if stamp == self._stamp:
             expired, self._expired = self._expired, bool(self._expiry.problem)

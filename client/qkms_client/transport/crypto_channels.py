@@ -2,12 +2,12 @@
 
 Such a node names the port in the trailing metadata of its responses, and calls there cost it much less. If the
 port is not post-quantum or cannot be reached, as behind a firewall, calls stay on the main connection.
-The host is always that of the profile.
+The host is always that of the main connection.
 """
 
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any, Generic, TypeVar
 
 from qkms.batchable import BY_PATH, CRYPTO_GROUP, CRYPTO_PORT, SERVICE
@@ -27,20 +27,24 @@ Channel = TypeVar("Channel")
 
 
 class CryptoChannels(Generic[Channel]):
-    """The channels, by node. `endpoints`: those of the profile."""
+    """The channels, by node."""
 
-    def __init__(self, endpoints: Mapping[str, str]) -> None:
-        self._endpoints = endpoints
+    def __init__(self) -> None:
         self._channels: dict[str, Channel] = {}
         self._retry_at: dict[str, float] = {}
         self._responses: Counter[str] = Counter()
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The nodes with a channel."""
+        return list(self._channels)
 
     def get(self, step: Send) -> Channel | None:
         """The channel for a call, if its node has one and serves the method there."""
         return self._channels.get(step.endpoint) if _is_served(step) else None
 
     def wanted(self, step: Send, metadata: Iterable[tuple[str, Any]]) -> str | None:
-        """The address to connect to after a response on the main connection."""
+        """The port to connect to after a response on the main connection."""
         if not _is_served(step) or step.endpoint in self._channels:
             return None
         sent = dict(iter(metadata))
@@ -52,7 +56,7 @@ class CryptoChannels(Generic[Channel]):
         if self._responses[step.endpoint] < MIN_RESPONSES or now < self._retry_at.get(step.endpoint, now):
             return None
         self._retry_at[step.endpoint] = now + RETRY_S
-        return f"{self._endpoints[step.endpoint].rpartition(':')[0]}:{port}"
+        return str(port)
 
     def opened(self, endpoint: str, channel: Channel) -> None:
         """Uses this channel from now on."""
@@ -63,9 +67,10 @@ class CryptoChannels(Generic[Channel]):
         found = [self._channels.pop(endpoint, None) for endpoint in endpoints]
         return [channel for channel in found if channel is not None]
 
-    def renewed(self) -> None:
-        """Lets every port be tried again immediately."""
-        self._retry_at.clear()
+    def reset(self, endpoints: Iterable[str]) -> None:
+        """Lets the ports of these nodes be tried again without delay."""
+        for endpoint in endpoints:
+            self._retry_at.pop(endpoint, None)
 
 
 def is_connection_error(event: Event) -> bool:

@@ -5,6 +5,7 @@ A client checks it when it makes calls. The renewal runs in a thread of its own,
 
 import logging
 import threading
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 
 from qkms.pki.renewal import is_due, is_expiring, needs_new_ca, validity
@@ -39,7 +40,7 @@ class Expiry:
         """The error message if the certificate has expired; else empty."""
         return expired(self._profile, self._end)
 
-    def check(self) -> None:
+    def check(self, signers: Callable[[], Profile] | None = None) -> None:
         """Starts a renewal if one is due; otherwise warns if the certificate expires soon."""
         now = datetime.now(UTC)
         if (
@@ -55,12 +56,13 @@ class Expiry:
             self._warn("renew it")
             return
         # No daemon: a command that ends at once would otherwise never complete its renewal.
-        self._thread = threading.Thread(target=self._renew, name="qkms-renewal")
+        profile = self._profile if signers is None else signers()
+        self._thread = threading.Thread(target=self._renew, args=(profile,), name="qkms-renewal")
         self._thread.start()
 
-    def _renew(self) -> None:
+    def _renew(self, profile: Profile) -> None:
         try:
-            renew(self._profile, only_if_needed=True)
+            renew(profile, only_if_needed=True)
         except ProfileInvalid as error:
             self._warn(f"it cannot be renewed: {error.message}", at_once=True)
         except QkmsError as error:

@@ -4,7 +4,7 @@ A flow yields steps and receives an event for each: the time, and the result.
 The sync and the async client differ only in how they perform a step.
 """
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Collection, Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
@@ -15,6 +15,9 @@ from qkms_client.transport.methods import Method
 
 MIN_CONNECT_S = 0.01
 """Time for a new connection if the wait for another call's connection has used up its own."""
+
+HEAD_START_S = 0.1
+"""A connection within a site takes less than this, and one to a distant site more."""
 
 
 @dataclass(frozen=True)
@@ -52,6 +55,24 @@ class Receive:
 
 
 @dataclass(frozen=True)
+class Race:
+    """Connect to the first of these nodes that accepts, within `timeout` seconds; the event names it.
+
+    Each in turn has HEAD_START_S alone. Once one takes longer than that, all the rest are tried together.
+    """
+
+    endpoints: Sequence[str]
+    timeout: float
+
+
+@dataclass(frozen=True)
+class Disconnect:
+    """Close the connections to all nodes but `keep`, except those with an open stream."""
+
+    keep: Collection[str]
+
+
+@dataclass(frozen=True)
 class Callback:
     """Call a function of the caller. It may take long, and use the client itself."""
 
@@ -65,9 +86,10 @@ class Event:
     time: float
     response: Message | None = None
     error: QkmsError | None = None
+    endpoint: str = ""
 
 
-Step: TypeAlias = Send | Pause | OpenStream | Receive | Callback
+Step: TypeAlias = Send | Pause | OpenStream | Receive | Race | Disconnect | Callback
 
 T = TypeVar("T")
 Flow = Generator[Step, Event, T]

@@ -21,7 +21,10 @@ Response = TypeVar("Response", bound=Message)
 _FILES = (audit_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2)
 _KEY_METHODS = (
     *(f"/qkms.v1.{service}/" for service in ("KeyService", "CryptoService", "SessionService")),
-    *(f"/qkms.v1.ClusterService/{name}" for name in ("Backup", "RestoreBackup", "GetRecovery", "OpenRecovery")),
+    *(
+        f"/qkms.v1.ClusterService/{name}"
+        for name in ("Backup", "PrepareRestore", "RestoreBackup", "GetRecovery", "OpenRecovery")
+    ),
 )
 
 
@@ -95,6 +98,10 @@ class RevisionToken:
 
     def __init__(self, revision: int = 0) -> None:
         self._revision = revision
+        self.history = 0
+        """The newest history in any response: its first revision."""
+        self.current: set[str] | None = None
+        """The nodes that have responded since the client saw that history begin; None if it did not."""
 
     @property
     def revision(self) -> int:

@@ -32,6 +32,7 @@ from qkms_client.errors import PermissionDenied, ProfileInvalid, QkmsError, Unav
 from qkms_client.profile import Profile
 from qkms_client.transport.channel_options import options
 from qkms_client.transport.forking import CALLS
+from qkms_client.transport.member_file import list_remembered
 from qkms_client.transport.status import error_of
 
 
@@ -140,7 +141,7 @@ def _request_certificate(
 ) -> bytes:
     """Returns the new certificate (PEM) from the first node that can sign."""
     problems = []
-    for node, address in profile.endpoints.items():
+    for node, address in list_remembered(profile).items():
         timeout = profile.attempt_timeout_s
         try:
             seen = node_certificate(

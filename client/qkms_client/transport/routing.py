@@ -1,18 +1,18 @@
 """Chooses the node to ask next.
 
 Pure: time and the jitter of the back-off are arguments. Mutations go to the leader if it is known and healthy,
-which saves forwarding inside the cluster; any node accepts them. Reads go to the first node in the order of the
-profile, which should list the nearest first.
+which saves forwarding inside the cluster; any node accepts them. Reads go to the first node in the order of
+preference (`directory`). A quiet client stays there, and needs one connection; a busy one takes the equally near
+nodes in turns.
 
 A node that fails, falls silent, or responds much slower than usual ranks behind the others for a time. Then a
 single call tries it, and only if that succeeds do the others follow. If no node is healthy, the least slow is
 asked.
 
 A witness serves no keys. Once it is known, it gets only calls that it can serve, and after the other nodes.
-
-The client only connects to nodes of the profile, whatever addresses responses contain.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
@@ -30,6 +30,12 @@ WEIGHT = 0.3
 
 SILENT_S = 0.5
 """A node that has fallen silent is asked only if the others would have to be waited for longer than this."""
+
+TURN_CALLS = 100
+"""Calls in a row to one of several equally near nodes. Changing more often would split batches, and meet more
+nodes that have not yet applied the revision of the last response."""
+TURN_S = 2.0
+"""A client is busy if it makes that many calls within this time."""
 
 NEVER = float("-inf")
 
@@ -61,9 +67,13 @@ class Router:
     """Health of the nodes, and the leader. Not thread-safe; the owner must synchronise access."""
 
     def __init__(self, endpoints: Iterable[str]) -> None:
-        self._health = {endpoint: _Health() for endpoint in endpoints}
-        if not self._health:
+        self._order = tuple(endpoints)
+        if not self._order:
             raise ValueError("a router needs at least one endpoint")
+        self._health: defaultdict[str, _Health] = defaultdict(_Health)
+        self._chosen_at: dict[str, float] = {}
+        self._near = self._turn_calls = 0
+        self._turn_began = self._now = NEVER
         self._leader: str | None = None
         self._term = 0
         self._witnesses: set[str] = set()
@@ -71,19 +81,32 @@ class Router:
     @property
     def endpoints(self) -> tuple[str, ...]:
         """All nodes in order of preference."""
-        return tuple(self._health)
+        return self._order
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the last call has failed at every node."""
+        return all(self._health[node].failures for node in self.list_candidates())
+
+    def arrange(self, endpoints: Iterable[str], near: int) -> None:
+        """Sets the nodes, in order of preference; the first `near` of them are equally near."""
+        self._order, self._near = tuple(endpoints), near
+
+    def list_used(self, since: float) -> set[str]:
+        """The preferred node, and those that were chosen since then."""
+        return {self._order[0], *(node for node, time in self._chosen_at.items() if time >= since)}
 
     def list_candidates(self, *, keys: bool = True) -> tuple[str, ...]:
         """The nodes that may serve a call; for one about `keys`, no witness unless there is nothing else."""
         if not keys or not self._witnesses:
             return self.endpoints
-        return tuple(node for node in self._health if node not in self._witnesses) or self.endpoints
+        return tuple(node for node in self._order if node not in self._witnesses) or self.endpoints
 
     def choose(self, now: float, *, mutation: bool, only: str | None = None, keys: bool = True) -> Choice:
         """The node to ask next. If none is ready, the first that will be, and how long to wait.
 
         The caller must ask it: if the node failed earlier, the other calls avoid it until this one has succeeded.
-        `only` pins the choice to one node. Raises KeyError for a node that is not in the profile.
+        `only` pins the choice to one node.
         """
 
         def rank(endpoint: str) -> tuple[float, float, bool, bool]:
@@ -93,11 +116,24 @@ class Router:
                 return wait, 0.0, witness, away
             return wait + SILENT_S * health.silent, health.slowness, witness, away
 
+        if self._near > 1:
+            self._count_call(now)
         best = min(self.list_candidates(keys=keys) if only is None else (only,), key=rank)
-        health = self._health[best]
+        health, self._chosen_at[best] = self._health[best], now
         if health.retry_at != NEVER and now >= health.retry_at:
             health.retry_at, health.trial = now + DEMOTED_S, True
         return Choice(best, max(0.0, health.not_before - now))
+
+    def _count_call(self, now: float) -> None:
+        """The calls of a batch have the same time, and stay together."""
+        if self._turn_calls >= TURN_CALLS and now != self._now:
+            if now - self._turn_began <= TURN_S * self._turn_calls / TURN_CALLS:
+                order, near = self._order, self._near
+                self._order = (*order[1:near], order[0], *order[near:])
+            self._turn_calls = 0
+        if not self._turn_calls:
+            self._turn_began = now
+        self._turn_calls, self._now = self._turn_calls + 1, now
 
     def record_response(self, endpoint: str, begun: float, now: float, slowness: float = 1.0) -> None:
         """Records the response to a call that began at `begun`, and how many times the usual time it took."""
@@ -146,16 +182,20 @@ class Router:
     def record_members(self, is_witness: Mapping[str, bool]) -> None:
         """Records for each of these members whether it is a witness."""
         self._witnesses -= is_witness.keys()
-        self._witnesses |= {node for node in self._health if is_witness.get(node)}
+        self._witnesses |= {node for node, witness in is_witness.items() if witness}
 
     def forget_leader(self, endpoint: str) -> None:
         """Records a failed connection: if the node was the leader, it may no longer be."""
         if self._leader == endpoint:
             self._leader = None
 
+    def forget_term(self) -> None:
+        """Records a new history, whose terms may begin again."""
+        self._leader, self._term = None, 0
+
     def record_leader(self, leader_id: str, term: int) -> None:
         """Records the leader that a response named, and its term (0: unknown). Older terms are ignored."""
         if term and term < self._term:
             return
         self._term = max(term, self._term)
-        self._leader = leader_id if leader_id in self._health else None
+        self._leader = leader_id if leader_id in self._order else None

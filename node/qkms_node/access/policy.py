@@ -7,7 +7,7 @@ A rule matches a call if its principals, actions, keys and conditions match. The
 3. A matching allow allows the call: adding an allow never narrows access. If all matching allows
    have a rate limit, one of them must have a token left.
 4. A grant allows what its grantor may currently do by rules, and no more.
-5. Otherwise the call is denied, unless it only concerns the caller's own credentials (ALLOWED_BY_DEFAULT).
+5. Otherwise the call is denied, unless every client needs it (ALLOWED_BY_DEFAULT).
 
 A rule for some keys covers only actions on those keys. An action that concerns no key needs a rule with keys `*`,
 except for listings, which decide separately for each key shown.
@@ -37,8 +37,9 @@ N = TypeVar("N", "Rule", "Grant")
 MANAGES_ACCESS = ("policies.*", "roles.*", "tenants.*", "grants.*")
 """Actions that an admin may always perform."""
 
-ALLOWED_BY_DEFAULT = frozenset({"auth.login", "auth.renew", "certificates.renew"})
-"""Actions on the caller's own credentials. A rate limit applies only if its rule names them without a wildcard."""
+ALLOWED_BY_DEFAULT = frozenset({"auth.login", "auth.renew", "certificates.renew", "cluster.endpoints"})
+"""Actions on the caller's own credentials, and finding the nodes. A rate limit applies only if its rule names them
+without a wildcard."""
 
 FILTERED = ("keys.list", "keys.watch")
 """Listings that show each caller only the keys it may list or watch."""

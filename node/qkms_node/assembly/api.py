@@ -35,6 +35,7 @@ from qkms_node.service.access.tokens import Tokens
 from qkms_node.service.audit.archiving import Archiver
 from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.cluster.backup import Backup
+from qkms_node.service.cluster.endpoints import Endpoints
 from qkms_node.service.cluster.restore import Restore
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.shared_config import SharedConfig
@@ -64,7 +65,8 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     """Builds everything between the frontends and the ledger."""
     config, guard, store, roots = base.config, base.guard, base.store, base.roots
     replica, proposer, freshness = base.replica, base.proposer, base.freshness
-    headers, materials = Headers(config.node.id, replica, store), background.materials
+    endpoints = Endpoints(guard, base.members, store)
+    headers, materials = Headers(config.node.id, replica, store, endpoints), background.materials
     limiter = Limiter(config.limits.max_concurrent_calls, config.limits.max_buffered_mib)
     pipeline = Pipeline(limiter, base.refusals, base.calls, Reporter(base.metrics), base.spans, base.leader_hint)
 
@@ -99,7 +101,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         tokens=TokenHandlers(tokens, headers),
         audit=AuditHandlers(audit, headers),
         status=StatusHandlers(config, _build_status(base, background, archiving), roster, sealing, headers),
-        members=MemberHandlers(roster, headers),
+        members=MemberHandlers(config.cluster.id, roster, endpoints, headers),
         sites=SiteHandlers(Sites(guard, base.members, store, proposer, freshness), headers),
         roots=RootHandlers(RootRotation(background.attachment.get_settings, guard, store, proposer), headers),
         seal=SealHandlers(sealing, headers),

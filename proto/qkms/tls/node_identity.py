@@ -103,6 +103,13 @@ def require_node(address: str, presented: bytes) -> None:
         )
 
 
+def require_node_id(address: str, certificate: str, node_id: str) -> None:
+    """Raises NotANode unless `certificate` (PEM), which `node_certificate` has returned, is that of this node."""
+    found = list_uris(x509.load_pem_x509_certificate(certificate.encode()))[0].rpartition("/")[2]
+    if found != node_id:
+        raise NotANode(f"{address} is the node {found}, not {node_id}; nothing was sent to it")
+
+
 def _connect(host: str, port: int, timeout_s: float, proxy: str) -> socket.socket:
     if not proxy:
         return socket.create_connection((host, port), timeout_s)

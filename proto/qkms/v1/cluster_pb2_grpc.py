@@ -84,6 +84,11 @@ class ClusterServiceStub:
                 request_serializer=qkms_dot_v1_dot_cluster__pb2.ListMembersRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_cluster__pb2.ListMembersResponse.FromString,
                 _registered_method=True)
+        self.ListEndpoints = channel.unary_unary(
+                '/qkms.v1.ClusterService/ListEndpoints',
+                request_serializer=qkms_dot_v1_dot_cluster__pb2.ListEndpointsRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_cluster__pb2.ListEndpointsResponse.FromString,
+                _registered_method=True)
         self.AddMember = channel.unary_unary(
                 '/qkms.v1.ClusterService/AddMember',
                 request_serializer=qkms_dot_v1_dot_cluster__pb2.AddMemberRequest.SerializeToString,
@@ -244,6 +249,18 @@ class ClusterServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListEndpoints(self, request, context):
+        """Lists where clients reach the members. Call it when `ResponseHeader.endpoints_hash` changes. Only refusals are
+        audited.
+
+        Action: `cluster.endpoints`, which is allowed unless a rule denies it.
+        Idempotency: read.
+        Consistency: the node's own view, even without a quorum.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def AddMember(self, request, context):
         """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
         to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
@@ -371,6 +388,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.ListMembers,
                     request_deserializer=qkms_dot_v1_dot_cluster__pb2.ListMembersRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_cluster__pb2.ListMembersResponse.SerializeToString,
+            ),
+            'ListEndpoints': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListEndpoints,
+                    request_deserializer=qkms_dot_v1_dot_cluster__pb2.ListEndpointsRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_cluster__pb2.ListEndpointsResponse.SerializeToString,
             ),
             'AddMember': grpc.unary_unary_rpc_method_handler(
                     servicer.AddMember,
@@ -673,6 +695,33 @@ class ClusterService:
             '/qkms.v1.ClusterService/ListMembers',
             qkms_dot_v1_dot_cluster__pb2.ListMembersRequest.SerializeToString,
             qkms_dot_v1_dot_cluster__pb2.ListMembersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListEndpoints(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.ClusterService/ListEndpoints',
+            qkms_dot_v1_dot_cluster__pb2.ListEndpointsRequest.SerializeToString,
+            qkms_dot_v1_dot_cluster__pb2.ListEndpointsResponse.FromString,
             options,
             channel_credentials,
             insecure,

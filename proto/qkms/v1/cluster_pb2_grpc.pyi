@@ -116,6 +116,14 @@ class ClusterServiceStub:
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by 5 s.
     """
+    ListEndpoints: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListEndpointsRequest, _cluster_pb2.ListEndpointsResponse]
+    """Lists where clients reach the members. Call it when `ResponseHeader.endpoints_hash` changes. Only refusals are
+    audited.
+
+    Action: `cluster.endpoints`, which is allowed unless a rule denies it.
+    Idempotency: read.
+    Consistency: the node's own view, even without a quorum.
+    """
     AddMember: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]
     """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
     to the Raft configuration; see its progress with ListMembers. Calling it again only replaces the token.
@@ -255,6 +263,14 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     Action: `cluster.members`.
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by 5 s.
+    """
+    ListEndpoints: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListEndpointsRequest, _cluster_pb2.ListEndpointsResponse]  # type: ignore[assignment]
+    """Lists where clients reach the members. Call it when `ResponseHeader.endpoints_hash` changes. Only refusals are
+    audited.
+
+    Action: `cluster.endpoints`, which is allowed unless a rule denies it.
+    Idempotency: read.
+    Consistency: the node's own view, even without a quorum.
     """
     AddMember: _aio.UnaryUnaryMultiCallable[_cluster_pb2.AddMemberRequest, _cluster_pb2.AddMemberResponse]  # type: ignore[assignment]
     """Records a new member as a learner, with a one-time join token if one is given. The leader then adds it
@@ -452,6 +468,20 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         Action: `cluster.members`.
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by 5 s.
+        """
+
+    @_abc_1.abstractmethod
+    def ListEndpoints(
+        self,
+        request: _cluster_pb2.ListEndpointsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListEndpointsResponse, _abc.Awaitable[_cluster_pb2.ListEndpointsResponse]]:
+        """Lists where clients reach the members. Call it when `ResponseHeader.endpoints_hash` changes. Only refusals are
+        audited.
+
+        Action: `cluster.endpoints`, which is allowed unless a rule denies it.
+        Idempotency: read.
+        Consistency: the node's own view, even without a quorum.
         """
 
     @_abc_1.abstractmethod

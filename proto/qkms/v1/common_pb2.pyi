@@ -129,6 +129,7 @@ class ResponseHeader(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     LEADER_ID_FIELD_NUMBER: _builtins.int
     HISTORY_FIELD_NUMBER: _builtins.int
+    ENDPOINTS_HASH_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """Revision of the ledger that the response reflects. Grows by one with every effective mutation."""
     term: _builtins.int
@@ -144,6 +145,10 @@ class ResponseHeader(_message.Message):
     history: _builtins.int
     """Identifies the ledger's history: the revision at which the last restore or `continue-alone` took effect, or 0 if
     there was none. When it grows, changes that the caller has seen may be lost: drop whatever was cached.
+    """
+    endpoints_hash: _builtins.int
+    """Changes with the addresses in ListEndpoints; 0 from nodes before 0.2.0. The first 4 bytes of the SHA-256 of a line
+    "node_id address\\n" for each member, in order of id, as a big-endian number; 1 in place of 0.
     """
     @_builtins.property
     def staleness(self) -> _duration_pb2.Duration:
@@ -162,10 +167,11 @@ class ResponseHeader(_message.Message):
         node_id: _builtins.str = ...,
         leader_id: _builtins.str = ...,
         history: _builtins.int = ...,
+        endpoints_hash: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["staleness", b"staleness"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "history", b"history", "leader_id", b"leader_id", "leader_known", b"leader_known", "node_id", b"node_id", "revision", b"revision", "staleness", b"staleness", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "endpoints_hash", b"endpoints_hash", "history", b"history", "leader_id", b"leader_id", "leader_known", b"leader_known", "node_id", b"node_id", "revision", b"revision", "staleness", b"staleness", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -35,7 +35,9 @@ def opened_everywhere(world: World, key: str, sealed: bytes) -> None:
 
     def check() -> None:
         for node, address in profile.endpoints.items():
-            with Client(replace(profile, endpoints={node: address}, timeout_s=patient(2.0))) as client:
+            with Client(
+                replace(profile, pin_endpoints=True, endpoints={node: address}, timeout_s=patient(2.0))
+            ) as client:
                 try:
                     assert client.decrypt(key, sealed).plaintext == b"kept"
                 except QkmsError as error:

@@ -19,7 +19,9 @@ def test_first_calls_do_not_queue_for_a_node_that_hangs(healthy, new_key_id):
     leader = healthy.observer.wait_leader()
     hung = healthy.others(leader)[0]
     endpoints = {node: known.endpoints[node] for node in (hung, *healthy.others(hung))}
-    profile = replace(known, endpoints=endpoints, timeout_s=patient(21), attempt_timeout_s=patient(3))
+    profile = replace(
+        known, pin_endpoints=True, endpoints=endpoints, timeout_s=patient(21), attempt_timeout_s=patient(3)
+    )
     healthy.cluster.nodes[hung].pause()
     try:
         with Client(profile) as client, ThreadPoolExecutor(16) as pool:

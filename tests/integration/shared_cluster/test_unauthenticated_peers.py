@@ -166,6 +166,7 @@ def test_the_sdk_advises_to_check_the_certificate(healthy: World, callers: dict[
     assert shown is not None
     profile = Profile(
         endpoints={"node-1": healthy.cluster.network.rpc("node-1")},
+        pin_endpoints=True,
         ca=shown.ca,
         certificate=shown.certificate,
         private_key=shown.private_key,

@@ -87,7 +87,7 @@ def read_seal(faces, key, address):
 def use(world, node, key):
     """Uses the key at this node, which a node that has just started refuses until it has heard from a quorum."""
     known = load_profile(world.cluster.layout.service_profile("payments"))
-    only = replace(known, endpoints={node: known.endpoints[node]}, timeout_s=patient(15))
+    only = replace(known, pin_endpoints=True, endpoints={node: known.endpoints[node]}, timeout_s=patient(15))
     with Client(only) as client:
         client.encrypt(key, b"x")
 

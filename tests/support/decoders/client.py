@@ -2,6 +2,7 @@
 
 import io
 import json
+import random
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,9 @@ from qkms_client.formats import audit_export, backup_file, jwk, private_keys
 from qkms_client.profile import Profile, load_profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport import credentials, status
+from qkms_client.transport.directory import Directory
+from qkms_client.transport.member_file import MemberFile
+from qkms_client.transport.routing import Router
 from qkms_client.types import names
 from qkms_client.types.access import AuditAnchor, AuditHeads, AuditKey
 
@@ -178,6 +182,15 @@ CERTIFICATE, PRIVATE_KEY = PROFILES / "altered.pem", PROFILES / "altered.key"
 
 def _profile(certificate: Path, private_key: Path) -> Profile:
     return Profile({"node-1": "127.0.0.1:2"}, certificate, certificate, private_key)
+
+
+MEMBERS_JSON = b"""{"profile": {"node-1": "127.0.0.1:2"}, "members": {"node-2": "127.0.0.1:3"},
+"witnesses": ["node-2"], "cluster_id": "c", "names_are_ids": true, "hash": 7}"""
+
+
+def _load_member_file() -> None:
+    endpoints = {"node-1": "127.0.0.1:2"}
+    MemberFile(PROFILES / "members", Directory(endpoints, Router(endpoints), random.Random(1)))
 
 
 def _named() -> None:
@@ -321,6 +334,13 @@ DECODERS = (
         _details().SerializeToString(),
         (DecodeError,),
         regressions=(_damaged_detail(),),
+    ),
+    Decoder(
+        "member file",
+        ("qkms_client.transport.member_file",),
+        file(PROFILES / "members", _load_member_file),
+        MEMBERS_JSON,
+        (),
     ),
     Decoder(
         "client profile",

@@ -235,6 +235,8 @@ async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
     # On a busy machine, clients would otherwise take a node for one that hangs, and ask another.
     for limit in ("MIN_FAILOVER_S", "MIN_MUTATION_FAILOVER_S"):
         monkeypatch.setattr(latency, limit, patient(60))
+    for runner in ("aio", "sync"):
+        monkeypatch.setattr(f"qkms_client.{runner}.runner.HEAD_START_S", patient(60))
     authority = DevelopmentPki(tmp_path / "pki")
     nodes: dict[str, ScriptedNode] = {}
     servers: dict[str, grpc.aio.Server] = {}

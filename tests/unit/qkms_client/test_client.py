@@ -303,8 +303,7 @@ async def test_audit_records_are_read_from_a_node_under_another_name(cluster: Sc
     async with AsyncClient(replace(cluster.profile(), endpoints={"near": first, "far": second})) as client:
         found = [record.method async for record in client.query_audit(AuditChain.CALLS, node="near")]
         assert found == ["after ", "after 1"]
-        with pytest.raises(errors.ProfileInvalid, match="node-1 is not among near, far"):
-            _ = [record async for record in client.query_audit(AuditChain.CALLS)]
+        assert [record.method async for record in client.query_audit(AuditChain.CALLS)] == found
 
 
 async def test_the_blocking_client_follows_the_same_rules(cluster: ScriptedCluster) -> None:

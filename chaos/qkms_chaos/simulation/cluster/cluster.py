@@ -127,7 +127,11 @@ class Cluster:
     def connect(
         self, identity: Identity, nodes: Iterable[str] = (), revision: int = 0, **settings: Any
     ) -> AsyncClient:
-        """Creates a client of these nodes; by default, of all machines. `settings`: further fields of Profile."""
+        """Creates a client of these nodes; by default, of all machines. `settings`: further fields of Profile.
+
+        The client keeps to these nodes, in this order, unless `pin_endpoints` is False.
+        """
+        settings.setdefault("pin_endpoints", True)
         files = issue(identity)
         endpoints = {name: get_member(name).rpc_address for name in nodes or self.plan.machines}
         profile = Profile(endpoints, files.ca, files.certificate, files.private_key, **settings)

@@ -51,6 +51,7 @@ class KeyCache:
         self._path = path
         self._report = report
         self._lock = threading.Lock()
+        self._history = 0
         self._saved: list[bytes] = []
         try:
             self._saved = read_keys(path, name) if path else []
@@ -112,8 +113,13 @@ class KeyCache:
         """Loads, renews or drops every key. Raises QkmsError if the cluster is unavailable.
 
         Asks for the keys that were used or whose records changed, and for at least one, to check the permission.
+        In a new history, it asks for all.
         """
-        permitted = False
+        permitted, history = False, self._client.history
+        if history != self._history:
+            self._history = history
+            for _, entry in self._list():
+                entry.checked = None
         for wrapped, entry in reversed(self._list()):
             version = versions.get(entry.version)
             if version is not None and version.state in _RETIRED and not entry.in_use:

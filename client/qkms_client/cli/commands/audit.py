@@ -14,11 +14,11 @@ from qkms_client.cli.failure import UNAVAILABLE, UNTRUSTED
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table
 from qkms_client.cli.output_files import new_folder
-from qkms_client.errors import QkmsError
+from qkms_client.errors import QkmsError, Retryable
 
 if TYPE_CHECKING:
     from qkms_client.sync.client import Client
-    from qkms_client.types.access import AuditRecord, AuditVerdict
+    from qkms_client.types.access import AuditHeads, AuditRecord, AuditVerdict
 
 MUTATIONS, CALLS = "mutations", "calls"
 EXPORT_PAGE = 1_000
@@ -198,7 +198,7 @@ def verify(settings: Settings, folder: Path | None, trust: tuple[str, ...]) -> N
 def export(settings: Settings, folder: Path) -> None:
     """Export the audit logs to a new FOLDER.
 
-    The export has the records and anchors of all nodes in the profile. Damaged records are exported unchanged
+    The export has the records and anchors of all members. Damaged records are exported unchanged
     and reported on stderr; the exit code is then 6.
     """
     from qkms_client.formats import audit_export  # loads the library's signatures
@@ -206,14 +206,14 @@ def export(settings: Settings, folder: Path) -> None:
     damage: list[str] = []
     with new_folder(folder) as made, settings.client() as client:
         # Heads first: later records are exported too, which does no harm.
-        heads = [client.audit_heads(node) for node in client.endpoints]
+        heads = _fetch_heads(client)
         anchors, keys = client.list_anchors()
         cluster_id = client.status().cluster_id
         counts = {"mutations": _write(client, made / "mutations.jsonl", MUTATIONS, None, damage)}
-        for node in client.endpoints:
+        for node in heads:
             file = made / audit_export.calls_file(node)
             counts[f"calls of {node}"] = _write(client, file, CALLS, node, damage)
-        audit_export.write_anchors(made, cluster_id, keys, anchors, heads)
+        audit_export.write_anchors(made, cluster_id, keys, anchors, list(heads.values()))
     if settings.json:
         print_json(counts)
     else:
@@ -226,7 +226,7 @@ def export(settings: Settings, folder: Path) -> None:
 def head(settings: Settings) -> None:
     """Show length, head and audit key of each node's chains."""
     with settings.client() as client:
-        heads = [client.audit_heads(node) for node in client.endpoints]
+        heads = list(_fetch_heads(client).values())
     if settings.json:
         print_json(heads)
         return
@@ -251,11 +251,29 @@ def anchor(settings: Settings, node: str, request_id: UUID | None) -> None:
         click.echo(f"{made.node_id} anchored {made.length} calls at revision {made.revision}")
 
 
+def _fetch_heads(client: "Client") -> "dict[str, AuditHeads]":
+    return {node: client.audit_heads(node) for node in _fetch_nodes(client)}
+
+
+def _fetch_nodes(client: "Client") -> list[str]:
+    """The members, except those that the profile lacks and that do not respond: they may be behind a firewall."""
+    nodes = []
+    for node in client.list_nodes():
+        try:
+            if node not in client.endpoints:
+                client.audit_heads(node, timeout=client.profile.attempt_timeout_s)
+        except Retryable as error:
+            print_lines(f"qkms: warning: {node} is left out; give its address in your profile: {error}", err=True)
+        else:
+            nodes.append(node)
+    return nodes
+
+
 def _verify_at_all_nodes(settings: Settings) -> "tuple[list[tuple[str, AuditVerdict]], bool]":
     verdicts: list[tuple[str, AuditVerdict]] = []
     failed = False
     with settings.client() as client:
-        for node in client.endpoints:
+        for node in _fetch_nodes(client):
             try:
                 verdicts += [(node, verdict) for verdict in client.verify_audit(node)]
             except QkmsError as error:

@@ -116,7 +116,7 @@ def collect_from_nodes(
 ) -> tuple[list[Found], bool]:
     """Calls one node or all; returns the results and whether any responded. Raises the error of `node`."""
     found: list[Found] = []
-    asked = [node] if node is not None else list(client.endpoints)
+    asked = [node] if node is not None else client.list_nodes(timeout=settings.timeout)
     failed = 0
     for each in asked:
         try:

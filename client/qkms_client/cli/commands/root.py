@@ -53,7 +53,7 @@ def _wait_for_epoch(settings: Settings, client: Client, after: int) -> RootEpoch
     def poll() -> str | None:
         status = client.status()
         leader = status.header.leader_id if status.header else ""
-        if leader != status.node_id and leader in client.endpoints and _get_epoch(status) <= after:
+        if leader != status.node_id and leader in client.addresses and _get_epoch(status) <= after:
             status = client.status(
                 leader, timeout=client.profile.attempt_timeout_s
             )  # It knows what seeding lacks.

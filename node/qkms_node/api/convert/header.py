@@ -7,6 +7,7 @@ from qkms.v1 import common_pb2
 from qkms_node.api.convert import fields
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.ledger.commands import Request
+from qkms_node.service.cluster.endpoints import Endpoints
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency
 from qkms_node.service.ledger.proposer import make_request
 from qkms_node.service.ledger.store import LedgerStore
@@ -15,10 +16,11 @@ from qkms_node.service.ledger.store import LedgerStore
 class Headers:
     """Builds response headers from the replica's status and the ledger's revision."""
 
-    def __init__(self, node_id: str, replica: Replica, store: LedgerStore) -> None:
+    def __init__(self, node_id: str, replica: Replica, store: LedgerStore, endpoints: Endpoints) -> None:
         self._node_id = node_id
         self._replica = replica
         self._store = store
+        self._endpoints = endpoints
         self._status: object = None
         self._content: object = None
         self._header = common_pb2.ResponseHeader()
@@ -36,6 +38,7 @@ class Headers:
             self._header = common_pb2.ResponseHeader(
                 revision=revision,
                 history=history,
+                endpoints_hash=self._endpoints.get_hash(),
                 term=status.term,
                 leader_known=status.leader_id is not None,
                 consistency=int(effective.level),  # type: ignore[arg-type]

@@ -1,5 +1,7 @@
 """The methods of ClusterService for members and leadership."""
 
+from dataclasses import asdict
+
 from msgspec import UNSET
 
 from qkms.v1 import cluster_pb2 as pb
@@ -7,10 +9,11 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, messages
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.convert.sites import site_id
-from qkms_node.api.operations import Handlers, read, write
+from qkms_node.api.operations import Audited, Handlers, read, write
 from qkms_node.ledger.commands import AddMember
+from qkms_node.service.cluster.endpoints import Endpoints
 from qkms_node.service.cluster.roster import Roster
-from qkms_node.service.ledger.freshness import Consistency, Level
+from qkms_node.service.ledger.freshness import STALE_OK, Consistency, Level
 
 DEFAULT_TOKEN_TTL_MS = 3_600_000
 MAX_TOKEN_TTL_MS = 7 * 24 * 3_600_000
@@ -25,7 +28,9 @@ class MemberHandlers(Handlers):
     SERVICE = "ClusterService"
     ADMINISTERS = True
 
-    def __init__(self, roster: Roster, headers: Headers) -> None:
+    def __init__(self, cluster_id: str, roster: Roster, endpoints: Endpoints, headers: Headers) -> None:
+        self._cluster_id = cluster_id
+        self._endpoints = endpoints
         self._roster = roster
         self._headers = headers
 
@@ -36,6 +41,14 @@ class MemberHandlers(Handlers):
         return pb.ListMembersResponse(
             header=self._headers.make(wanted), members=[messages.member(view) for view in views]
         )
+
+    @read("cluster.endpoints", audited=Audited.REFUSALS)
+    def ListEndpoints(self, caller: Caller, request: pb.ListEndpointsRequest) -> pb.ListEndpointsResponse:
+        # The header first: a list that is older than its revision could displace a newer one.
+        response = pb.ListEndpointsResponse(header=self._headers.make(STALE_OK), cluster_id=self._cluster_id)
+        for one in self._endpoints.list_members(caller.principal):
+            response.endpoints.add(**asdict(one))
+        return response
 
     @write("cluster.add")
     async def AddMember(self, caller: Caller, request: pb.AddMemberRequest) -> pb.AddMemberResponse:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from qkms.batchable import REFUSED_AT_REVISION
+from qkms.batchable import EMPTY_AT_REVISION, REFUSED_AT_REVISION
 from qkms_node.audit.trail import trail
 from qkms_node.errors import CommandRefused, InvalidField, QkmsError, Unidentified
 from qkms_node.service.ledger.freshness import RETRY_AFTER_S, Freshness
@@ -56,7 +56,7 @@ class RefusalCheck:
             # The call may have run a barrier of its own.
             current = self._freshness.within(time.monotonic() - started) or await self._freshness.catch_up()
             if self._store.revision == revision:
-                raise (refusal if current else self._qualify(refusal, revision)) from None
+                raise (self._mark_if_empty(refusal) if current else self._qualify(refusal, revision)) from None
         if (audited := trail.get()) is not None:
             audited.decisions.clear()
             audited.granted = ()
@@ -64,9 +64,16 @@ class RefusalCheck:
         try:
             return await call()
         except QkmsError as refusal:
-            if current or not is_revisable(refusal):
+            if not is_revisable(refusal):
                 raise
-            raise self._qualify(refusal, revision) from None
+            raise (self._mark_if_empty(refusal) if current else self._qualify(refusal, revision)) from None
+
+    def _mark_if_empty(self, refusal: QkmsError) -> QkmsError:
+        """A cluster without keys may await a restore, so the clients of the lost one should keep trying."""
+        with self._store.view() as state:
+            if not (state.keys or state.tombstones or state.histories):
+                refusal.metadata[EMPTY_AT_REVISION] = str(state.revision)
+        return refusal
 
     def _qualify(self, refusal: QkmsError, revision: int) -> QkmsError:
         """The error for a refusal that no quorum has confirmed."""

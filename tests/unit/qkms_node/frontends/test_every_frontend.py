@@ -146,7 +146,7 @@ async def audit_failure(node, subject):
 
     node.patch.setattr(ChainFiles, "write", fail)
     await node.vault("transit/random")
-    return lambda row: "OK" if row.label in ("GetStatus", "scrape") else "AUDIT_UNAVAILABLE"
+    return lambda row: "OK" if row.label in ("GetStatus", "ListEndpoints", "scrape") else "AUDIT_UNAVAILABLE"
 
 
 async def sealed(node, subject):

@@ -79,7 +79,7 @@ def list_served(path: str, response: bytes) -> Iterator[str]:
             kind = getattr(answer, answer.WhichOneof("answer") or "status").DESCRIPTOR.name
             if kind != "Status":
                 yield f"{SERVICE.rpartition('.')[2]}/{kind.removesuffix('Response')}"
-    elif not path.endswith("/GetStatus"):  # which is served even if the audit fails
+    elif not path.endswith(("/GetStatus", "/ListEndpoints")):  # which are served even if the audit fails
         yield path.rpartition(".")[2]
 
 

@@ -84,7 +84,7 @@ class Transport:
         runtime.patch(grpc.aio, "server", self._create_server)
         runtime.patch(grpc.aio, "secure_channel", lambda address, pem, **_: Channel(self, address, pem))
         runtime.patch(grpc, "ssl_channel_credentials", lambda _roots, _key, certificate: certificate)
-        runtime.patch(AsyncRunner, "_probe", lambda _, address, timeout_s: self._probe(address, timeout_s))
+        runtime.patch(AsyncRunner, "_probe", lambda _, address, timeout_s, _node: self._probe(address, timeout_s))
         runtime.substitute(ReloadingCredentials, lambda *_, **__: SimpleNamespace(credentials=lambda: None))
         runtime.patch(Eviction, "run", lambda _: asyncio.Event().wait())
 

@@ -61,7 +61,9 @@ class Service:
         self.unanswered = 0
         nodes = [site] if bound else self.rng.sample(cluster.plan.machines, len(cluster.plan.machines))
         timeout_s = (1.5 if bound else 3.0) + 6 * cluster.plan.round_trip_ms / 1000
-        self.client = cluster.connect(APP, nodes, revision, timeout_s=timeout_s, attempt_timeout_s=timeout_s / 2)
+        self.client = cluster.connect(
+            APP, nodes, revision, pin_endpoints=bound, timeout_s=timeout_s, attempt_timeout_s=timeout_s / 2
+        )
 
     async def run(self, pause_s: float) -> None:
         """Makes calls until it is cancelled."""

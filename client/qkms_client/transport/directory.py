@@ -1,0 +1,189 @@
+"""What a client knows about the nodes: their addresses, which of them are members, and how near they are.
+
+Pure. A name is a key of the profile's `endpoints`, or the id of another member. The profile's address for a name
+always wins, and its names need not be node ids: one may stand for a load balancer. A member that the profile lacks
+gets calls only after that very node has responded at its advertised address.
+"""
+
+import random
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from qkms.endpoints import hash_endpoints
+from qkms.v1 import common_pb2
+from qkms_client.profile import is_address
+from qkms_client.transport.routing import Router
+
+NEAR_S = 0.005
+"""A node is as near as the nearest if its round trip is longer by at most this time,"""
+NEAR_FACTOR = 1.5
+"""or by at most this factor."""
+MAX_MEMBERS = 256
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """A member. `address`: as advertised. `serves`: it holds the active root."""
+
+    address: str
+    witness: bool = False
+    serves: bool = True
+    joined: bool = True
+
+
+class Directory:
+    """Keeps the nodes of `router` in order of preference. `configured`: the endpoints of the profile."""
+
+    def __init__(self, configured: Mapping[str, str], router: Router, spread: random.Random) -> None:
+        self._router = router
+        self._spread = spread
+        self.configured = dict(configured)
+        self.addresses = self.configured
+        """The address of every name; replaced, never changed."""
+        self.members: dict[str, Endpoint] = {}
+        self.cluster_id = ""
+        self.names_are_ids = False
+        """Whether the profile calls nodes by their ids, so that a name that is no member has been removed."""
+        self.was_remembered = False
+        """Whether an earlier client has learned members, which this one may need before any node responds."""
+        self.hash = hash_endpoints(configured)
+        self.announced = 0
+        """The hash in the newest response; 0 until a node of 0.2.0 or later has responded."""
+        self._revision = self._announced_at = 0
+        self._responders: dict[str, str] = {}
+        self._round_trips: dict[str, float] = {}
+        self._lots: dict[str, float] = {}
+        self._outdated: set[str] = set()
+        self._first = ""
+        self._has_raced = False
+        self.arrange()
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether a node has announced other members than those known."""
+        return self.announced not in (0, self.hash) and self._announced_at >= self._revision
+
+    def list_names(self) -> list[str]:
+        """The names of the profile, then the members that none of them leads to."""
+        covered = {*self.configured, *map(self._identify, self.configured)}
+        return [*self.configured, *(node for node in self.members if node not in covered)]
+
+    def list_nodes(self, *, witnesses: bool = True) -> list[str]:
+        """Like `list_names`, without removed nodes, and without others that have not joined."""
+
+        def counts(name: str) -> bool:
+            member = self.members.get(self._identify(name))
+            if member is None:
+                return not self.names_are_ids
+            return (member.joined or name in self.configured) and (witnesses or not member.witness)
+
+        return list(filter(counts, self.list_names())) or list(self.configured)
+
+    def list_probed(self) -> list[str]:
+        """The names whose round trip matters."""
+        return [name for name in self.addresses if name in self.configured or self._serves(name)]
+
+    def find(self, node: str) -> str | None:
+        """The name under which to call a node; None if it is unknown."""
+        if node in self.configured or node in self._round_trips:
+            return node
+        aliases = (name for name in self.configured if self._identify(name) == node)
+        return next(aliases, node if node in self.members else None)
+
+    def start_race(self) -> list[str]:
+        """The names to try for the first connection, the likeliest first. Only the first caller gets any."""
+        if self._has_raced:
+            return []
+        self._has_raced = True
+        names = [name for name in self.list_probed() if self._serves(name)]
+        return sorted(names, key=lambda name: self.names_are_ids and name not in self.members)
+
+    def record_winner(self, name: str) -> None:
+        """Records the node that accepted the first connection. It is preferred until round trips are known."""
+        self._first = name
+        self.arrange()
+
+    def record_header(self, name: str, header: common_pb2.ResponseHeader) -> None:
+        """Records who responded under a name in the current history, and which members it announces."""
+        if header.endpoints_hash and header.revision >= self._announced_at:
+            self.announced, self._announced_at = header.endpoints_hash, header.revision
+        if self._responders.get(name, "") != header.node_id or name in self._outdated:
+            self._responders[name] = header.node_id
+            self._outdated.discard(name)
+            self.arrange()
+
+    def record_members(self, members: Mapping[str, Endpoint], revision: int, cluster_id: str) -> None:
+        """Takes these as the members, unless a later list is known."""
+        if revision < self._revision or not 0 < len(members) <= MAX_MEMBERS:
+            return
+        usable = {node: one for node, one in members.items() if is_address(one.address)}
+        self.members, self._revision, self.cluster_id = usable, revision, cluster_id or self.cluster_id
+        self.hash = hash_endpoints({node: member.address for node, member in members.items()})
+        self.names_are_ids |= not members.keys().isdisjoint(self.configured)
+        taken = set(self.configured.values())
+        addresses = self.configured | {
+            node: member.address
+            for node, member in usable.items()
+            if node not in self.configured and member.address not in taken
+        }
+        for name in (name for name, address in self.addresses.items() if addresses.get(name) != address):
+            self.forget(name)
+            self._lots.pop(name, None)
+        if addresses != self.addresses:
+            self.addresses = addresses
+        self.arrange()
+
+    def record_round_trip(self, name: str, seconds: float) -> None:
+        """Records that the right node responds under a name, and how soon. Takes effect with `arrange`."""
+        if name in self.addresses:
+            self._round_trips[name] = seconds
+
+    def record_outdated(self, name: str) -> None:
+        """Records that the node under a name is in an earlier history."""
+        self._outdated.add(name)
+        self.arrange()
+
+    def forget(self, name: str) -> None:
+        """Forgets which node responds under a name, and how soon. Takes effect with `arrange`."""
+        self._round_trips.pop(name, None)
+        self._responders.pop(name, None)
+        self._first = "" if self._first == name else self._first
+
+    def arrange(self) -> None:
+        """Puts the nearest nodes first, in an order that each client draws, so that clients spread over them."""
+        names = [name for name in self.addresses if self._is_usable(name)] or list(self.configured)
+        times = {n: self._round_trips[n] for n in names if n in self._round_trips and self._is_ready(n)}
+        least = min(times.values(), default=0.0)
+        near = [name for name, time in times.items() if time <= max(least + NEAR_S, least * NEAR_FACTOR)]
+
+        def rank(name: str) -> tuple[bool, bool, float, bool]:
+            if name in near:
+                return False, False, self._lots.setdefault(name, self._spread.random()), False
+            is_spare = not self._is_ready(name) and name != self._first
+            return is_spare, True, times.get(name, float("inf")), name != self._first
+
+        self._router.arrange(sorted(names, key=rank), len(near))
+        known = {name: self.members.get(self._identify(name)) for name in names}
+        self._router.record_members({name: member.witness for name, member in known.items() if member})
+
+    def _identify(self, name: str) -> str:
+        """The id of the node behind a name, as far as it is known."""
+        if name in self.members:
+            return name
+        same = (node for node, member in self.members.items() if member.address == self.configured.get(name))
+        return self._responders.get(name) or next(same, name)
+
+    def _is_usable(self, name: str) -> bool:
+        if name in self._outdated:
+            return False
+        if name not in self.configured:
+            return self._serves(name) and (name in self._round_trips or name == self._first)
+        return not self.members or name in self.members or self._responders.get(name) != name
+
+    def _serves(self, name: str) -> bool:
+        """Whether nothing is known against asking this node for keys."""
+        member = self.members.get(self._identify(name))
+        return member is None or (member.serves and not member.witness)
+
+    def _is_ready(self, name: str) -> bool:
+        return not self.members or (self._identify(name) in self.members and self._serves(name))

@@ -1,0 +1,102 @@
+"""Keeps the members in a file, so that a program that starts with an old profile still finds the cluster.
+
+The file exists only once the members differ from the profile. It is trusted no more than a node's advertisement:
+the node at each address must prove its identity. A file that is damaged, or was written for other endpoints, is
+ignored.
+"""
+
+import json
+import logging
+import os
+import random
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from qkms.fs.atomic import replace_durably
+from qkms_client.profile import Profile
+from qkms_client.transport.directory import Directory, Endpoint
+from qkms_client.transport.routing import Router
+
+log = logging.getLogger(__name__)
+
+
+class MemberFile:
+    """The file of one directory; loads it at once."""
+
+    def __init__(self, path: Path, directory: Directory) -> None:
+        self._path = path
+        self._directory = directory
+        try:
+            load_members(directory, json.loads(path.read_bytes()))
+        except (FileNotFoundError, NotADirectoryError):
+            pass
+        except (OSError, ValueError, RecursionError) as error:
+            log.info("%s is ignored: %s", path, error)
+        self._saved = directory.hash
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether saving can succeed."""
+        return os.access(self._path.parent, os.W_OK)
+
+    def encode_changes(self) -> bytes | None:
+        """Returns the new content, once after each change of the members."""
+        if self._saved == self._directory.hash:
+            return None
+        self._saved = self._directory.hash
+        return json.dumps(dump_members(self._directory), indent=2).encode() + b"\n"
+
+    def write(self, content: bytes) -> None:
+        """Replaces the file, or logs why not."""
+        try:
+            replace_durably(self._path, content, 0o644)
+        except OSError as error:
+            log.info(
+                "%s cannot be written (%s), so a restart forgets the members; set members_file in the profile",
+                self._path,
+                error.strerror,
+            )
+
+
+def list_remembered(profile: Profile) -> Mapping[str, str]:
+    """The endpoints of a profile, then those of the other members in its file."""
+    path = None if profile.pin_endpoints else profile.find_members_file()
+    directory = Directory(profile.endpoints, Router(profile.endpoints), random.Random())  # noqa: S311
+    if path is not None:
+        MemberFile(path, directory)
+    return directory.addresses
+
+
+def dump_members(directory: Directory) -> dict[str, Any]:
+    """What another client of the same profile should know, in JSON's types."""
+    members = directory.members
+    return {
+        "profile": directory.configured,
+        "members": {node: member.address for node, member in members.items()},
+        "witnesses": [node for node, member in members.items() if member.witness],
+        "cluster_id": directory.cluster_id,
+        "names_are_ids": directory.names_are_ids,
+        "hash": directory.hash,
+    }
+
+
+def load_members(directory: Directory, data: object) -> None:
+    """The inverse of `dump_members`. Raises ValueError."""
+    match data:
+        case {
+            "profile": dict(profile),
+            "members": dict(addresses),
+            "witnesses": list(witnesses),
+            "cluster_id": str(cluster_id),
+            "names_are_ids": bool(names_are_ids),
+            "hash": int(known_hash),
+        } if all(isinstance(address, str) for address in addresses.values()):
+            if profile != directory.configured:
+                raise ValueError("the profile's endpoints have changed since")
+            members = {node: Endpoint(address, node in witnesses) for node, address in addresses.items()}
+            directory.record_members(members, 0, cluster_id)
+            directory.names_are_ids, directory.hash = names_are_ids, known_hash
+            directory.was_remembered = bool(members)
+        case _:
+            raise ValueError("not a list of members")

@@ -1,0 +1,54 @@
+"""Tells clients where the members are, so that they follow changes of the membership.
+
+Every response has a hash of the addresses, and a client asks for them when it changes. The list is this node's own
+view, even without a quorum: clients keep the one of the highest revision.
+"""
+
+from dataclasses import dataclass
+
+from qkms.endpoints import hash_endpoints
+from qkms_node.access.guard import Guard
+from qkms_node.ledger.members.rules import has_joined
+from qkms_node.service.cluster.members import Members
+from qkms_node.service.ledger.store import LedgerStore
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """A member, for clients. `address`: of its gRPC listener."""
+
+    node_id: str
+    address: str
+    witness: bool
+    holds_root: bool
+    joined: bool
+
+
+class Endpoints:
+    """The members' addresses."""
+
+    def __init__(self, guard: Guard, members: Members, store: LedgerStore) -> None:
+        self._guard = guard
+        self._members = members
+        self._store = store
+        self._hash: tuple[object, int] = None, 0
+
+    def list_members(self, principal: str) -> list[Endpoint]:
+        """Returns every member that is not being removed, by id."""
+        self._guard.require(principal, "cluster.endpoints")
+        with self._store.view() as state:
+            root, witnesses = state.roots.get(state.active_epoch), self._members.topology(state).witnesses
+            holders = root.confirmed if root is not None else ()
+            return [
+                Endpoint(node, record.rpc_address, node in witnesses, node in holders, has_joined(state, node))
+                for node, record in self._members.of(state).items()
+            ]
+
+    def get_hash(self) -> int:
+        """The value of `ResponseHeader.endpoints_hash`."""
+        with self._store.view() as state:
+            mark = state.total, state.members.changes
+            if mark != self._hash[0]:
+                addresses = {node: record.rpc_address for node, record in self._members.of(state).items()}
+                self._hash = mark, hash_endpoints(addresses)
+            return self._hash[1]

@@ -1,0 +1,296 @@
+"""Both clients follow scripted members over real TLS: whom they trust, what they remember, and their profile."""
+
+import asyncio
+import gc
+import logging
+import os
+import pickle
+import socket
+import threading
+import weakref
+from dataclasses import replace
+
+import pytest
+from tests.unit.qkms_client.conftest import Sdk, header, write_profile
+
+from qkms.endpoints import hash_endpoints
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms.v1 import cluster_pb2, key_pb2
+from qkms_client import Client, errors, linearizable, load_profile
+from qkms_client.transport import following
+from qkms_dev.cluster.waits import patient
+
+LIST, GET, CREATE = "ClusterService/ListEndpoints", "KeyService/GetKey", "KeyService/CreateKey"
+
+
+class Advertised:
+    """What the scripted nodes say. `histories`, `cluster_ids`: by node, where they differ from the default."""
+
+    def __init__(self, cluster):
+        self.addresses, self.revision, self.histories, self.cluster_ids = dict(cluster.endpoints), 5, {}, {}
+        for name, node in cluster.nodes.items():
+            node.on(LIST, cluster_pb2.ListEndpointsRequest, lambda *_, name=name: self.list_endpoints(name))
+            node.on(GET, key_pb2.GetKeyRequest, lambda *_, n=name: key_pb2.GetKeyResponse(**self.describe(n)))
+            node.on(
+                CREATE, key_pb2.CreateKeyRequest, lambda *_, n=name: key_pb2.CreateKeyResponse(**self.describe(n))
+            )
+
+    def make_header(self, name):
+        history = self.histories.get(name, 0)
+        made = header(history + self.revision, node=name, leader="node-1", term=1 if history else 9)
+        made.history, made.endpoints_hash = history, hash_endpoints(self.addresses)
+        return made
+
+    def describe(self, name):
+        return {"header": self.make_header(name), "key": key_pb2.Key(name=f"keys/{name}")}
+
+    def list_endpoints(self, name):
+        found = [
+            cluster_pb2.Endpoint(node_id=node, address=address, holds_root=True, joined=True)
+            for node, address in self.addresses.items()
+        ]
+        cluster_id = self.cluster_ids.get(name, "test")
+        return cluster_pb2.ListEndpointsResponse(
+            header=self.make_header(name), endpoints=found, cluster_id=cluster_id
+        )
+
+    def change(self, **addresses):
+        self.addresses = {name.replace("_", "-"): address for name, address in addresses.items()}
+        self.revision += 1
+
+
+@pytest.fixture
+def advertised(cluster, monkeypatch):
+    for runner in ("aio", "sync"):
+        monkeypatch.setattr(f"qkms_client.{runner}.runner.TICK_S", 0.02)
+    monkeypatch.setattr(following, "SOON_S", 0.05)
+    monkeypatch.setattr("qkms_client.transport.client_state.CHECK_INTERVAL_S", 0.0)
+    monkeypatch.setattr("qkms_client.transport.client_state.LAST_CALL_S", patient(15))
+    return Advertised(cluster)
+
+
+@pytest.fixture
+async def open_sdk(kind):
+    opened = []
+    yield lambda profile: opened.append(Sdk(profile, kind)) or opened[-1]
+    for each in opened:
+        await each.close()
+
+
+def select(cluster, *nodes, **fields):
+    return replace(cluster.profile(), endpoints={node: cluster.endpoints[node] for node in nodes}, **fields)
+
+
+def end_at_once(monkeypatch):
+    """Clients are closed before their first round, as those of a command are."""
+    for runner in ("aio", "sync"):
+        monkeypatch.setattr(f"qkms_client.{runner}.runner.TICK_S", 3_600)
+
+
+async def find_server(sdk, **options):
+    return (await sdk("get_key", "k", **options)).key_id
+
+
+async def until(holds):
+    async with asyncio.timeout(patient(30)):
+        while not holds():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+async def wait_for_nodes(sdk, *nodes):
+    await until(lambda: set(sdk.client._rules.router.endpoints) == set(nodes))
+
+
+async def test_a_client_of_one_node_continues_at_a_learned_one(cluster, advertised, open_sdk):
+    sdk = open_sdk(select(cluster, "node-1"))
+    assert await find_server(sdk) == "node-1"
+    await wait_for_nodes(sdk, *cluster.nodes)
+    await cluster.stop("node-1")
+    assert await find_server(sdk) in ("node-2", "node-3")
+    assert sdk.client.endpoints == ("node-1",)
+
+
+@pytest.mark.parametrize("impostor", ["another node", "a KME", "another CA", "another cluster"])
+async def test_only_the_advertised_node_gets_calls(cluster, advertised, open_sdk, impostor, tmp_path):
+    match impostor:
+        case "another node":
+            await cluster.serve("node-2", cluster.authority.issue(Identity("node", "node-7")))
+        case "a KME":
+            await cluster.serve("node-2", cluster.authority.issue(Identity("kme", "node-2")))
+        case "another CA":
+            await cluster.serve("node-2", DevelopmentPki(tmp_path / "other").issue(Identity("node", "node-2")))
+        case "another cluster":
+            advertised.cluster_ids["node-2"], advertised.histories["node-2"] = "other", 1_000
+    sdk = open_sdk(select(cluster, "node-1"))
+    await find_server(sdk)
+    await wait_for_nodes(sdk, "node-1", "node-3")
+    for node in ("node-1", "node-3"):
+        await cluster.stop(node)
+    with pytest.raises(errors.Unavailable):
+        await find_server(sdk, timeout=1.0)
+    assert sdk.client.history == 0
+    assert {path for path, _ in cluster.nodes["node-2"].calls} <= (
+        {f"/qkms.v1.{LIST}"} if impostor == "another cluster" else set()
+    )
+
+
+@pytest.mark.parametrize("name", ["node-1", "balancer"])
+async def test_a_profile_behind_nat_keeps_its_address_and_never_waits(cluster, advertised, open_sdk, name):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        inside = f"127.0.0.1:{silent.getsockname()[1]}"
+        advertised.change(node_1=inside, node_2=inside)
+        profile = replace(
+            cluster.profile(), endpoints={name: cluster.endpoints["node-1"]}, attempt_timeout_s=3_600
+        )
+        sdk = open_sdk(profile)
+        await find_server(sdk)
+        probe, _ = await asyncio.to_thread(silent.accept)
+        with probe:  # The probe hangs for an hour.
+            assert [await find_server(sdk) for _ in range(300)] == ["node-1"] * 300
+            assert sdk.client.addresses[name] == cluster.endpoints["node-1"]
+            assert (await sdk("list_nodes")) == [name, "node-2"]
+            await sdk.close()
+
+
+async def test_a_removed_node_gets_no_more_calls(cluster, advertised, open_sdk):
+    sdk = open_sdk(cluster.profile())
+    await find_server(sdk)
+    await until(lambda: all(node.requests(LIST) for node in cluster.nodes.values()))
+    advertised.change(node_3=cluster.endpoints["node-3"])
+    await find_server(sdk)
+    await wait_for_nodes(sdk, "node-3")
+    assert (await sdk("create_key", "k")).key_id == "node-3"
+
+
+async def test_pinned_profiles_and_older_nodes_cause_no_further_calls(cluster, advertised, open_sdk):
+    pinned = open_sdk(select(cluster, "node-2", pin_endpoints=True))
+    assert await find_server(pinned) == "node-2"
+    older = key_pb2.GetKeyResponse(header=header(node="node-1"))
+    cluster.nodes["node-1"].on(GET, key_pb2.GetKeyRequest, lambda *_: older)
+    await find_server(open_sdk(select(cluster, "node-1")))
+    await asyncio.sleep(0.5)  # many rounds
+    assert cluster.total(LIST) == 0
+    with pytest.raises(errors.ProfileInvalid, match=r"node-1 is not among node-2$"):
+        await pinned("status", "node-1")
+
+
+async def test_a_short_program_remembers_members_for_its_next_run(
+    cluster, advertised, kind, tmp_path, monkeypatch
+):
+    end_at_once(monkeypatch)
+    path, first = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml"), cluster.endpoints["node-1"]
+
+    async def run():
+        sdk = Sdk(load_profile(path), kind)
+        try:
+            return await find_server(sdk, timeout=patient(5))
+        finally:
+            await sdk.close()
+
+    advertised.change(node_1=first)
+    assert (await run(), cluster.total(LIST), list(tmp_path.glob("*.members"))) == ("node-1", 0, [])
+    advertised.change(node_1=first, node_2=cluster.endpoints["node-2"])
+    assert [await run(), await run(), cluster.total(LIST)] == ["node-1", "node-1", 1]
+    await cluster.stop("node-1")
+    assert await run() == "node-2"
+
+    # Other endpoints may be those of another cluster.
+    write_profile(replace(cluster.profile(), endpoints={"elsewhere": first}), path)
+    assert list(Client.from_profile(path).addresses) == ["elsewhere"]
+
+
+async def test_the_first_connection_does_not_wait_for_a_silent_node(cluster, advertised, open_sdk, monkeypatch):
+    end_at_once(monkeypatch)
+    for runner in ("aio", "sync"):
+        monkeypatch.setattr(f"qkms_client.{runner}.runner.HEAD_START_S", 0.01)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        endpoints = {"node-1": f"127.0.0.1:{silent.getsockname()[1]}", "node-2": cluster.endpoints["node-2"]}
+        sdk = open_sdk(replace(cluster.profile(), endpoints=endpoints, timeout_s=3_600, attempt_timeout_s=3_600))
+        assert await find_server(sdk) == "node-2"
+
+
+@pytest.mark.parametrize("pinned", [False, True])
+async def test_a_running_client_rereads_its_profile(cluster, advertised, open_sdk, tmp_path, caplog, pinned):
+    def write(node, **fields):
+        path = write_profile(select(cluster, node, **fields), tmp_path / "new.toml")
+        path.write_text(f"pin_endpoints = {str(pinned).lower()}\n{path.read_text()}")
+        return path.rename(tmp_path / "profile.toml")
+
+    advertised.change(node_1=cluster.endpoints["node-1"])
+    path = write("node-1")
+    sdk = open_sdk(replace(load_profile(path), timeout_s=99))
+    assert await find_server(sdk) == "node-1"
+
+    path.write_text("[endpoints")
+    with caplog.at_level(logging.WARNING):
+        assert [await find_server(sdk), await find_server(sdk)] == ["node-1", "node-1"]
+    assert (
+        sum("keeps its earlier profile" in message and "not TOML" in message for message in caplog.messages) == 1
+    )
+
+    await cluster.stop("node-1")
+    advertised.change(node_3=cluster.endpoints["node-3"])
+    calling = asyncio.create_task(find_server(sdk))
+    other = cluster.authority.issue(Identity("service", "other"))
+    write("node-3", certificate=other.certificate, private_key=other.private_key, attempt_timeout_s=77)
+    assert await calling == "node-3"
+    assert (sdk.client.endpoints, sdk.client.principal) == (("node-3",), "spiffe://qkms.dev/service/other")
+    assert sdk.client.principal in cluster.nodes["node-3"].peers
+    assert (sdk.client.profile.timeout_s, sdk.client.profile.attempt_timeout_s) == (99, 77)
+
+
+@pytest.mark.parametrize("pinned", [False, True])
+async def test_a_client_never_returns_to_an_earlier_history(cluster, advertised, open_sdk, monkeypatch, pinned):
+    end_at_once(monkeypatch)
+    sdk = open_sdk(select(cluster, "node-1", "node-2", pin_endpoints=pinned))
+    assert await find_server(sdk) == "node-1"
+    advertised.histories["node-2"] = 1_000  # It has continued alone, and node-1 runs on.
+    material = cluster.authority.issue(Identity("node", "node-1"))
+    await cluster.stop("node-1")
+    assert (await find_server(sdk), sdk.client.history) == ("node-2", 1_000)
+    assert sdk.client._rules.router._term == 1
+    await cluster.serve("node-1", material)
+    await cluster.stop("node-2")
+    with pytest.raises(errors.Retryable):
+        await sdk("create_key", "k", timeout=patient(3))
+    assert cluster.nodes["node-1"].requests(LIST)
+    assert cluster.total(CREATE) == 0
+    with pytest.raises(errors.RevisionNotReached if pinned else errors.Unavailable):
+        await find_server(sdk, consistency=linearizable(), timeout=patient(2))
+
+
+async def test_a_pickled_client_knows_the_members(cluster, advertised, open_sdk):
+    sdk = open_sdk(select(cluster, "node-1"))
+    await find_server(sdk)
+    await wait_for_nodes(sdk, *cluster.nodes)
+    await cluster.stop("node-1")
+    copy = open_sdk(select(cluster, "node-1"))
+    copy.client = pickle.loads(pickle.dumps(sdk.client))  # noqa: S301
+    assert await find_server(copy) in ("node-2", "node-3")
+
+
+async def test_following_does_not_keep_a_forgotten_client_alive(cluster, advertised, kind):
+    before, sdk = set(threading.enumerate()), Sdk(select(cluster, "node-1"), kind)
+    await find_server(sdk)
+    await wait_for_nodes(sdk, *cluster.nodes)
+    client = weakref.ref(sdk.client)
+    del sdk
+    await until(lambda: gc.collect() >= 0 and client() is None)
+    await until(lambda: not any(t.name == "qkms-following" for t in set(threading.enumerate()) - before))
+
+
+def test_a_profile_from_a_pipe_is_read_once(tmp_path):
+    reader, writer = os.pipe()
+    os.write(writer, b'ca = "a"\ncertificate = "b"\nprivate_key = "c"\nendpoints = { n = "h:1" }')
+    os.close(writer)
+    profile = load_profile(f"/dev/fd/{reader}")
+    os.close(reader)
+    assert (profile._source, profile.find_members_file()) == (None, None)
+
+
+@pytest.mark.parametrize("line", ['pin_endpoints = "yes"', "members_file = 3", 'members_file = ""'])
+def test_a_wrong_field_is_named(tmp_path, line):
+    path = tmp_path / "profile.toml"
+    path.write_text(f'{line}\nca = "a"\ncertificate = "b"\nprivate_key = "c"\nendpoints = {{ n = "h:1" }}')
+    with pytest.raises(errors.ProfileInvalid, match=line.split()[0]):
+        load_profile(path)
