@@ -12,28 +12,23 @@ processes share the files, one renews them, and the others load the result.
 import errno
 import fcntl
 import os
-import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, NamedTuple
-
-import grpc
+from typing import NamedTuple
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource
+from qkms.pki.chains import der_to_pem
 from qkms.pki.renewal import create_renewal_request, is_due, needs_new_ca, validity
-from qkms.tls.node_identity import NotANode, node_certificate
+from qkms.tls.node_identity import NotANode
 from qkms.tls.pair_files import NotReplaced, recover_replacement, replace_pair
 from qkms.v1 import enrol_pb2 as pb
-from qkms.v1 import enrol_pb2_grpc
 from qkms_client.errors import PermissionDenied, ProfileInvalid, QkmsError, Unavailable
 from qkms_client.profile import Profile
-from qkms_client.transport.channel_options import options
-from qkms_client.transport.forking import CALLS
 from qkms_client.transport.member_file import list_remembered
-from qkms_client.transport.status import error_of
+from qkms_client.transport.node_calls import open_enrol_service
 
 
 def is_needed(profile: Profile) -> bool:
@@ -71,11 +66,11 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
             recover_replacement(files)
             if only_if_needed and not is_needed(profile):
                 return False
-            ca, certificate, private_key = profile.read_tls()
+            ca, certificate, _ = profile.read_tls()
             if problem := expired(profile, validity(certificate)[1]):
                 raise ProfileInvalid(problem)
             new_key, request = create_renewal_request(certificate)
-            renewed = _request_certificate(profile, request, ca, certificate, private_key)
+            renewed = _request_certificate(profile, request)
             if (
                 only_if_needed
                 and needs_new_ca(renewed, ca)
@@ -136,34 +131,20 @@ def _locked(files: _Files, *, wait: bool) -> Iterator[bool]:
         os.close(descriptor)
 
 
-def _request_certificate(
-    profile: Profile, request: bytes, ca: bytes, certificate: bytes, private_key: bytes
-) -> bytes:
-    """Returns the new certificate (PEM) from the first node that can sign."""
-    problems = []
+def _request_certificate(profile: Profile, csr: bytes) -> bytes:
+    """Returns the new certificate and its chain (PEM) from the first node that can sign."""
+    request, problems = pb.RenewCertificateRequest(csr=csr, accepts_chain=True), []
     for node, address in list_remembered(profile).items():
-        timeout = profile.attempt_timeout_s
         try:
-            seen = node_certificate(
-                address, ca, profile.certificate, profile.private_key, timeout, profile.proxy
-            ).encode()
-            credentials = grpc.ssl_channel_credentials(seen, private_key, certificate)
-            with CALLS, grpc.secure_channel(address, credentials, options(profile.proxy)) as channel:
-                stub = enrol_pb2_grpc.EnrolServiceStub(channel)
-                response = stub.RenewCertificate(pb.RenewCertificateRequest(csr=request), timeout=timeout)
-                return ssl.DER_cert_to_PEM_cert(response.certificate).encode()
+            with open_enrol_service(profile, address) as stub:
+                response = stub.RenewCertificate(request, timeout=profile.attempt_timeout_s)
+            return der_to_pem(response.certificate, *response.chain)
         except NotANode as error:
             problems.append(str(error))
-        except grpc.RpcError as error:
-            problems.append(f"{node}: {_explain_refusal(error)}")
+        except (PermissionDenied, ProfileInvalid):
+            raise  # all nodes would agree
+        except QkmsError as error:
+            is_preview = error.reason == "NOT_A_MEMBER"
+            problem = "its release renews only certificates of nodes" if is_preview else error.message
+            problems.append(f"{node}: {problem}")
     raise Unavailable(f"no node renewed the certificate: {'; '.join(problems)}")
-
-
-def _explain_refusal(failed: Any) -> str:
-    """Why a node did not renew the certificate. Raises PermissionDenied, on which all nodes agree."""
-    error: QkmsError = error_of(failed.code(), failed.details(), failed.trailing_metadata() or ())
-    if isinstance(error, PermissionDenied):
-        raise error
-    if error.reason == "NOT_A_MEMBER":
-        return "its release renews only certificates of nodes"
-    return error.message

@@ -15,7 +15,7 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import BUNDLE, CERTIFICATE, INTERMEDIATE_LIFETIME, Authority, has_expired, save_encrypted
-from qkms.pki.chains import is_root, to_pem
+from qkms.pki.chains import is_root, leads_to, to_pem
 from qkms.pki.leaf import common_name_of, generate_key
 
 INTERMEDIATES = "intermediates"
@@ -64,6 +64,16 @@ def record_intermediate(folder: Path, node_id: str, certificate: x509.Certificat
             kept = [each for each in listed if is_root(each) or not has_expired(each)]
             replace_durably(file, to_pem([*kept, certificate]), 0o644)
     return own
+
+
+def add_intermediates(ca: bytes, root: Authority) -> bytes:
+    """Returns a CA file (PEM) with the root's intermediates that it lacks, if it trusts their issuer."""
+    try:
+        listed = x509.load_pem_x509_certificates(ca)
+        missing = [each for each in root.trusted if each not in listed and leads_to([each], listed)]
+    except UNREADABLE:
+        return ca
+    return ca.rstrip() + b"\n" + to_pem(missing) if missing else ca
 
 
 def write_intermediate(

@@ -11,16 +11,18 @@ from pathlib import Path
 
 import click
 from cryptography import x509
-from cryptography.hazmat.primitives.serialization import Encoding
 
 from qkms.cli.parameters import STREAM, DiskPath, Duration, describe_input
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.pem import PemSource, normalize_pem, read_pem
-from qkms.pki.authority import BUNDLE, Authority, AuthorityUnusable, Subject, create_successor
+from qkms.pki.authority import BUNDLE, AuthorityUnusable, Subject, create_successor
+from qkms.pki.chains import to_pem
+from qkms.pki.intermediates import add_intermediates
 from qkms.pki.signing_requests import CsrRefused, SigningRequest, read_request
 from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
+from qkms_client.cli.commands.cert_intermediate import intermediate, open_authority
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table, warn
@@ -122,17 +124,17 @@ def issue(
     if csr == passphrase_file == STREAM:
         raise click.UsageError("only one of --csr and --passphrase-file can be read from stdin")
     request = None if csr is None else _read_request(csr, subject)
-    authority = _authority(folder, passphrase_file)
+    authority = open_authority(folder, passphrase_file)
     if request is None:
         certificate, key = authority.issue(subject, lifetime)
     else:
-        certificate, key = authority.sign(request.key, subject, lifetime).public_bytes(Encoding.PEM), None
+        certificate, key = to_pem([authority.sign(request.key, subject, lifetime), *authority.chain]), None
     target = target or Path(name)
     with new_folder(target) as temporary:
         if key is not None:
             write_durably(temporary / f"{name}.key", key)
         write_durably(temporary / f"{name}.pem", certificate, 0o644)
-        write_durably(temporary / "ca.pem", read_pem(known.ca), 0o644)
+        write_durably(temporary / "ca.pem", add_intermediates(read_pem(known.ca), authority), 0o644)
         write_durably(temporary / "profile.toml", _profile(name, dict(known.endpoints)).encode())
     if request is not None and request.ignored:
         warn(f"ignored in the request: {'; '.join(request.ignored)}. KIND, NAME and --host set the names")
@@ -191,7 +193,7 @@ def renew(
         return
     if path is None or if_needed:
         raise click.UsageError("with --ca, name the certificate file to renew, without --if-needed")
-    authority = _authority(folder, passphrase_file)
+    authority = open_authority(folder, passphrase_file)
     try:
         renewed = authority.renew(path.read_bytes(), timedelta(days=days or 90))
         file, old = path.resolve(), path.stat()
@@ -295,14 +297,6 @@ def _name(read: Callable[[], x509.Name]) -> str:
         return "-"
 
 
-def _authority(folder: Path, passphrase: str | None) -> Authority:
-    file = None if passphrase is None else Path("/dev/stdin" if passphrase == STREAM else passphrase)
-    try:
-        return Authority.open(folder, file)
-    except AuthorityUnusable as error:
-        raise click.UsageError(f"--ca: {error}") from None
-
-
 def _profile(name: str, endpoints: dict[str, str]) -> str:
     # Quoted, because a node id may have dots.
     lines = [f"{json.dumps(node)} = {json.dumps(address)}" for node, address in endpoints.items()]
@@ -321,10 +315,10 @@ def _profile(name: str, endpoints: dict[str, str]) -> str:
 )
 @options.common
 def ca(settings: Settings, folder: Path, old: str) -> None:
-    """Create a CA in a new FOLDER, to replace the cluster's.
+    """Create a root CA in a new FOLDER, to replace the cluster's.
 
     Its file bundle.pem has the certificates of both. docs/operate/certificates.md lists the steps of the
-    replacement.
+    replacement. If the old CA's key was stolen, revoke it first, or the thief's certificates move too.
 
     \b
     Examples:
@@ -340,3 +334,7 @@ def ca(settings: Settings, folder: Path, old: str) -> None:
         print_json({"folder": str(folder), "bundle": str(folder / BUNDLE)})
     else:
         click.echo(f"{folder / BUNDLE} has the new CA and the old one: let all nodes and clients trust both first")
+        click.echo("If the old key was stolen, revoke it now: docs/operate/certificates.md#a-stolen-ca-key")
+
+
+cert.add_command(intermediate)

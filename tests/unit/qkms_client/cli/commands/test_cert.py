@@ -42,3 +42,10 @@ def test_a_renewed_certificate_keeps_its_owner(qkms: Run, monkeypatch: pytest.Mo
     monkeypatch.setattr(os, "chown", lambda *owner: given.append(owner))
     qkms("renew", "billing/billing.pem")
     assert given == [(file, os.geteuid(), os.getegid())]
+
+
+def test_a_new_service_gets_the_intermediates_that_the_operator_lacks(qkms: Run) -> None:
+    qkms("intermediate", "node-2", "--dir", "files")
+    qkms("issue", "service", "billing")
+    listed = Path("example/ca/ca.pem").read_bytes()
+    assert Path("billing/ca.pem").read_bytes() == listed != Path("example/operator/ca.pem").read_bytes()
