@@ -5,8 +5,8 @@ can renew it, so a revocation covers them all. The serial number tells the linea
 
     "qkm" (3 bytes) | lineage (6) | issue time of its first certificate, in milliseconds (6) | random (5)
 
-`notBefore` cannot tell that time: it is backdated, and each renewal has its own. A certificate with any other serial
-number, from an earlier release or another CA, begins a lineage that is named by the hash of that number.
+`notBefore` cannot tell that time: it is backdated, and each renewal has its own. A certificate with any other
+serial number, from an earlier release or another CA, begins a lineage that is named by the hash of that number.
 """
 
 import hashlib

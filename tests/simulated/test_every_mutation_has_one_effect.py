@@ -59,6 +59,8 @@ class Requests:
             assert response.replayed, method
             response.ClearField("header")
             response.ClearField("replayed")
+            if method == "RevokeCertificates":
+                response.impact.CopyFrom(first.impact)  # assessed again
             assert response == first, method
 
 
@@ -109,6 +111,7 @@ async def change_permissions(send):
     created = await send("CreateToken", token_hash=sha256(b"token").digest(), principal=PAYMENTS.uri, ttl=hour)
     await send("RenewToken", name=created.token.name, ttl={"seconds": 7_200})
     await send("RevokeToken", name=created.token.name)
+    await send("RevokeCertificates", selector={"principal": "somebody"})
 
 
 async def run_session(send):

@@ -7,6 +7,7 @@ from typing import Self
 from qkms_client.aio.access import AsyncAccessCalls
 from qkms_client.aio.audit import AsyncAuditCalls
 from qkms_client.aio.batch import AsyncBatchCalls
+from qkms_client.aio.certificates import AsyncCertificateCalls
 from qkms_client.aio.cluster import AsyncClusterCalls
 from qkms_client.aio.crypto import AsyncCryptoCalls
 from qkms_client.aio.files import AsyncFileCalls
@@ -40,6 +41,7 @@ class AsyncClient(
     AsyncAccessCalls,
     AsyncTenantCalls,
     AsyncTokenCalls,
+    AsyncCertificateCalls,
     AsyncAuditCalls,
     AsyncRootCalls,
 ):

@@ -33,6 +33,7 @@ from qkms_client.errors.members import (
     MemberNotFound,
     MemberNotReady,
     NotFounded,
+    RevocationUnsafe,
     TopologyConflict,
     TopologyInvalid,
 )
@@ -213,6 +214,7 @@ __all__ = [
     "RestoreConflict",
     "Retryable",
     "RevisionNotReached",
+    "RevocationUnsafe",
     "RoleExists",
     "RoleNotFound",
     "RootNotReady",

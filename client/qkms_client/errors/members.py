@@ -58,6 +58,14 @@ class TopologyConflict(QkmsError):
     advice = "read the topology again (qkms sites), and repeat the change if it is still needed"
 
 
+class RevocationUnsafe(QkmsError):
+    """The revocation covers the caller, the last administrator or a member; nothing was revoked."""
+
+    default_reason = "REVOCATION_UNSAFE"
+    category = Category.CONFLICT
+    advice = "see what it covers with qkms cert revoke --dry-run, or qkms cert inventory"
+
+
 class TopologyInvalid(QkmsError):
     """The sites or links do not fit the members of the cluster; nothing was changed."""
 

@@ -12,13 +12,13 @@ from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from qkms.v1 import audit_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
+from qkms.v1 import audit_pb2, certificate_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
 from qkms_client.consistency import Consistency, at_least
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
 
-_FILES = (audit_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2)
+_FILES = (audit_pb2, certificate_pb2, cluster_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2)
 _KEY_METHODS = (
     *(f"/qkms.v1.{service}/" for service in ("KeyService", "CryptoService", "SessionService")),
     *(

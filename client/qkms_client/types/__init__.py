@@ -9,6 +9,14 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from qkms_client.types.certificates import (
+        CertificateSelector,
+        CertificateSource,
+        KnownCertificate,
+        Revocation,
+        RevocationImpact,
+        RevocationResult,
+    )
     from qkms_client.types.cluster import (
         EpochUse,
         Member,
@@ -50,6 +58,8 @@ __all__ = [
     "AlarmSeverity",
     "Algorithm",
     "BackupStatus",
+    "CertificateSelector",
+    "CertificateSource",
     "DeclaredTopology",
     "Encrypted",
     "EpochState",
@@ -64,6 +74,7 @@ __all__ = [
     "KeyEvent",
     "KeyState",
     "KeyVersion",
+    "KnownCertificate",
     "Level",
     "Link",
     "LinkAlarm",
@@ -78,6 +89,9 @@ __all__ = [
     "NodeStatus",
     "PublicKey",
     "PublicKeyFormat",
+    "Revocation",
+    "RevocationImpact",
+    "RevocationResult",
     "Rewrapped",
     "Role",
     "RootEpoch",
@@ -97,7 +111,18 @@ __all__ = [
     "VersionState",
 ]
 
-_MODULES = ("enums", "header", "keys", "crypto", "sessions", "cluster", "links", "sites", "history")
+_MODULES = (
+    "enums",
+    "header",
+    "keys",
+    "crypto",
+    "sessions",
+    "cluster",
+    "links",
+    "sites",
+    "certificates",
+    "history",
+)
 
 if not TYPE_CHECKING:  # type checkers would accept any name
 

@@ -34,7 +34,7 @@ from qkms_node.ledger.access.patterns import any_matches
 
 N = TypeVar("N", "Rule", "Grant")
 
-MANAGES_ACCESS = ("policies.*", "roles.*", "tenants.*", "grants.*")
+MANAGES_ACCESS = ("policies.*", "roles.*", "tenants.*", "grants.*", "certificates.list", "certificates.revoke")
 """Actions that an admin may always perform."""
 
 ALLOWED_BY_DEFAULT = frozenset({"auth.login", "auth.renew", "certificates.renew", "cluster.endpoints"})

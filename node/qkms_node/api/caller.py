@@ -4,6 +4,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from math import inf
 
+from qkms_node.ledger.certificates.records import CertificateId
+
 ANONYMOUS = "anonymous"
 """The principal of callers at the enrolment listener, which requires no certificate."""
 
@@ -18,7 +20,7 @@ class Caller:
     """Empty if authentication failed; `problem` then says why."""
     problem: str = ""
     credential: str = ""
-    """`tokens/ID` or `accessKeys/ID`; empty for a client certificate."""
+    """`tokens/ID` or `accessKeys/ID`; empty for a client certificate, unless it is revoked."""
     expires_s: float = inf
     """Unix time at which the credential expires; for a certificate, the earliest expiry in its chain."""
     issuer: str = ""
@@ -27,6 +29,8 @@ class Caller:
     """The key exchange group of the connection, such as X25519MLKEM768; empty if it is unknown."""
     certificate: bytes = b""
     """The client certificate in PEM, at the listener that renews it."""
+    certificate_id: CertificateId | None = None
+    """The client certificate of the connection, whichever credential names the principal."""
 
     def describe_expiry(self) -> str:
         """Tells a caller whose credential has expired what to do."""

@@ -4,10 +4,21 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from qkms.v1 import audit_pb2, cluster_pb2, crypto_pb2, enrol_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
+from qkms.v1 import (
+    audit_pb2,
+    certificate_pb2,
+    cluster_pb2,
+    crypto_pb2,
+    enrol_pb2,
+    key_pb2,
+    policy_pb2,
+    qkd_pb2,
+    session_pb2,
+)
 from qkms_node.api.handlers.audit import AuditHandlers
 from qkms_node.api.handlers.backup import BackupHandlers
 from qkms_node.api.handlers.batches import BatchHandlers
+from qkms_node.api.handlers.certificates import CertificateHandlers
 from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.import_export import ImportExportHandlers
@@ -28,6 +39,7 @@ from qkms_node.api.handlers.transit import TransitHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.operations import Handlers, Operation
 from qkms_node.api.pipeline import Pipeline
+from qkms_node.api.screen import Screen
 
 KEY_SERVICES = (
     key_pb2.DESCRIPTOR.services_by_name["KeyService"],
@@ -38,6 +50,7 @@ KEY_SERVICES = (
 CLUSTER_SERVICES = (
     cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"],
     enrol_pb2.DESCRIPTOR.services_by_name["EnrolService"],
+    certificate_pb2.DESCRIPTOR.services_by_name["CertificateService"],
     qkd_pb2.DESCRIPTOR.services_by_name["QkdService"],
     policy_pb2.DESCRIPTOR.services_by_name["PolicyService"],
     audit_pb2.DESCRIPTOR.services_by_name["AuditService"],
@@ -51,6 +64,7 @@ class Api:
     """The pipeline, and every group of handlers."""
 
     pipeline: Pipeline
+    screen: Screen
     keys: KeyHandlers
     staging: StagingHandlers
     import_export: ImportExportHandlers
@@ -69,6 +83,7 @@ class Api:
     backup: BackupHandlers
     links: LinkHandlers
     enrolment: EnrolHandlers
+    certificates: CertificateHandlers
     transit: TransitHandlers
     kmip: KmipHandlers
     logins: LoginHandlers

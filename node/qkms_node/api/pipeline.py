@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 
 import structlog
 
+from qkms_node.access.revocations import RevocationCheck
 from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert.fields import duration_text
@@ -58,6 +59,7 @@ class Pipeline:
         reporter: Reporter,
         spans: Spans,
         hint: Callable[[QkmsError], dict[str, str]],
+        revocations: RevocationCheck,
     ) -> None:
         self.limiter = limiter
         self._witness_id = ""
@@ -67,6 +69,7 @@ class Pipeline:
         self._spans = spans
         self._is_tracing = not isinstance(spans, NoSpans)
         self._hint = hint
+        self._revocations = revocations
         self._loop = asyncio.get_running_loop()
         self._ended: list[AnyCall] = []
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -174,9 +177,12 @@ class Pipeline:
                     self._require_authorized(call)
                     if (written := self._audit.write([call.build_record(_now_ms(), "STREAMING")])) is not None:
                         await written
+                    self._require_unrevoked(call)
                     if first is not None:
                         await send(first)
                     async for response in responses:
+                        if self._revocations.find(call.caller.certificate_id) is not None:
+                            break  # without an error: the client may have a new certificate to continue with
                         await send(response)
         except asyncio.CancelledError:
             self._abandon(call)
@@ -231,12 +237,16 @@ class Pipeline:
             call.error = Unidentified(caller.describe_expiry())
         if call.error is not None:
             raise call.error
+        self._require_unrevoked(call)
         if self._witness_id and not call.operation.administers:
             raise _refuse_as_witness(self._witness_id)
         if call.operation.audited is Audited.BEFORE_RESPONSE:
             self._audit.require()
         if call.bytes:  # the items of a batch have none
             self._limit(call)
+
+    def _require_unrevoked(self, call: AnyCall) -> None:
+        self._revocations.require_valid(call.caller.certificate_id)
 
     def _limit(self, call: AnyCall) -> None:
         limiter, principal = self.limiter, call.caller.principal
@@ -278,6 +288,9 @@ class Pipeline:
                 message = f"no response within {allowed}; allow more time, or try another node"
                 raise QkmsError("DEADLINE_EXCEEDED", message) from None
             self._require_authorized(call)
+            # The node may have caught up meanwhile. A mutation is checked again before it is proposed.
+            if not operation.writes:
+                self._require_unrevoked(call)
 
     def _task_ended(self, call: AnyCall, task: asyncio.Task[None]) -> None:
         call.task = None

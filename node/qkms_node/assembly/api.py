@@ -7,6 +7,7 @@ from qkms_node.api.convert.header import Headers
 from qkms_node.api.handlers.audit import AuditHandlers
 from qkms_node.api.handlers.backup import BackupHandlers
 from qkms_node.api.handlers.batches import BatchHandlers
+from qkms_node.api.handlers.certificates import CertificateHandlers
 from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.import_export import ImportExportHandlers
@@ -28,12 +29,15 @@ from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.pipeline import Pipeline
 from qkms_node.api.reporting import Reporter
+from qkms_node.api.screen import Screen
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation, now_ms
 from qkms_node.service.access.policies import Access
 from qkms_node.service.access.tokens import Tokens
 from qkms_node.service.audit.archiving import Archiver
 from qkms_node.service.audit.use_cases import Audit
+from qkms_node.service.certificates.administrator import AdministratorRecovery
+from qkms_node.service.certificates.use_cases import Revocations
 from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.endpoints import Endpoints
 from qkms_node.service.cluster.restore import Restore
@@ -68,7 +72,9 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     endpoints = Endpoints(guard, base.members, store)
     headers, materials = Headers(config.node.id, replica, store, endpoints), background.materials
     limiter = Limiter(config.limits.max_concurrent_calls, config.limits.max_buffered_mib)
-    pipeline = Pipeline(limiter, base.refusals, base.calls, Reporter(base.metrics), base.spans, base.leader_hint)
+    pipeline = Pipeline(
+        limiter, base.refusals, base.calls, Reporter(base.metrics), base.spans, base.leader_hint, base.revocations
+    )
 
     uses = guard, background.versions, base.work
     encryption, macs, signing, exportable = Encryption(*uses), Macs(*uses), Signing(*uses), ExportableKeys(*uses)
@@ -89,8 +95,12 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     client_cas = TrustedCas(vault.client_ca) if vault and vault.client_ca else frozenset[str]()
     tokens = Tokens(guard, store, proposer, freshness, now_ms, TrustedCas(config.tls.ca), client_cas)
 
+    revocations = Revocations(config.access.admin, guard, base.inventory, store, proposer, freshness, now_ms)
+    recovery = AdministratorRecovery(config, base.members, revocations, store, proposer, freshness)
+
     return Api(
         pipeline,
+        Screen(base.revocations, base.inventory.note_use),
         keys=key_handlers,
         staging=StagingHandlers(staging, keys, headers),
         import_export=import_handlers,
@@ -109,8 +119,13 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         backup=BackupHandlers(backup, restore, headers),
         links=LinkHandlers(LinkReporter(config.node.id, guard, store, base.members, base.links), headers),
         enrolment=EnrolHandlers(
-            background.enrolment, SharedConfig(config, base.members, store), headers, config.tls.trust_domain
+            background.enrolment,
+            SharedConfig(config, base.members, store),
+            base.inventory,
+            headers,
+            config.tls.trust_domain,
         ),
+        certificates=CertificateHandlers(revocations, recovery, headers),
         transit=TransitHandlers(encryption, macs, signing, exportable),
         kmip=KmipHandlers(key_handlers, import_handlers, keys, ObjectNames(guard, store, freshness), exportable),
         logins=LoginHandlers(tokens),
@@ -131,6 +146,7 @@ def _build_status(base: Foundation, background: Background, archiving: Archiver)
             *background.seeder.warnings,
             *background.attachment.list_warnings(),
             *rules.collect(),
+            *base.inventory.warnings,
             *filter(None, [base.rejoining.warning]),
         ]
 

@@ -61,7 +61,7 @@ class Background:
             time.monotonic,
         )
         signers = NodeSigners(config, base.members, replica, store)
-        signing = Signing(config, base.guard, lambda cas: False)
+        signing = Signing(config, base.guard, lambda cas: base.revocations.find_issuer(cas) is not None)
         self.enrolment = Enrolment(config, base.members, signing, signers, store, proposer, freshness, now_ms)
         self.certificates = Certificates(config, self.enrolment.renew_own, signing=signing)
         self.voter = Voter(config, store, roots, links, base.notes, proposer, time.monotonic)

@@ -7,9 +7,12 @@ from importlib.metadata import version
 
 from qkms.audit import Head, calls_genesis
 from qkms_node.access.guard import Guard
+from qkms_node.access.revocations import RevocationCheck
+from qkms_node.api.call import Call
 from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.audit.spool import Spool
+from qkms_node.audit.trail import trail
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.errors import QkmsError
@@ -18,6 +21,7 @@ from qkms_node.ledger.state import State
 from qkms_node.service.audit.anchoring import FOLDER as AUDIT_FOLDER
 from qkms_node.service.audit.audit_key import FILE_NAME as AUDIT_KEY_FILE
 from qkms_node.service.audit.reader import CALLS
+from qkms_node.service.certificates.inventory import Inventory
 from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.rejoining import Rejoining
@@ -78,6 +82,7 @@ class Foundation:
         )
         self.metrics.collect_from(LinkState(lambda: collect_metrics(links.monitor)))
         self.guard = Guard(config.access.rules, config.access.admin, self.store.view)
+        self.revocations = RevocationCheck(self.store.view)
         max_staleness_s = config.limits.default_max_staleness_ms / 1000
         self.capacity = Capacity(config.limits, self.store)
         self.metrics.collect_from(CapacityState(self.capacity.uses))
@@ -89,11 +94,14 @@ class Foundation:
             self.replica, self.store, config.raft.barrier_timeout_ms / 1000, max_staleness_s
         )
         self.rejoining = Rejoining(config, self.members, self.store, self.freshness)
+        self.inventory = Inventory(config, self.store, self.proposer, self.revocations)
         self.refusals = RefusalCheck(self.freshness, self.store)
 
     def _check(self, command: AnyCommand) -> AnyCommand:
         if isinstance(command, ClientCommand):
             self.guard.confirm()  # a use case may have waited, for example until this node caught up
+            if isinstance(call := trail.get(), Call):
+                self.revocations.require_valid(call.caller.certificate_id)
         self.versions.check(command)
         return self.capacity.check(command)
 

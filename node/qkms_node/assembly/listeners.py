@@ -73,7 +73,13 @@ class Listeners:
         # A scrape ends soon and an idle client does not, so here the oldest connection always makes room.
         scrapes: ConnectionLimit[Connection] = ConnectionLimit(METRICS_CONNECTIONS, keeps_authenticated=False)
         self.own = {
-            name: Listener(settings, self._build_protocol(name), scrapes if name in _METRICS else shared, metrics)
+            name: Listener(
+                settings,
+                self._build_protocol(name),
+                scrapes if name in _METRICS else shared,
+                metrics,
+                self.api.screen,
+            )
             for name, settings in list_own_listeners(base.config).items()
         }
         """All but those of grpcio, by name."""

@@ -18,6 +18,7 @@ from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.ledger.sites.topology import Topology
 from qkms_node.ledger.state import State
+from qkms_node.service.maintenance.loop import supervise
 from qkms_node.service.qkd.links import Links
 from qkms_node.telemetry.sites import SiteState
 
@@ -54,6 +55,7 @@ class Node:
         loops = self._background.loops() | {
             "health": self._health.run(),
             "rejoining": self.base.rejoining.run(),
+            "inventory": supervise("inventory", self.base.inventory.run),
             "role": self._watch_role(),
         }
         self._tasks = [asyncio.create_task(loop, name=name) for name, loop in loops.items()]

@@ -4,6 +4,8 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from qkms.tls import Chain
+from qkms_node.access.revocations import explain_peer_refusal
 from qkms_node.assembly.links import make_links, uses_qkd
 from qkms_node.config.fields import ConfigError
 from qkms_node.config.node import Config
@@ -11,9 +13,11 @@ from qkms_node.consensus.engine import Limits, LinkEncryption, SyncObjReplica, T
 from qkms_node.consensus.model.replica import Replica, StateMachine
 from qkms_node.consensus.model.settings import MIB
 from qkms_node.ledger.state import State
+from qkms_node.pki.csr import node_uri
 from qkms_node.service.cluster.member_file import load_members
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.site_file import load_sites
+from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.qkd.exemptions import find_exempt_peers
 from qkms_node.service.qkd.link_keys import LinkKeySource
 from qkms_node.service.qkd.links import Links
@@ -35,6 +39,10 @@ def make_replica_factory(config: Config, links: Links) -> Callable[[StateMachine
         def open_demanded(peer: str) -> Links | None:
             return _open_undeclared_link(config, peer) if peer in replica.exempt | unlinked else None
 
+        def explain_refusal(peer: str, chain: Chain) -> str:
+            assert isinstance(machine, LedgerStore)
+            return explain_peer_refusal(machine.view, chain, node_uri(config.tls.trust_domain, peer))
+
         replica: SyncObjReplica = SyncObjReplica(
             node_id=config.node.id,
             members={m.id: m.raft_address for m in config.cluster.members},
@@ -45,6 +53,7 @@ def make_replica_factory(config: Config, links: Links) -> Callable[[StateMachine
                 config.tls.private_key,
                 config.tls.trust_domain,
                 raft.require_hybrid,
+                explain_refusal,
             ),
             data_dir=config.node.data_dir / "raft",
             state_machine=machine,

@@ -21,6 +21,9 @@ COMMANDS = {
     "accept-loss": LazyCommand(
         "journal", "accept_loss_command", "Let a node with a new or rolled-back disk vote."
     ),
+    "recover-admin": LazyCommand(
+        "recover_admin", "command", "Replace a lost or stolen administrator certificate."
+    ),
     "continue-alone": LazyCommand("journal", "continue_alone_command", "Make this node the only member."),
 }
 EXIT_CODES = "Exit status: 0 done or stopped on request, 1 failed, 2 bad configuration or usage, 130 interrupted."

@@ -1,7 +1,7 @@
 """The listener of every protocol but grpcio's: accepts, limits connections, does TLS, reloads, and drains.
 
-A protocol gets plaintext through a `Connection`, which names the caller. Timeouts, changed files and expired
-certificates are found by a periodic sweep, so that requests pay nothing for them.
+A protocol gets plaintext through a `Connection`, which names the caller. Timeouts, changed files, and expired or
+revoked certificates are found by a periodic sweep, so that requests pay nothing for them.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ import socket
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 
 import structlog
 
@@ -18,6 +19,7 @@ from qkms.tls import Chain, Context
 from qkms.tls.reload import Reloader
 from qkms_node.access.identity import certificate_principal
 from qkms_node.api.caller import Caller
+from qkms_node.api.screen import Screen
 from qkms_node.config.listeners import ListenerSettings
 from qkms_node.errors import Unidentified
 from qkms_node.frontends.connection import Connection, ListenerProtocol
@@ -32,7 +34,7 @@ HANDSHAKES_PER_TURN_S = 0.002
 """Once handshakes have taken this long in a turn of the event loop, the others wait for the next turn."""
 SWEEP_S = 0.5
 EXPIRED_S = 2.0
-"""How long a connection stays open after its certificate has expired, so that a busy client learns why."""
+"""How long a connection stays open after its certificate expired or was revoked, so that a client learns why."""
 DRAIN_S = 30.0
 """How long the requests in progress on an idle or expired connection may take to finish."""
 MAX_LOGGED, LOG_WINDOW_S = 10, 10.0
@@ -41,11 +43,15 @@ _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 @dataclass(slots=True)
 class _Tracked:
-    """What the sweep knows about a connection. `verified_by`: the last context that trusted `chain`."""
+    """What the sweep knows about a connection. `verified_by`: the last context that trusted `chain`.
+
+    `revoked_at`: Unix time at which the sweep found the certificate revoked.
+    """
 
     active_at: float
     chain: Chain | None = None
     verified_by: Context | None = None
+    revoked_at: float = inf
 
 
 class Listener:
@@ -57,12 +63,14 @@ class Listener:
         protocol: Callable[[], ListenerProtocol],
         limit: ConnectionLimit[Connection],
         metrics: ConnectionMetrics,
+        screen: Screen | None = None,
     ) -> None:
         self.settings = settings
         self._name = settings.name
         self._protocol = protocol
         self._limit = limit
         self._metrics = metrics
+        self._screen = screen or Screen()
         tls = settings.tls
         self._contexts = Reloader(tls.paths, tls.build_context, self._log_unusable) if tls else None
         self._sockets: list[socket.socket] = []
@@ -189,7 +197,8 @@ class Listener:
         except Unidentified as error:
             principal, problem = "", error.message
         issuer = hashlib.sha256(chain.anchor).hexdigest()
-        return Caller(self._name, principal, problem, expires_s=chain.expires, issuer=issuer, tls_group=group)
+        caller = Caller(self._name, principal, problem, expires_s=chain.expires, issuer=issuer, tls_group=group)
+        return self._screen.check(self._screen.identify(caller, chain))
 
     def handshake_failed(self, connection: Connection, reason: str) -> None:
         """Counts and logs a failed handshake."""
@@ -229,13 +238,19 @@ class Listener:
             if connection.active:
                 connection.active, tracked.active_at = False, now
             idle = now - tracked.active_at - self.settings.idle_s
-            overdue = max(idle, expired - tracked.chain.expires) if tracked.chain else idle
+            if connection.serving and self._screen.is_revoked(connection.get_extra_info("caller")):
+                tracked.revoked_at = min(tracked.revoked_at, time.time())
+            overdue = (
+                max(idle, expired - min(tracked.chain.expires, tracked.revoked_at)) if tracked.chain else idle
+            )
             if now > connection.deadline:
                 connection.time_out()
             elif overdue > DRAIN_S:
                 connection.abort()
             elif overdue > 0:
-                connection.drain("idle" if overdue == idle else "expired")
+                connection.drain(
+                    "revoked" if tracked.revoked_at < inf else "idle" if overdue == idle else "expired"
+                )
 
     async def _enforce_trust(self, context: Context) -> None:
         """Closes the connections whose certificates `context` does not trust."""

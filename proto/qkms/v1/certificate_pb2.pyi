@@ -296,7 +296,9 @@ class RevokeCertificatesResponse(_message.Message):
         """The earlier one, if that covers as much."""
 
     @_builtins.property
-    def impact(self) -> Global___RevocationImpact: ...
+    def impact(self) -> Global___RevocationImpact:
+        """Assessed again for a retry."""
+
     def __init__(
         self,
         *,

@@ -103,6 +103,8 @@ def acceptable_request(method: Any) -> Message:
         "token_hash": bytes(range(32)),
         "principal": "spiffe://qkms.dev/service/ledger",
         "action": "keys.get",
+        "selector": {"serial": "01"},
+        "certificate": b"-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----",
         "chain": 1,
         "recovery": {**recovery, "public_key": {"mlkem": public.mlkem, "x25519": public.x25519}},
         "set_id": "00112233445566aa",

@@ -11,6 +11,7 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.errors import QkmsError
 from qkms_node.pki.csr import node_uri
+from qkms_node.service.certificates.inventory import Inventory
 from qkms_node.service.cluster.enrolment import Application, Enrolment
 from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.service.cluster.signing import ACTION
@@ -23,9 +24,12 @@ class EnrolHandlers(Handlers):
     SERVICE = "EnrolService"
     ADMINISTERS = True
 
-    def __init__(self, enrolment: Enrolment, shared: SharedConfig, headers: Headers, trust_domain: str) -> None:
+    def __init__(
+        self, enrolment: Enrolment, shared: SharedConfig, inventory: Inventory, headers: Headers, trust_domain: str
+    ) -> None:
         self._enrolment = enrolment
         self._shared = shared
+        self._inventory = inventory
         self._headers = headers
         self._nodes = node_uri(trust_domain, "")
 
@@ -44,6 +48,7 @@ class EnrolHandlers(Handlers):
         # Do not forward a request that another node has forwarded.
         forward = not caller.principal.startswith(self._nodes)
         issued, replayed = await self._enrolment.enrol(identity, application, forward=forward)
+        self._inventory.note_issue([issued.certificate, *issued.chain])
         return pb.EnrolResponse(
             header=self._headers.make(),
             certificate=issued.certificate,
@@ -67,6 +72,7 @@ class EnrolHandlers(Handlers):
         issued = await self._enrolment.renew(
             caller.principal, caller.certificate, request.csr, accepts_chain=request.accepts_chain
         )
+        self._inventory.note_issue([issued.certificate, *issued.chain], caller.certificate_id)
         return pb.RenewCertificateResponse(
             header=self._headers.make(STALE_OK),
             certificate=issued.certificate,

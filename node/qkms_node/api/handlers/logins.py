@@ -1,5 +1,6 @@
 """Authentication by token, and the forms of the token methods in which callers act on their own token."""
 
+from dataclasses import replace
 from datetime import timedelta
 
 from qkms.v1 import policy_pb2 as pb
@@ -33,14 +34,23 @@ class LoginHandlers(Handlers):
         if token is None:
             return None
         name = f"tokens/{token.token_id}"
-        return Caller(peer.listener, token.principal, "", name, token.expire_ms / 1000, "", peer.tls_group)
+        return replace(
+            peer,
+            principal=token.principal,
+            problem="",
+            credential=name,
+            expires_s=token.expire_ms / 1000,
+            issuer="",
+        )
 
     @write("auth.login", name="PolicyService/CreateToken")
     async def log_in(self, caller: Caller, _: None) -> tuple[pb.AccessToken, str]:
         """Returns a new token for the caller, and its secret."""
         secret = generate_token()
         command = c.CreateToken(_new_request(caller), token_id(hash_token(secret)), caller.principal, LOGIN_TTL_MS)
-        outcome = await self._tokens.create(command, caller.credential, caller.expires_s, caller.issuer)
+        outcome = await self._tokens.create(
+            command, caller.credential, caller.expires_s, caller.issuer, caller.certificate_id
+        )
         return messages.token(outcome.token), secret
 
     @read(name="PolicyService/LookUpToken")

@@ -38,7 +38,9 @@ class TokenHandlers(Handlers):
             fields.milliseconds("ttl", request.ttl, MIN_TTL_MS, MAX_TTL_MS),
             fields.milliseconds("max_ttl", request.max_ttl, MIN_TTL_MS, MAX_LIFETIME_MS) if is_limited else UNSET,
         )
-        outcome = await self._tokens.create(command, caller.credential, caller.expires_s, caller.issuer)
+        outcome = await self._tokens.create(
+            command, caller.credential, caller.expires_s, caller.issuer, caller.certificate_id
+        )
         assert outcome.token is not None
         return pb.CreateTokenResponse(
             header=self._headers.make(), token=messages.token(outcome.token), replayed=outcome.replayed

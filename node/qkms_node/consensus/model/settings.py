@@ -4,8 +4,11 @@ Times are in seconds and sizes in bytes. The election timeouts and the leader's 
 `raft.round_trips` raises between distant members.
 """
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from pathlib import Path
+
+from qkms.tls import Chain
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -22,6 +25,7 @@ class Tls:
     """PEM files of this member: the cluster's CA, its certificate and its private key.
 
     `trust_domain` is the host part of the members' SPIFFE ids. `require_hybrid`: refuse classical key exchange.
+    `explain_refusal` gets a peer and its verified chain, and returns why to refuse them now; empty: no reason.
     """
 
     ca: Path
@@ -29,6 +33,7 @@ class Tls:
     private_key: Path
     trust_domain: str = "qkms.dev"
     require_hybrid: bool = False
+    explain_refusal: Callable[[str, Chain], str] = field(default=lambda _peer, _chain: "", compare=False)
 
 
 @dataclass(frozen=True)

@@ -126,6 +126,7 @@ class Mesh:
         self._addresses: dict[str, str] = {}
         self._dial_instead = dial or {}
         self._trust_domain = tls.trust_domain
+        self._explain_refusal = tls.explain_refusal
         self._tls = follow_files(tls, report)
         self._trust_check_at = 0.0
         self._failures = ReportLimit(report)
@@ -234,6 +235,8 @@ class Mesh:
             ways = ((route.accepted, contexts.server), (route.dialed if route.greeted else None, contexts.client))
             if not all(way is None or way.is_trusted_by(context) for way, context in ways):
                 self._take_down(peer, route, _UNTRUSTED)
+            elif why := next(filter(None, (self._explain_refusal(peer, way.chain) for way, _ in ways if way)), ""):
+                self._take_down(peer, route, why)
 
     def _dial_due(self, now: float) -> float:
         """Dials members that are due; returns when the next one is."""
@@ -327,6 +330,8 @@ class Mesh:
         if matches and found not in self._routes and self._events is not None:
             self._events.on_unknown(found)
         require_member(found, frozenset(self._routes), self._id, connection.peer)
+        if why := self._explain_refusal(found, connection.chain):
+            raise PeerRefused(why)
         if not isinstance(hello, Hello) or not matches:
             raise PeerRefused(f"{found} sent a Hello for another member, cluster or receiver: {hello}")
         if hello.sealed_only and self._keys is None:

@@ -1,8 +1,8 @@
 """Authenticates the callers of a grpcio listener, for as long as their certificates are valid.
 
 TLS checks a certificate only during the handshake, and grpcio cannot close one connection. So each call is checked
-against the certificate's expiry and the current CA file. Streams end without an error, so that clients connect
-again, with a new certificate if they have one.
+against the certificate's expiry, the current CA file and the revocations. Streams end without an error, so that
+clients connect again, with a new certificate if they have one.
 """
 
 import asyncio
@@ -22,6 +22,7 @@ from qkms.pki.renewal import validity
 from qkms.tls.reload import Reloader
 from qkms_node.access.identity import principal
 from qkms_node.api.caller import ANONYMOUS, Caller
+from qkms_node.api.screen import Screen
 from qkms_node.errors import Unidentified
 from qkms_node.frontends.grpc.eviction import Eviction
 
@@ -55,7 +56,8 @@ class Callers:
 class CertificateCallers(Callers):
     """The callers of the main listener. `trust`: a TLS context with its CAs."""
 
-    def __init__(self, trust: Reloader[tls.Context], eviction: Eviction) -> None:
+    def __init__(self, trust: Reloader[tls.Context], eviction: Eviction, screen: Screen) -> None:
+        self._screen = screen
         self._eviction = eviction
         self._trust = trust
         self._context = trust.get_current()
@@ -69,13 +71,15 @@ class CertificateCallers(Callers):
         pem = certificate + b"".join(presented.get("x509_pem_cert_chain", ()))
         if pem not in self._known:
             self._reload()  # the handshake may have seen a new CA before `watch_files` has
-        caller = self._look_up(pem, lambda: principal(presented))
+        caller = self._screen.check(self._look_up(pem, lambda: principal(presented)))
         if caller.principal and caller.expires_s > time.time():
-            self._eviction.authenticate(context.peer(), caller.principal)
+            self._eviction.authenticate(context.peer(), caller)
         return caller
 
     def is_trusted(self, caller: Caller) -> bool:
-        """False if the CA of a caller has been removed since it was identified."""
+        """False if the caller's certificate has been revoked, or its CA removed, since it was identified."""
+        if caller.principal and self._screen.is_revoked(caller):
+            return False
         pem = caller.certificate
         return not pem or bool(self._look_up(pem, lambda: caller.principal).certificate)
 
@@ -95,16 +99,24 @@ class CertificateCallers(Callers):
             self._streams.pop(deadline, None)
 
     async def watch_files(self) -> None:
-        """Runs forever, and ends the streams of callers whose CA was removed."""
+        """Runs forever, and ends the streams of callers that are no longer trusted."""
         while True:
             await asyncio.sleep(CHECK_FILES_S)
             self._reload()
+            self._expel_revoked()
+
+    def _expel_revoked(self) -> None:
+        self._eviction.keep_only(lambda caller: not self._screen.is_revoked(caller))
+        self._end_untrusted_streams()
 
     def _reload(self) -> None:
         if (context := self._trust.get_current()) is self._context:
             return
         self._context = context
         self._known.clear()
+        self._end_untrusted_streams()
+
+    def _end_untrusted_streams(self) -> None:
         for deadline, caller in self._streams.items():
             if not self.is_trusted(caller) and not deadline.expired():
                 deadline.reschedule(0)
@@ -125,7 +137,8 @@ class CertificateCallers(Callers):
         chain = self._context.verify(_split(pem))
         if chain is not None:
             issuer = hashlib.sha256(chain.anchor).hexdigest()
-            return Caller("rpc", name, expires_s=chain.expires, issuer=issuer, certificate=pem)
+            caller = Caller("rpc", name, expires_s=chain.expires, issuer=issuer, certificate=pem)
+            return self._screen.identify(caller, chain)
         try:
             expires_s = validity(pem)[1].timestamp()
         except UNREADABLE:

@@ -15,6 +15,8 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from urllib.parse import unquote
 
+from qkms_node.api.caller import Caller
+
 PERIOD_S, MAX_PERIOD_S = 0.25, 5.0
 MAX_CPU_SHARE = 0.05
 DESCRIPTORS_PER_TURN = 256
@@ -31,12 +33,17 @@ class Eviction:
         self._host, self._port = host.strip("[]"), int(port)
         self._limit = limit
         self._dropped = dropped
-        self._principals: dict[str, str] = {}
+        self._callers: dict[str, Caller] = {}
         self._seen: dict[Peer, int] = {}  # descriptors, the oldest first
 
-    def authenticate(self, peer: str, principal: str) -> None:
+    def authenticate(self, peer: str, caller: Caller) -> None:
         """Notes who has called over the connection that gRPC names `peer`."""
-        self._principals[peer] = principal
+        self._callers[peer] = caller
+
+    def keep_only(self, is_valid: Callable[[Caller], bool]) -> None:
+        """Treats the connections of other callers as unauthenticated: they leave their principal's share."""
+        for peer in [peer for peer, caller in self._callers.items() if not is_valid(caller)]:
+            del self._callers[peer]
 
     async def run(self) -> None:
         """Runs forever."""
@@ -49,7 +56,7 @@ class Eviction:
             await asyncio.sleep(min(MAX_PERIOD_S, max(PERIOD_S, (time.thread_time() - begun) / MAX_CPU_SHARE)))
 
     async def _sweep(self, hosts: set[IPv4Address | IPv6Address]) -> None:
-        earlier = list(self._principals)
+        earlier = list(self._callers)
         descriptors = os.listdir("/proc/self/fd")  # noqa: PTH208
         if len(descriptors) <= self._limit // 2 and len(earlier) <= 4 * len(descriptors):
             self._seen.clear()
@@ -62,8 +69,8 @@ class Eviction:
             await asyncio.sleep(0)
         for name in earlier:
             if _parse(name) not in found:
-                del self._principals[name]
-        principals = {_parse(name): principal for name, principal in self._principals.items()}
+                self._callers.pop(name, None)
+        principals = {_parse(name): caller.principal for name, caller in self._callers.items()}
         old = [peer for peer in self._seen if peer in found]
         self._seen = {peer: found[peer] for peer in old} | found
         for peer, reason in choose(list(self._seen), len(old), principals, self._limit):

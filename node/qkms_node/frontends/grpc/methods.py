@@ -95,7 +95,7 @@ class Methods:
 
     async def _stream(self, operation: Operation[Any, Any], kind: Any, context: Context) -> None:
         call = await self._receive_call(operation, kind, context)
-        if not self._callers.is_trusted(call.caller):  # its CA was removed while the request arrived
+        if not self._callers.is_trusted(call.caller):  # no longer, while the request arrived
             call.caller = self._callers.identify(context)
         async with self._callers.while_valid(call.caller):
             await self._pipeline.stream(call, partial(_write, context))

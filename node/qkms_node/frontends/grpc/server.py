@@ -57,7 +57,7 @@ class GrpcListeners:
         # `credentials` logs unusable files.
         trust = Reloader(paths, lambda: tls.server_context([files.ca], *paths[1:]), lambda _: None)
         eviction = Eviction(config.rpc.listen, max_rpc_connections(), partial(dropped, "rpc"))
-        self._callers = CertificateCallers(trust, eviction)
+        self._callers = CertificateCallers(trust, eviction, api.screen)
         self._servers = [self._build_main(config, api, health)]
         self._loops = [self._callers.watch_files, eviction.run]
         if config.enrol is not None:

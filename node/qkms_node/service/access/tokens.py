@@ -22,8 +22,10 @@ from qkms_node.audit.trail import trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.access.records import TokenRecord
 from qkms_node.ledger.access.tokens import expiry_after, find_token
+from qkms_node.ledger.certificates.matching import find_revocation
+from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
-from qkms_node.ledger.members.cluster_version import cluster_version
+from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
 from qkms_node.service.ledger.proposer import Proposer, make_request, require_accepted
@@ -79,7 +81,9 @@ class Tokens:
         self._next_barrier: asyncio.Task[bool] | None = None
         self._one_barrier = asyncio.Lock()
 
-    async def create(self, command: CreateToken, credential: str, expires_s: float, ca: str) -> Outcome:
+    async def create(
+        self, command: CreateToken, credential: str, expires_s: float, ca: str, certificate: CertificateId | None
+    ) -> Outcome:
         """Creates a token. The other arguments describe the caller's own credential. Raises QkmsError."""
         principal = command.request.principal
         if (call := trail.get()) is not None:
@@ -94,6 +98,9 @@ class Tokens:
                 f"{credential} cannot create tokens; use a client certificate",
                 principal=principal,
             )
+        with self._store.view() as state:
+            if certificate is not None and cluster_version(state) >= RECOVERY:
+                command = replace(command, certificate=certificate)
         if command.principal != principal:
             return await self._proposer.execute(self._adapt_to_version(command))
         not_after_ms = int(expires_s * 1000) if expires_s < inf else UNSET
@@ -168,6 +175,9 @@ class Tokens:
             )
         with self._store.view() as state:
             record = state.tokens.get(token_id(hash_token(token)))
+            # A revocation deletes its logins, but a restore may bring one back.
+            if record and record.is_login and record.certificate and find_revocation(state, record.certificate):
+                return None
         if record is None or record.expire_ms <= self._now_ms():
             return None
         trusted = self._client_cas if record.principal.startswith(EXTERNAL) else self._cluster_cas

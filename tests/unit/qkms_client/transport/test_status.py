@@ -94,6 +94,7 @@ WIRE_REASONS = {
     "LAST_VOTER": errors.LastVoter,
     "NOT_FOUNDED": errors.NotFounded,
     "TOPOLOGY_CONFLICT": errors.TopologyConflict,
+    "REVOCATION_UNSAFE": errors.RevocationUnsafe,
     "TOPOLOGY_INVALID": errors.TopologyInvalid,
 }
 

@@ -1,0 +1,101 @@
+"""Records of revocations and of the inventory of certificates.
+
+A lineage is a certificate together with all that were renewed from it.
+"""
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import IntEnum
+
+from qkms_client.types.header import Header
+
+
+class CertificateSource(IntEnum):
+    """How a certificate entered the inventory."""
+
+    UNSPECIFIED = 0
+    FIRST_USE = 1
+    REGISTERED = 2
+    ENROLLED = 3
+    RENEWED = 4
+
+    @classmethod
+    def _missing_(cls, value: object) -> "CertificateSource":
+        return cls.UNSPECIFIED
+
+
+@dataclass(frozen=True)
+class CertificateSelector:
+    """The certificates that a revocation covers, in one of three ways.
+
+    `serial` (hexadecimal): the lineage of that certificate; with `principal`, only under that name.
+    `principal`: its lineages that began before `issued_before`, by default now.
+    `issuer` (SHA-256 of a CA's public key, in hexadecimal): all with that CA in their chain, except those that the
+    inventory had before `keep_known_before`.
+    """
+
+    serial: str = ""
+    principal: str = ""
+    issued_before: datetime | None = None
+    issuer: str = ""
+    keep_known_before: datetime | None = None
+
+
+@dataclass(frozen=True)
+class Revocation:
+    """A revocation, which is permanent. `revoked_by`: a principal."""
+
+    name: str
+    selector: CertificateSelector
+    reason: str
+    revoked_by: str
+    revoke_time: datetime | None
+
+
+@dataclass(frozen=True)
+class KnownCertificate:
+    """An entry of the inventory.
+
+    `first_issue_time`: when its lineage began. `known_time`: since when the inventory has it, or its predecessor.
+    `issuers`: as in CertificateSelector, the root last. `revocation`: the name of one that covers it, or empty.
+    """
+
+    fingerprint: str
+    serial: str
+    principal: str
+    lineage: str
+    first_issue_time: datetime | None
+    expire_time: datetime | None
+    issuers: tuple[str, ...]
+    source: CertificateSource
+    known_time: datetime | None
+    revocation: str
+
+
+@dataclass(frozen=True)
+class RevocationImpact:
+    """What a revocation ends and leaves, as far as the inventory knows. Each list has at most 200 entries.
+
+    `remaining`: valid certificates of the same principals, or from the revoked CA. `leftovers`: the names of
+    tokens, grants and members that those have created, and of all join tokens; they stay. `risks`: why it needs
+    `force`.
+    """
+
+    revoked: tuple[KnownCertificate, ...]
+    revoked_count: int
+    remaining: tuple[KnownCertificate, ...]
+    remaining_count: int
+    ended_logins: int
+    leftovers: tuple[str, ...]
+    risks: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class RevocationResult:
+    """`changed` is false after a dry run, and if `revocation` is an earlier one that covers as much."""
+
+    revocation: Revocation
+    impact: RevocationImpact
+    changed: bool
+    replayed: bool = False
+    header: Header | None = field(default=None, compare=False, repr=False)

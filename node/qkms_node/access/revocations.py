@@ -1,0 +1,96 @@
+"""Checks certificates against the revocations in this node's ledger.
+
+A decision is as fresh as that ledger. Every call asks, so valid certificates are cached until the ledger's access
+revision changes.
+"""
+
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext
+from datetime import UTC, datetime
+from functools import lru_cache
+
+from qkms.pki.identifiers import read_identifiers
+from qkms.tls import Chain
+from qkms_node.errors import Unidentified
+from qkms_node.ledger.certificates.matching import (
+    find_revocation,
+    find_revocations,
+    find_revoked_issuer,
+    node_principal,
+    read_node_id,
+)
+from qkms_node.ledger.certificates.records import CertificateId, RevocationRecord
+from qkms_node.ledger.state import State
+
+MAX_CACHED = 16_384
+_ALONE = State()
+
+View = Callable[[], AbstractContextManager[State]]
+
+_read = lru_cache(maxsize=4_096)(read_identifiers)
+
+
+def identify_chain(chain: Chain, principal: str) -> CertificateId:
+    """Identifies a verified certificate. One that is trusted by itself is its own issuer. Raises ValueError."""
+    leaf, *cas = map(_read, chain.certificates)
+    issuers = tuple(ca.key_hash for ca in cas or [leaf])
+    return CertificateId(leaf.fingerprint, leaf.serial, principal, leaf.first_issue_ms, issuers)
+
+
+class RevocationCheck:
+    """For the event loop. Without `view`, nothing is revoked."""
+
+    def __init__(self, view: View = lambda: nullcontext(_ALONE)) -> None:
+        self._view = view
+        self._revision = -1
+        self._valid: set[CertificateId] = set()
+
+    def find(self, certificate: CertificateId | None) -> RevocationRecord | None:
+        """A revocation that covers the certificate, or None."""
+        if certificate is None:
+            return None
+        with self._view() as state:
+            if state.access_revision != self._revision or len(self._valid) >= MAX_CACHED:
+                self._revision, self._valid = state.access_revision, set()
+            if certificate in self._valid:
+                return None
+            record = find_revocation(state, certificate)
+        if record is None:
+            self._valid.add(certificate)
+        return record
+
+    def require_valid(self, certificate: CertificateId | None) -> None:
+        """Raises Unidentified if the certificate is revoked."""
+        if certificate is not None and (record := self.find(certificate)) is not None:
+            raise Unidentified(describe_refusal(certificate, record))
+
+    def find_issuer(self, cas: Iterable[bytes]) -> RevocationRecord | None:
+        """The revocation of one of these CAs (DER), even if it keeps known certificates; or None."""
+        issuers = [_read(ca).key_hash for ca in cas]
+        with self._view() as state:
+            return find_revoked_issuer(state, issuers)
+
+
+def describe_refusal(certificate: CertificateId, record: RevocationRecord) -> str:
+    """Tells the owner of a revoked certificate what to do. The reason is for operators only."""
+    return f"{_describe(certificate, record)}; ask an operator for a new one"
+
+
+def explain_peer_refusal(view: View, chain: Chain, principal: str) -> str:
+    """Why Raft must refuse a member's certificate; empty if it need not. For any thread.
+
+    A removed member keeps its routes until the leader has taken it out of the Raft configuration: that change may
+    need its vote, and it may be the leader itself.
+    """
+    certificate, node_id = identify_chain(chain, principal), read_node_id(principal)
+    with view() as state:
+        for record in find_revocations(state, certificate):
+            if node_id in state.members or record.selector.principal != node_principal(node_id):
+                return _describe(certificate, record)
+    return ""
+
+
+def _describe(certificate: CertificateId, record: RevocationRecord) -> str:
+    when = f"{datetime.fromtimestamp(record.revoke_ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
+    what = "the CA of certificate" if record.selector.issuer else "certificate"
+    return f"{what} {certificate.serial} of {certificate.principal or 'this client'} was revoked on {when}"

@@ -1,0 +1,192 @@
+"""Implements CertificateService: revocations, the inventory, and recovering an administrator."""
+
+from google.protobuf.timestamp_pb2 import Timestamp
+
+from qkms.pki.identifiers import split_certificates
+from qkms.serials import parse_serial, read_lineage
+from qkms.v1 import certificate_pb2 as pb
+from qkms_node.api.caller import Caller
+from qkms_node.api.convert import access_fields, fields, paging
+from qkms_node.api.convert.header import Headers, mutation_request
+from qkms_node.api.convert.mapping import timestamp
+from qkms_node.api.operations import Handlers, read, write
+from qkms_node.errors import InvalidField
+from qkms_node.ledger.certificates.matching import format_name, is_well_formed
+from qkms_node.ledger.certificates.records import CertificateRecord, RevocationRecord, Selector
+from qkms_node.ledger.commands import RevokeCertificates
+from qkms_node.service.certificates.administrator import AdministratorRecovery
+from qkms_node.service.certificates.impact import Impact
+from qkms_node.service.certificates.use_cases import Revocations
+from qkms_node.service.ledger.freshness import LINEARIZABLE
+
+MAX_REASON = 200
+MAX_SHOWN = 200
+MAX_ALSO_REVOKED = 32
+MAX_CHAIN_BYTES = 16 * 1024
+_LAST_SECOND = 253_402_300_799  # of the year 9999
+
+
+class CertificateHandlers(Handlers):
+    """The operations of qkms.v1.CertificateService."""
+
+    SERVICE = "CertificateService"
+    ADMINISTERS = True
+
+    def __init__(self, revocations: Revocations, recovery: AdministratorRecovery, headers: Headers) -> None:
+        self._revocations = revocations
+        self._recovery = recovery
+        self._headers = headers
+
+    @write("certificates.revoke", urgent=True)
+    async def RevokeCertificates(
+        self, caller: Caller, request: pb.RevokeCertificatesRequest
+    ) -> pb.RevokeCertificatesResponse:
+        if len(request.reason) > MAX_REASON or not request.reason.isprintable():
+            raise InvalidField("reason", f"must be one line of at most {MAX_REASON} characters")
+        identity = mutation_request(caller.principal, request)
+        command = RevokeCertificates(identity, _parse_selector(request.selector), request.reason)
+        outcome, impact = await self._revocations.revoke(
+            command, caller.certificate_id, force=request.force, dry_run=request.dry_run
+        )
+        assert outcome.revocation is not None
+        return pb.RevokeCertificatesResponse(
+            header=self._headers.make(),
+            revocation=_encode_revocation(outcome.revocation),
+            impact=_encode_impact(impact, format_name(outcome.revocation.selector)),
+            changed=outcome.changed,
+            replayed=outcome.replayed,
+        )
+
+    @read("certificates.list", cost=fields.estimate_page)
+    async def ListRevocations(
+        self, caller: Caller, request: pb.ListRevocationsRequest
+    ) -> pb.ListRevocationsResponse:
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        size, after = fields.page_size(request.page_size), paging.after(request, request.page_token)
+        page = await self._revocations.page_revocations(caller.principal, after, size, wanted)
+        return pb.ListRevocationsResponse(
+            header=self._headers.make(wanted),
+            revocations=[_encode_revocation(record) for _, record in page],
+            next_page_token=paging.token(request, page[-1][0]) if len(page) == size else "",
+        )
+
+    @read("certificates.list", cost=fields.estimate_page)
+    async def ListCertificates(
+        self, caller: Caller, request: pb.ListCertificatesRequest
+    ) -> pb.ListCertificatesResponse:
+        wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
+        size, after = fields.page_size(request.page_size), paging.after(request, request.page_token)
+        owner = access_fields.principal("principal", request.principal) if request.principal else ""
+        page = await self._revocations.page_certificates(caller.principal, owner, after, size, wanted)
+        return pb.ListCertificatesResponse(
+            header=self._headers.make(wanted),
+            certificates=[_encode_certificate(view.record, view.revocation) for view in page],
+            next_page_token=paging.token(request, page[-1].record.id.fingerprint) if len(page) == size else "",
+        )
+
+    @write("certificates.register")
+    async def RegisterCertificate(
+        self, caller: Caller, request: pb.RegisterCertificateRequest
+    ) -> pb.RegisterCertificateResponse:
+        try:
+            chain = split_certificates(request.certificate) if len(request.certificate) <= MAX_CHAIN_BYTES else []
+        except ValueError:
+            chain = []
+        if not chain:
+            raise InvalidField("certificate", f"must be PEM, of at most {MAX_CHAIN_BYTES} bytes")
+        view = await self._revocations.register(caller.principal, chain)
+        return pb.RegisterCertificateResponse(
+            header=self._headers.make(), certificate=_encode_certificate(view.record, view.revocation)
+        )
+
+    @write(urgent=True)
+    async def RecoverAdministrator(
+        self, caller: Caller, request: pb.RecoverAdministratorRequest
+    ) -> pb.RecoverAdministratorResponse:
+        if len(request.also_revoke) > MAX_ALSO_REVOKED:
+            raise InvalidField("also_revoke", f"has more than {MAX_ALSO_REVOKED} principals")
+        records = await self._recovery.recover(
+            caller.principal,
+            fields.sized("secret", request.secret, 32),
+            access_fields.principal("principal", request.principal),
+            [access_fields.principal("also_revoke", other) for other in request.also_revoke],
+        )
+        return pb.RecoverAdministratorResponse(
+            header=self._headers.make(), revocations=map(_encode_revocation, records)
+        )
+
+
+def _parse_selector(message: pb.CertificateSelector) -> Selector:
+    """`issued_before_ms` stays 0 for "now"."""
+    try:
+        serial = parse_serial(message.serial) if message.serial else ""
+    except ValueError as error:
+        raise InvalidField("selector.serial", str(error)) from None
+    selector = Selector(
+        serial=serial,
+        principal=access_fields.principal("selector.principal", message.principal) if message.principal else "",
+        issued_before_ms=_parse_time(message, "issued_before"),
+        issuer=message.issuer.lower(),
+        keep_known_before_ms=_parse_time(message, "keep_known_before"),
+    )
+    if selector != Selector(principal=selector.principal or "-") and not is_well_formed(selector):
+        raise InvalidField(
+            "selector",
+            "needs a serial, perhaps with a principal; or a principal, perhaps with issued_before; "
+            "or an issuer of 64 hexadecimal digits, perhaps with keep_known_before",
+        )
+    return selector
+
+
+def _parse_time(message: pb.CertificateSelector, field: str) -> int:
+    value: Timestamp = getattr(message, field)
+    if not message.HasField(field):  # type: ignore[arg-type]
+        return 0
+    if not (0 < value.seconds <= _LAST_SECOND and 0 <= value.nanos < 10**9):
+        raise InvalidField(f"selector.{field}", "must be a time after 1970")
+    return value.ToMilliseconds()
+
+
+def _encode_revocation(record: RevocationRecord) -> pb.Revocation:
+    selector = record.selector
+    return pb.Revocation(
+        name=format_name(selector),
+        selector=pb.CertificateSelector(
+            serial=selector.serial,
+            principal=selector.principal,
+            issued_before=timestamp(selector.issued_before_ms),
+            issuer=selector.issuer,
+            keep_known_before=timestamp(selector.keep_known_before_ms),
+        ),
+        reason=record.reason,
+        revoked_by=record.revoked_by,
+        revoke_time=timestamp(record.revoke_ms),
+    )
+
+
+def _encode_certificate(record: CertificateRecord, revocation: str = "") -> pb.KnownCertificate:
+    certificate = record.id
+    return pb.KnownCertificate(
+        fingerprint=certificate.fingerprint,
+        serial=certificate.serial,
+        principal=certificate.principal,
+        lineage=read_lineage(certificate.serial),
+        first_issue_time=timestamp(max(0, min(certificate.first_issue_ms, record.expire_ms))),
+        expire_time=timestamp(record.expire_ms),
+        issuers=certificate.issuers,
+        source=pb.CertificateSource.ValueType(record.source),
+        known_time=timestamp(record.known_ms),
+        revocation=revocation,
+    )
+
+
+def _encode_impact(impact: Impact, revocation: str) -> pb.RevocationImpact:
+    return pb.RevocationImpact(
+        revoked=[_encode_certificate(record, revocation) for record in impact.revoked[:MAX_SHOWN]],
+        revoked_count=len(impact.revoked),
+        remaining=map(_encode_certificate, impact.remaining[:MAX_SHOWN]),
+        remaining_count=len(impact.remaining),
+        ended_logins=impact.ended_logins,
+        leftovers=impact.leftovers[:MAX_SHOWN],
+        risks=impact.risks,
+    )

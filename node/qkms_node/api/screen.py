@@ -1,0 +1,43 @@
+"""What every listener does with a verified client certificate: note it, and check that it is not revoked."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from qkms.tls import Chain
+from qkms_node.access.revocations import RevocationCheck, describe_refusal, identify_chain
+from qkms_node.api.caller import Caller
+from qkms_node.ledger.certificates.records import CertificateId
+
+
+class Screen:
+    """`note_use` gets each valid certificate with its expiry. The pipeline checks every call again."""
+
+    def __init__(
+        self,
+        revocations: RevocationCheck | None = None,
+        note_use: Callable[[CertificateId, float], None] = lambda *_: None,
+    ) -> None:
+        self._revocations = revocations or RevocationCheck()
+        self._note_use = note_use
+
+    def identify(self, caller: Caller, chain: Chain) -> Caller:
+        """Returns the caller with the id of its certificate."""
+        try:
+            certificate = identify_chain(chain, caller.principal)
+        except ValueError:
+            return replace(caller, principal="", problem="your certificate cannot be read")
+        if caller.principal and self._revocations.find(certificate) is None:
+            self._note_use(certificate, chain.expires)
+        return replace(caller, certificate_id=certificate)
+
+    def is_revoked(self, caller: Caller) -> bool:
+        """Whether the caller's certificate is revoked by now."""
+        return self._revocations.find(caller.certificate_id) is not None
+
+    def check(self, caller: Caller) -> Caller:
+        """Returns the caller; if it is revoked, without the principal, whose share it would use up."""
+        certificate = caller.certificate_id
+        if certificate is None or (record := self._revocations.find(certificate)) is None:
+            return caller
+        problem, name = describe_refusal(certificate, record), f"certificates/{certificate.serial}"
+        return replace(caller, principal="", problem=problem, credential=name)

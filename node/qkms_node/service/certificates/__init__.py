@@ -1,0 +1,1 @@
+"""Use cases of certificates: revoking them, the inventory, and recovering a lost administrator."""

@@ -1,0 +1,104 @@
+"""Takes an administrator's name back, for someone at this node's machine (`qkms-node recover-admin`).
+
+A node's certificate does not prove that: a thief with an administrator's certificate can get one with a join
+token. So the caller must also know a secret whose hash it has just written into the node's data folder.
+
+The node revokes every certificate of the administrator. One that is issued afterwards is valid, and an
+administrator may always manage access, whatever rules a thief has left.
+"""
+
+import hashlib
+import hmac
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from uuid import uuid4
+
+import structlog
+
+from qkms.access_patterns import EXTERNAL
+from qkms_node.audit.trail import trail
+from qkms_node.config.node import Config
+from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.ledger.access.patterns import any_matches
+from qkms_node.ledger.certificates.matching import read_node_id
+from qkms_node.ledger.certificates.records import RevocationRecord, Selector
+from qkms_node.ledger.commands import Request, RevokeCertificates
+from qkms_node.pki.csr import node_uri
+from qkms_node.service.certificates.use_cases import Revocations
+from qkms_node.service.cluster.members import Members
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
+
+log = structlog.get_logger(__name__)
+
+SECRET_LIFETIME_S = 300
+REASON = "qkms-node recover-admin"
+
+
+def proof_file(config: Config) -> Path:
+    """The file that holds the SHA-256 of the secret."""
+    return config.node.data_dir / "recover-admin.sha256"
+
+
+class AdministratorRecovery:
+    """Serves RecoverAdministrator."""
+
+    def __init__(
+        self,
+        config: Config,
+        members: Members,
+        revocations: Revocations,
+        store: LedgerStore,
+        proposer: Proposer,
+        freshness: Freshness,
+    ) -> None:
+        self._config = config
+        self._members = members
+        self._revocations = revocations
+        self._store = store
+        self._proposer = proposer
+        self._freshness = freshness
+
+    async def recover(
+        self, caller: str, secret: bytes, principal: str, others: Sequence[str]
+    ) -> list[RevocationRecord]:
+        """Revokes the certificates of `others`, then those of the administrator. Raises QkmsError."""
+        config, node_id = self._config, self._config.node.id
+        if caller != node_uri(config.tls.trust_domain, node_id) or not self._take_proof(secret):
+            raise QkmsError(
+                "PERMISSION_DENIED", f"only `qkms-node recover-admin` on the machine of {node_id} may do this"
+            )
+        if (call := trail.get()) is not None:
+            call.resource, call.subject = f"nodes/{node_id}", principal
+        if not any_matches(config.access.admin, principal) or principal.startswith(EXTERNAL):
+            raise InvalidField("principal", f"is not in access.admin of {node_id}; add it, and restart the node")
+        if any(map(read_node_id, (principal, *others))):
+            raise InvalidField("also_revoke", "names a node; remove it afterwards (qkms cluster remove)")
+        await self._freshness.ensure(LINEARIZABLE)
+        with self._store.view() as state:
+            if node_id not in self._members.custodians(state):
+                raise QkmsError("NOT_A_MEMBER", f"{node_id} is removed, a learner or a witness; use another node")
+        records = [await self._revoke(caller, each) for each in (*others, principal)]
+        log.warning("access.administrator_recovered", principal=principal, also_revoked=list(others))
+        return records
+
+    async def _revoke(self, caller: str, principal: str) -> RevocationRecord:
+        with self._store.view() as state:
+            selector = self._revocations.fix_times(state, Selector(principal=principal))
+        request = Request(str(uuid4()), bytes(32), caller, forget=True)
+        outcome = await self._proposer.execute(RevokeCertificates(request, selector, REASON))
+        assert outcome.revocation is not None
+        return outcome.revocation
+
+    def _take_proof(self, secret: bytes) -> bool:
+        path = proof_file(self._config)
+        try:
+            is_recent = abs(time.time() - path.stat().st_mtime) < SECRET_LIFETIME_S
+            if not (is_recent and hmac.compare_digest(path.read_bytes(), hashlib.sha256(secret).digest())):
+                return False
+            path.unlink()
+        except OSError:
+            return False
+        return True

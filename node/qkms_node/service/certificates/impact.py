@@ -1,0 +1,100 @@
+"""Works out what a revocation would end and what it would leave, from the inventory. Changes nothing."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from qkms.access_patterns import EXTERNAL
+from qkms_node.ledger.access.patterns import any_matches
+from qkms_node.ledger.certificates.inventory import find_member_certificate
+from qkms_node.ledger.certificates.matching import covers, find_revocation, read_node_id
+from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord, Selector
+from qkms_node.ledger.certificates.revocations import ends_token, list_selectors
+from qkms_node.ledger.state import State, voters
+
+
+@dataclass(frozen=True)
+class Impact:
+    """See RevocationImpact in the protocol. `obstacle`: why even `force` does not help; empty if it does."""
+
+    revoked: list[CertificateRecord]
+    remaining: list[CertificateRecord]
+    ended_logins: int
+    leftovers: list[str]
+    risks: list[str]
+    obstacle: str
+
+
+def assess(state: State, selector: Selector, caller: CertificateId | None, admins: tuple[str, ...]) -> Impact:
+    """The impact of a revocation that `caller` requests. `admins`: the patterns of `access.admin`."""
+    selectors = list_selectors(state, selector)
+
+    def is_covered(certificate: CertificateId | None) -> bool:
+        return certificate is not None and any(covers(state, each, certificate) for each in selectors)
+
+    revoked: list[CertificateRecord] = []
+    valid: list[CertificateRecord] = []
+    for record in sorted(state.certificates.values(), key=lambda each: (each.id.principal, each.expire_ms)):
+        if record.expire_ms > state.time_ms and is_covered(record.id):
+            revoked.append(record)
+        elif record.expire_ms > state.time_ms and find_revocation(state, record.id) is None:
+            valid.append(record)
+    principals = {selector.principal, *(record.id.principal for record in revoked)} - {""}
+
+    in_use = {node_id: _find_in_use(state, node_id) for node_id in state.members}
+    named = read_node_id(selector.principal) if selector.issued_before_ms else ""
+    members = sorted(n for n, own in in_use.items() if (is_covered(own) if own else n == named))
+    lost = {*members, *(n for n, own in in_use.items() if own and find_revocation(state, own))}
+
+    risks = []
+    if is_covered(caller):
+        risks.append("it covers your own certificate")
+    if _has_admin(admins, principals) and not _has_admin(admins, (record.id.principal for record in valid)):
+        risks.append("no administrator of the configuration has another known certificate")
+    if members:
+        risks.append(f"it cuts {', '.join(members)} off from the cluster")
+    if selector.serial and len(principals) > 1:
+        risks.append(f"{len(principals)} principals have that serial number; name the principal too")
+
+    tokens = [token for token in state.tokens.values() if not any(ends_token(state, s, token) for s in selectors)]
+    created = [
+        f"tokens/{token.token_id}"
+        for token in tokens
+        if (is_covered(token.certificate) if token.certificate else token.issuer in principals)
+    ]
+    return Impact(
+        revoked=revoked,
+        remaining=[r for r in valid if r.id.principal in principals or selector.issuer in _list_issuers(r)],
+        ended_logins=len(state.tokens) - len(tokens),
+        leftovers=[*_list_leftovers(state, principals), *sorted(created)],
+        risks=risks,
+        obstacle=_explain_lost_quorum(voters(state), members, lost),
+    )
+
+
+def _find_in_use(state: State, node_id: str) -> CertificateId | None:
+    record = find_member_certificate(state, node_id)
+    return record.id if record else None
+
+
+def _list_issuers(record: CertificateRecord) -> tuple[str, ...]:
+    return (*record.id.issuers, *record.first_issuers)
+
+
+def _has_admin(admins: tuple[str, ...], principals: Iterable[str]) -> bool:
+    return any(any_matches(admins, each) and not each.startswith(EXTERNAL) for each in principals)
+
+
+def _list_leftovers(state: State, principals: set[str]) -> Iterator[str]:
+    """The ledger does not know who created a join token, and a thief can get one for any member."""
+    yield from sorted(f"joinTokens/{node_id}" for node_id in state.join_tokens)
+    yield from sorted(f"members/{m.node_id}" for m in state.members.values() if m.added_by in principals)
+    yield from sorted(f"grants/{g.grant_id}" for g in state.grants.values() if g.grantor in principals)
+
+
+def _explain_lost_quorum(all_voters: set[str], covered: Sequence[str], lost: set[str]) -> str:
+    if all_voters.isdisjoint(covered) or 2 * len(all_voters - lost) > len(all_voters):
+        return ""
+    return (
+        f"it covers the certificates of {', '.join(covered)}, and would leave no quorum; give those nodes new "
+        "certificates first, or keep the known certificates of the CA"
+    )

@@ -1,0 +1,130 @@
+"""Reports the certificates that this node issues, meets and uses itself to the ledger's inventory.
+
+Reports wait in memory and go out together, so that neither a handshake nor a renewal waits for a quorum. One that
+is lost with the process is made up for at the certificate's next use.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import islice
+
+from msgspec.structs import replace
+
+from qkms import tls
+from qkms.fs.pem import read_pem
+from qkms.pki.identifiers import split_certificates
+from qkms.serials import read_lineage
+from qkms.tls.reload import Reloader
+from qkms_node.access.identity import certificate_principal
+from qkms_node.access.revocations import RevocationCheck, describe_refusal, identify_chain
+from qkms_node.config.node import Config
+from qkms_node.errors import QkmsError, Unidentified
+from qkms_node.ledger.certificates.inventory import find_member_certificate
+from qkms_node.ledger.certificates.records import CertificateId, Source
+from qkms_node.ledger.commands import RecordCertificates, ReportedCertificate
+from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
+
+PERIOD_S = 1.0
+MAX_PENDING = 4_096
+REPORTED_AT_ONCE = 100
+
+
+class Inventory:
+    """This node's part in the inventory."""
+
+    def __init__(
+        self, config: Config, store: LedgerStore, proposer: Proposer, revocations: RevocationCheck
+    ) -> None:
+        self._node_id = config.node.id
+        self._files = files = config.tls
+        self._store = store
+        self._proposer = proposer
+        self._revocations = revocations
+        paths = (files.ca, files.certificate, files.private_key)
+        # The listeners log unusable files.
+        self._trust = Reloader(paths, lambda: tls.server_context([files.ca], *paths[1:]), lambda _: None)
+        self._own: tuple[tls.Context, ReportedCertificate | None] | None = None
+        self._pending: dict[str, ReportedCertificate] = {}
+
+    @property
+    def warnings(self) -> list[str]:
+        """Warns if this node's own certificate is revoked."""
+        own = self._describe_own()
+        record = self._revocations.find(own.id) if own else None
+        return [describe_refusal(own.id, record)] if own and record else []
+
+    def describe(self, certificates: Sequence[bytes], source: Source) -> ReportedCertificate | None:
+        """Describes a certificate (DER) and its intermediates; None unless it is valid under the cluster's CA."""
+        chain = self._trust.get_current().verify(certificates)
+        if chain is None:
+            return None
+        try:
+            certificate = identify_chain(chain, certificate_principal(chain, None, first_name=True))
+        except (Unidentified, ValueError):
+            return None
+        return ReportedCertificate(certificate, int(chain.expires * 1000), source)
+
+    def note_use(self, certificate: CertificateId, expires_s: float) -> None:
+        """Notes the certificate of a new connection."""
+        with self._store.view() as state:
+            is_known = certificate.fingerprint in state.certificates
+        if not is_known and certificate.fingerprint not in self._pending:
+            self._note(ReportedCertificate(certificate, int(expires_s * 1000), Source.FIRST_USE))
+
+    def note_issue(self, certificates: Sequence[bytes], renews: CertificateId | None = None) -> None:
+        """Notes a certificate (DER, then its intermediates) that was issued for a join token, or renewed."""
+        reported = self.describe(certificates, Source.RENEWED if renews else Source.ENROLLED)
+        if reported is not None:
+            self._note(replace(reported, renews=renews.fingerprint if renews else ""))
+
+    async def record(self, *reports: ReportedCertificate) -> None:
+        """Writes to the inventory now. Raises QkmsError."""
+        await self._proposer.execute(RecordCertificates(self._node_id, reports))
+
+    async def flush(self) -> None:
+        """Reports what is pending, and has expired certificates removed. Raises QkmsError."""
+        own = self._describe_own()
+        with self._store.view() as state:
+            if cluster_version(state) < RECOVERY or self._node_id not in state.members:
+                return
+            recorded = find_member_certificate(state, self._node_id)
+            must_prune = any(expire_ms <= state.time_ms for expire_ms, _ in state.certificates.by_expiry[:1])
+            if own and own.expire_ms > state.time_ms and (recorded is None or recorded.id != own.id):
+                self._pending[own.id.fingerprint] = _succeed(own, recorded.id if recorded else None)
+        while self._pending or must_prune:
+            batch, must_prune = dict(islice(self._pending.items(), REPORTED_AT_ONCE)), False
+            await self.record(*batch.values())
+            for fingerprint, reported in batch.items():
+                if self._pending.get(fingerprint) is reported:
+                    del self._pending[fingerprint]
+
+    async def run(self) -> None:
+        """Runs forever."""
+        while True:
+            await asyncio.sleep(PERIOD_S)
+            with suppress(QkmsError):  # no quorum
+                await self.flush()
+
+    def _note(self, reported: ReportedCertificate) -> None:
+        if len(self._pending) < MAX_PENDING:
+            self._pending[reported.id.fingerprint] = reported
+
+    def _describe_own(self) -> ReportedCertificate | None:
+        context = self._trust.get_current()
+        if self._own is None or self._own[0] is not context or self._own[1] is None:
+            try:
+                own = self.describe(split_certificates(read_pem(self._files.certificate)), Source.FIRST_USE)
+            except (OSError, ValueError):
+                own = None
+            self._own = context, own
+        return self._own[1]
+
+
+def _succeed(own: ReportedCertificate, earlier: CertificateId | None) -> ReportedCertificate:
+    """A node's own certificate, as the renewal of the one that it used before if it continues that lineage."""
+    if earlier is not None and read_lineage(earlier.serial) == read_lineage(own.id.serial):
+        own = replace(own, source=Source.RENEWED, renews=earlier.fingerprint)
+    return replace(own, is_own=True)

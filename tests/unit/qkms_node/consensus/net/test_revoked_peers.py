@@ -1,0 +1,56 @@
+"""Raft drops and refuses a member whose certificate is revoked."""
+
+from contextlib import nullcontext
+from dataclasses import replace
+
+from tests.unit.qkms_node.consensus.net.test_mesh import closing, run, start
+
+from ledger_world import World, request
+from qkms_node.access.revocations import explain_peer_refusal
+from qkms_node.consensus.net import mesh
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.certificates.records import Selector
+from qkms_node.ledger.members.cluster_version import RECOVERY
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
+
+YEAR_2200_MS = 7_258_118_400_000
+
+
+def connect(authority, members, monkeypatch):
+    """Returns a ledger, node-1, which follows it, its reports, and node-2."""
+    monkeypatch.setattr(mesh, "_TRUST_CHECK_S", 0)
+    world = World(time_ms=YEAR_2200_MS)
+    world.do(c.BootstrapMembers(tuple(MemberRecord(n, n, n, n, MemberRole.VOTER) for n in members)))
+    world.do(c.RaiseVersion(RECOVERY))
+
+    def explain(peer, chain):
+        return explain_peer_refusal(lambda: nullcontext(world.state), chain, f"spiffe://qkms.dev/node/{peer}")
+
+    one, reports = start(members, "node-1", replace(authority.node("node-1"), explain_refusal=explain))
+    two, _ = start(members, "node-2", authority.node("node-2"))
+    run([one, two], lambda: one.up and two.up)
+    return world, one, reports, two
+
+
+def count_refusals(reports):
+    return sum(event == "consensus.stranger_refused" and "was revoked" in f["problem"] for event, f in reports)
+
+
+def test_revoked_member_is_dropped_and_refused(authority, three_members, monkeypatch):
+    world, one, reports, two = connect(authority, three_members, monkeypatch)
+    with closing(one, two):
+        selector = Selector(principal="spiffe://qkms.dev/node/node-2", issued_before_ms=world.time_ms)
+        world.do(c.RevokeCertificates(request(), selector))
+        run([one, two], lambda: count_refusals(reports) >= 2)
+        assert (one.up, one.losses) == (set(), 1)
+
+
+def test_removed_member_keeps_its_route_until_its_id_is_used_again(authority, three_members, monkeypatch):
+    world, one, reports, two = connect(authority, three_members, monkeypatch)
+    with closing(one, two):
+        world.do(c.RemoveMember(request(), "node-2"))
+        one.mesh.poll(0)
+        assert one.up == {"node-2"}
+        world.do(c.AddMember(request(), "node-2", "a:1", "a:2", "node-2"))
+        run([one, two], lambda: count_refusals(reports))
+        assert not one.up

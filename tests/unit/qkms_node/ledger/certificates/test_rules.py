@@ -1,0 +1,173 @@
+"""Revocations by removal and by issuer, their audit records, and the limits of the inventory."""
+
+import hashlib
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from ledger_world import request, seeded
+from qkms.audit import fields_of
+from qkms.serials import build_serial, format_serial
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.certificates import inventory
+from qkms_node.ledger.certificates.matching import find_revocation, find_revoked_issuer, format_name, parse_name
+from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
+from qkms_node.ledger.members.cluster_version import RECOVERY, required_version
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.store.snapshot import restore, snapshot
+
+ROOT, STOLEN, OTHER = "0" * 64, "1" * 64, "2" * 64
+NODE_2 = "spiffe://example/node/node-2"
+
+
+def certificate(name, principal="alice", issuer=STOLEN, family="", first_issue_ms=1):
+    lineage, digest = hashlib.sha256((family or name).encode()).digest(), hashlib.sha256(name.encode())
+    serial = format_serial(build_serial(lineage[:6], first_issue_ms, digest.digest()[:5]))
+    return CertificateId(digest.hexdigest(), serial, principal, first_issue_ms, (issuer, ROOT))
+
+
+def report(world, one, source=Source.FIRST_USE, lifetime_ms=10**6, **fields):
+    reported = c.ReportedCertificate(one, world.time_ms + lifetime_ms, source, **fields)
+    return world.do(c.RecordCertificates("node-1", (reported,)))
+
+
+def revoke(world, **selector):
+    return world.do(c.RevokeCertificates(request(), Selector(**selector)))
+
+
+def list_audited(world):
+    records = map(fields_of, world.state.audit)
+    return [parse_name(each["resource"]) for each in records if each["method"] == "revoke_certificates"]
+
+
+@pytest.mark.parametrize("version", [RECOVERY - 1, RECOVERY])
+def test_removal_revokes_the_member_from_version_8(version):
+    world = seeded()
+    world.do(c.BootstrapMembers(tuple(MemberRecord(n, n, n, n, MemberRole.VOTER) for n in ("node-1", "node-2"))))
+    world.do(c.RaiseVersion(version))
+    old = certificate("old", NODE_2, first_issue_ms=world.time_ms)
+    assert world.do(c.RemoveMember(request(), "node-2")).changed
+    rejoined = certificate("new", NODE_2, first_issue_ms=world.time_ms)
+    assert (find_revocation(world.state, old) is not None) == (version == RECOVERY)
+    assert find_revocation(world.state, rejoined) is None
+    assert find_revocation(world.state, certificate("other", "spiffe://example/node/node-1")) is None
+    assert list_audited(world) == [record.selector for record in world.state.revocations.values()]
+
+
+def test_serial_with_a_principal_spares_other_principals():
+    world, one = seeded(), certificate("a", "external:kmip/a")
+    revoke(world, serial=one.serial, principal=one.principal)
+    assert find_revocation(world.state, one)
+    assert not find_revocation(world.state, certificate("a", "external:vault/a"))
+
+
+def test_root_covers_every_intermediate():
+    world = seeded()
+    revoke(world, issuer=ROOT)
+    assert find_revocation(world.state, certificate("a", issuer=OTHER))
+
+
+def test_keeping_known_certificates():
+    world = seeded()
+    honest, forged = certificate("honest"), certificate("forged", "mallory")
+    report(world, honest)
+    theft_ms = world.time_ms + 1
+    report(world, forged)
+    renewed = certificate("renewed", family="honest")
+    moved = certificate("moved", issuer=OTHER, family="honest")
+    laundered = certificate("laundered", "mallory", OTHER, "forged")
+    for one, predecessor in ((renewed, honest), (moved, renewed), (laundered, forged)):
+        report(world, one)  # its first use is reported first
+        report(world, one, Source.RENEWED, renews=predecessor.fingerprint)
+    twin = CertificateId("f" * 64, honest.serial, honest.principal, honest.first_issue_ms, honest.issuers)
+
+    revoke(world, issuer=STOLEN, keep_known_before_ms=theft_ms)
+    assert [find_revocation(world.state, each) for each in (honest, renewed, moved)] == [None] * 3
+    assert all(find_revocation(world.state, each) for each in (forged, laundered, twin))
+    assert find_revoked_issuer(world.state, [OTHER, STOLEN])
+    assert set(list_audited(world)) == {record.selector for record in world.state.revocations.values()}
+
+    assert not revoke(world, issuer=STOLEN, keep_known_before_ms=world.time_ms).changed
+    assert find_revocation(world.state, forged)
+    assert revoke(world, issuer=STOLEN).changed
+    assert find_revocation(world.state, honest)
+
+
+def test_only_logins_end():
+    world, own = seeded(), certificate("own")
+    world.do(c.CreateToken(request(), "login", "alice", 10**6, certificate=own))
+    world.do(c.CreateToken(request(), "older login", "alice", 10**6))
+    world.do(c.CreateToken(request(), "for another", "vault", 10**6, certificate=own))
+    revoke(world, serial=own.serial)
+    assert set(world.state.tokens) == {"older login", "for another"}
+    revoke(world, principal="alice", issued_before_ms=world.time_ms)
+    assert set(world.state.tokens) == {"for another"}
+
+
+def test_commands_need_version_8():
+    for command in (
+        c.RevokeCertificates(c.Request("id", b"", "alice", forget=True), Selector(issuer=ROOT)),
+        c.RecordCertificates("node-1", ()),
+        c.CreateToken(request(), "id", "alice", 1, ca="ca", certificate=certificate("a")),
+    ):
+        assert required_version(command) == RECOVERY
+
+
+@given(st.text(min_size=1), st.integers(1, 2**48 - 1))
+def test_name_holds_the_selector(principal, time_ms):
+    for selector in (
+        Selector(principal=principal, issued_before_ms=time_ms),
+        Selector(serial="0123", principal=principal),
+        Selector(issuer=STOLEN, keep_known_before_ms=time_ms),
+    ):
+        assert parse_name(format_name(selector)) == selector
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "",
+        "revocations/",
+        "serial=0A",
+        "revocations/serial=xy",
+        "revocations/serial=0a",
+        "revocations/principal=a",
+        "revocations/issuer=00",
+        "revocations/serial=0A;other=1",
+        "revocations/principal=a;issued_before_ms=-1",
+    ],
+)
+def test_other_names_are_refused(name):
+    with pytest.raises(ValueError, match="not the name of a revocation"):
+        parse_name(name)
+
+
+def test_inventory_changes_no_revision_and_forgets_expired_certificates():
+    world = seeded()
+    before = world.state.revision, world.state.audit_length
+    report(world, certificate("short"), lifetime_ms=10, is_own=True)
+    report(world, certificate("long"))
+    world.state = restore(list(snapshot(world.state)))
+    assert inventory.find_member_certificate(world.state, "node-1").id == certificate("short")
+    world.do(c.RecordCertificates("node-1", ()), later_ms=10)
+    assert [record.id for record in world.state.certificates.values()] == [certificate("long")]
+    assert inventory.find_member_certificate(world.state, "node-1") is None
+    assert (world.state.revision, world.state.audit_length) == before
+
+
+def test_limits_of_the_inventory(monkeypatch):
+    for name, limit in (("MAX_CERTIFICATES_OF_ONE", 2), ("MAX_EXTERNAL", 1), ("MAX_CERTIFICATES", 4)):
+        monkeypatch.setattr(inventory, name, limit)
+    world, known = seeded(), {}
+
+    def add(name, principal, source=Source.FIRST_USE):
+        known[name] = certificate(name, principal)
+        report(world, known[name], source)
+        return " ".join(name for name, one in known.items() if one.fingerprint in world.state.certificates)
+
+    assert [add("b", "bob"), add("a1", "alice"), add("a2", "alice"), add("a3", "alice")][-1] == "b a1 a2"
+    assert add("a4", "alice", Source.RENEWED) == "b a2 a4"
+    assert [add("x1", "external:kmip/1"), add("x2", "external:kmip/2")][-1] == "b a2 a4 x1"
+    assert add("c1", "carol") == "b a2 a4 x1"
+    assert add("c2", "carol", Source.REGISTERED) == "a2 a4 x1 c2"
