@@ -52,6 +52,8 @@ ONLY_PARSED = {
     "make": "installs, measures or tests; checked against the Makefile",
     "pip install": "changes the environment that runs the tests",
     "qkms cert intermediate": "changes the CAs of the shared cluster: test_cert_intermediate.py",
+    "qkms cert register": "names a certificate of another cluster: test_revocation_runbooks.py",
+    "qkms cert revoke": "is permanent: test_revocation_runbooks.py",
     "qkms cluster add tie-1": "would stay in the shared cluster: commands/test_sites.py",
     "qkms cluster promote": "waits for a machine that joins: test_member_runbooks.py",
     "qkms console": "runs until Ctrl-C: test_console.py",
@@ -67,6 +69,7 @@ ONLY_PARSED = {
     "qkms-kme simulate": "computes for some seconds",
     "qkms-node init": "bootstraps another cluster: test_bootstrap.py",
     "qkms-node join": "is for another machine, with a token: test_member_runbooks.py",
+    "qkms-node recover-admin": "revokes the administrator: test_revocation_runbooks.py",
     "qkms-node serve": "runs until Ctrl-C",
 }
 RUN_ALL_THE_SAME = ("qkms-chaos list",)

@@ -22,6 +22,7 @@ from qkms.pki.intermediates import add_intermediates
 from qkms.pki.signing_requests import CsrRefused, SigningRequest, read_request
 from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
+from qkms_client.cli.commands import revocation
 from qkms_client.cli.commands.cert_intermediate import intermediate, open_authority
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
@@ -136,6 +137,7 @@ def issue(
         write_durably(temporary / f"{name}.pem", certificate, 0o644)
         write_durably(temporary / "ca.pem", add_intermediates(read_pem(known.ca), authority), 0o644)
         write_durably(temporary / "profile.toml", _profile(name, dict(known.endpoints)).encode())
+    revocation.register_if_reachable(settings, certificate)
     if request is not None and request.ignored:
         warn(f"ignored in the request: {'; '.join(request.ignored)}. KIND, NAME and --host set the names")
     if settings.json:
@@ -204,6 +206,7 @@ def renew(
         raise click.UsageError(f"{path}: {error.strerror}") from None
     except AuthorityUnusable as error:
         raise click.UsageError(f"{path}: {error}") from None
+    revocation.register_if_reachable(settings, renewed)
     _show(settings, [_row(path)])
 
 
@@ -337,4 +340,5 @@ def ca(settings: Settings, folder: Path, old: str) -> None:
         click.echo("If the old key was stolen, revoke it now: docs/operate/certificates.md#a-stolen-ca-key")
 
 
-cert.add_command(intermediate)
+for command in (intermediate, *revocation.COMMANDS):
+    cert.add_command(command)

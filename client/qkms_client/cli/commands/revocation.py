@@ -16,6 +16,7 @@ from qkms.cli.parameters import describe_input
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import normalize_pem
 from qkms.pki.identifiers import read_identifiers, split_certificates
+from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
 from qkms_client.cli.commands.audit import TimeType
 from qkms_client.cli.confirmation import confirm
@@ -24,6 +25,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table, warn
 from qkms_client.consistency import Consistency
 from qkms_client.errors import QkmsError
+from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
 from qkms_client.types.certificates import CertificateSelector, KnownCertificate, RevocationResult
 
@@ -275,10 +277,24 @@ def register_if_reachable(settings: Settings, certificate: bytes) -> None:
 
     Warns if it is revoked: a renewal of a revoked certificate is.
     """
-    with suppress(QkmsError), Client(settings.load_profile()) as client:
-        known = client.register_certificate(_select_certificates(certificate, ""), timeout=REGISTER_S)
+    with suppress(QkmsError):
+        profile = settings.load_profile()
+        if not _is_reachable(profile):
+            return
+        with Client(profile) as client:
+            known = client.register_certificate(_select_certificates(certificate, ""), timeout=REGISTER_S)
         if known.revocation:
             warn(f"the new certificate is covered by {known.revocation}, and nodes refuse it")
+
+
+def _is_reachable(profile: Profile) -> bool:
+    """Tries each node once, whereas a call would retry until its deadline."""
+    ca, timeout_s = profile.read_tls()[0], REGISTER_S / len(profile.endpoints)
+    for address in profile.endpoints.values():
+        with suppress(NotANode):
+            node_certificate(address, ca, profile.certificate, profile.private_key, timeout_s, profile.proxy)
+            return True
+    return False
 
 
 def _select_certificates(content: bytes, path: str) -> bytes:
