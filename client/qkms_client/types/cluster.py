@@ -137,7 +137,8 @@ class NodeStatus:
     `version`: the node's release. `cluster_version`: the version of commands and records that all members can
     read; 0 if the node runs release 0.1.0-preview. `root`: the active epoch or, while there is none, the last
     attempt; see `active_root`. `history`: None unless the ledger was restored or a node continued alone.
-    `settings`: its values of the settings that should be equal on all nodes.
+    `settings`: its values of the settings that should be equal on all nodes. `call_counts`: the calls that it
+    has finished since `start_time`, by result (OK or an error code); empty before release 0.2.0.
     """
 
     node_id: str
@@ -169,6 +170,7 @@ class NodeStatus:
     history: History | None = None
     backup: BackupStatus | None = None
     settings: dict[str, str] = field(default_factory=dict, hash=False)
+    call_counts: dict[str, int] = field(default_factory=dict, compare=False)
 
     @property
     def active_root(self) -> RootEpoch | None:

@@ -110,7 +110,9 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         policies=PolicyHandlers(Access(guard, store, proposer, freshness), headers),
         tokens=TokenHandlers(tokens, headers),
         audit=AuditHandlers(audit, headers),
-        status=StatusHandlers(config, _build_status(base, background, archiving), roster, sealing, headers),
+        status=StatusHandlers(
+            config, _build_status(base, background, archiving), roster, sealing, headers, base.metrics.call_counts
+        ),
         members=MemberHandlers(config.cluster.id, roster, endpoints, headers),
         sites=SiteHandlers(Sites(guard, base.members, store, proposer, freshness), headers),
         roots=RootHandlers(RootRotation(background.attachment.get_settings, guard, store, proposer), headers),

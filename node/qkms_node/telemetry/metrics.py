@@ -52,6 +52,8 @@ class Metrics:
             registry=registry,
         )
         self._of_calls: dict[tuple[str, str, str], tuple[Counter, Histogram]] = {}
+        self.call_counts: dict[str, int] = {}
+        """Finished calls by code, for the status."""
         self.calls_in_flight = Gauge("qkms_rpc_in_flight", "Calls in progress.", registry=registry)
         self._rotations = Counter(
             "qkms_rotations", "Requested rotations, by kind and outcome.", ("kind", "code"), registry=registry
@@ -114,6 +116,7 @@ class Metrics:
             self._of_calls[method, code, consistency] = series
         counter, durations = series
         counter.inc(len(seconds))
+        self.call_counts[code] = self.call_counts.get(code, 0) + len(seconds)
         for each in seconds:
             durations.observe(each)
         if method in ROTATIONS:

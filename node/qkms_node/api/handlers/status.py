@@ -1,5 +1,7 @@
 """A node's status: GetStatus of ClusterService, and access to `metrics.tls_listen`."""
 
+from collections.abc import Mapping
+
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
 from qkms_node.api.caller import Caller
@@ -23,13 +25,20 @@ class StatusHandlers(Handlers):
     ADMINISTERS = True
 
     def __init__(
-        self, config: Config, status: StatusReporter, roster: Roster, sealing: NodeSeal, headers: Headers
+        self,
+        config: Config,
+        status: StatusReporter,
+        roster: Roster,
+        sealing: NodeSeal,
+        headers: Headers,
+        call_counts: Mapping[str, int],
     ) -> None:
         self._config = config
         self._status = status
         self._roster = roster
         self._sealing = sealing
         self._headers = headers
+        self._call_counts = call_counts
 
     @read("cluster.status", urgent=True, audited=Audited.IF_POSSIBLE)
     async def GetStatus(self, caller: Caller, request: pb.GetStatusRequest) -> pb.GetStatusResponse:
@@ -60,6 +69,7 @@ class StatusHandlers(Handlers):
             enrol_address=view.enrol_address,
             crypto_address=config.rpc.crypto_listen or "",
             signs=view.signs,
+            call_counts=self._call_counts,
             history=None if view.history is None else _convert_history(view.history),
         )
         if view.root is not None:
