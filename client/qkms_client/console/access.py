@@ -1,20 +1,38 @@
-"""The pages about access and audit."""
+"""The page about access: who may do what, and the roles, policies, grants and tenants."""
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import TypeVar
 
 from nicegui import ui
 
-from qkms_client.console.layout import MAX_ROWS, first, heading, listing, page_layout, problem, show_errors
+from qkms_client.console.layout import first, heading, listing, page_layout, problem
+from qkms_client.console.live import Live
 from qkms_client.console.monitor import Monitor
 from qkms_client.errors import QkmsError
-from qkms_client.types.access import AuditChain, Rule, Tenant
+from qkms_client.types.access import Rule, Tenant
+
+_Record = TypeVar("_Record")
 
 
-def add_pages(monitor: Monitor) -> None:
-    """Registers the pages."""
+def add_page(monitor: Monitor) -> None:
+    """Registers the page."""
     client = monitor.client
 
+    def add_listing(
+        title: str,
+        read: Callable[..., AsyncIterator[_Record]],
+        columns: Sequence[str],
+        describe: Callable[[_Record], Sequence[object]],
+    ) -> None:
+        async def fetch() -> list[Sequence[object]]:
+            return [describe(record) for record in await first(read(consistency=monitor.consistency))]
+
+        heading(title)
+        Live(monitor, fetch, lambda rows: listing(columns, rows))
+
     @ui.page("/access")
-    async def access_page() -> None:
-        with page_layout("/access"):
+    def access_page() -> None:
+        with page_layout("/access", monitor):
             heading("Who may do this?")
             with ui.row().classes("items-end w-full"):
                 who = ui.input("Principal", placeholder="spiffe://qkms.dev/service/payments").props(
@@ -31,9 +49,13 @@ def add_pages(monitor: Monitor) -> None:
                         try:
                             names = [name.strip() for name in (context.value or "").split(",") if name.strip()]
                             found = await client.explain_policy(
-                                who.value or "", action.value or "", key.value or None, context_keys=names
+                                who.value or "",
+                                action.value or "",
+                                key.value or None,
+                                context_keys=names,
+                                consistency=monitor.consistency,
                             )
-                        except QkmsError as error:
+                        except (QkmsError, ValueError) as error:
                             problem(error)
                             return
                         verdict = ui.label("Allowed." if found.allowed else "Denied.").classes("text-h6")
@@ -51,90 +73,25 @@ def add_pages(monitor: Monitor) -> None:
 
                 ui.button("Explain", on_click=explain).props("no-caps")
             result = ui.column().classes("w-full")
-            with show_errors():
-                roles = await first(client.list_roles())
-                heading("Roles")
-                listing(
-                    ("role", "principals", "policies"),
-                    [(one.role_id, one.principals, one.policies) for one in roles],
-                )
-                policies = await first(client.list_policies())
-                heading("Policies")
-                listing(
-                    ("policy", "rules"),
-                    [(one.policy_id, "; ".join(map(_describe_rule, one.rules))) for one in policies],
-                )
-                heading("Grants")
-                grants = await first(client.list_grants())
-                rows = [(one.grantor, one.grantee, one.actions, one.keys, one.expire_time) for one in grants]
-                listing(("from", "to", "actions", "keys", "until"), rows)
-                heading("Tenants")
-                tenants = await first(client.list_tenants())
-                listing(("tenant", "keys", "versions", "sessions"), [_quotas(one) for one in tenants])
-
-    @ui.page("/audit")
-    async def audit_page() -> None:
-        with page_layout("/audit"):
-            with ui.row().classes("items-end w-full"):
-                chains = {AuditChain.CALLS: "calls to a node", AuditChain.MUTATIONS: "changes of the cluster"}
-                chain = ui.select(chains, value=AuditChain.CALLS, label="Log").props("outlined dense")
-                names = sorted(monitor.nodes)
-                node = ui.select(names, value=names[0] if names else None, label="Node").props("outlined dense")
-                who = ui.input("Principal").props("outlined dense")
-                resource = ui.input("Resource", placeholder="keys/payments").props("outlined dense")
-                code = ui.input("Code", placeholder="PERMISSION_DENIED").props("outlined dense")
-                ui.button("Search", on_click=lambda: search()).props("no-caps")
-                ui.button("Verify", on_click=lambda: verify()).props("no-caps outline")
-            result = ui.column().classes("w-full")
-
-        async def search() -> None:
-            result.clear()
-            with result:
-                try:
-                    found = await first(
-                        client.query_audit(
-                            chain.value,
-                            node=node.value,
-                            principal=who.value or "",
-                            resource=resource.value or "",
-                            code=code.value or "",
-                            page_size=MAX_ROWS,
-                        )
-                    )
-                except QkmsError as error:
-                    problem(error)
-                    return
-                rows = [
-                    (
-                        one.time,
-                        one.principal,
-                        " ".join(filter(None, (one.listener, one.tls_group, one.credential))),
-                        one.method,
-                        f"{one.resource} for {one.subject}" if one.subject else one.resource,
-                        one.code,
-                        one.damage or one.request_id,
-                    )
-                    for one in found
-                ]
-                listing(
-                    ("time", "principal", "via", "call", "resource", "result", "request"), rows, "no such records"
-                )
-
-        async def verify() -> None:
-            result.clear()
-            with result:
-                try:
-                    verdicts = await client.verify_audit(node.value)
-                except QkmsError as error:
-                    problem(error)
-                    return
-                rows = [
-                    (one.chain, "intact" if one.intact else "BROKEN", one.records, one.anchors, one.problem)
-                    for one in verdicts
-                ]
-                listing(("log", "verdict", "records", "anchors", "problem"), rows)
-
-        await search()
+            add_listing(
+                "Roles",
+                client.list_roles,
+                ("role", "principals", "policies"),
+                lambda one: (one.role_id, one.principals, one.policies),
+            )
+            add_listing(
+                "Policies",
+                client.list_policies,
+                ("policy", "rules"),
+                lambda one: (one.policy_id, "; ".join(map(_describe_rule, one.rules))),
+            )
+            add_listing(
+                "Grants",
+                client.list_grants,
+                ("from", "to", "actions", "keys", "until"),
+                lambda one: (one.grantor, one.grantee, one.actions, one.keys, one.expire_time),
+            )
+            add_listing("Tenants", client.list_tenants, ("tenant", "keys", "versions", "sessions"), _quotas)
 
 
 def _describe_rule(rule: Rule) -> str:

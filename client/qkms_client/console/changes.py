@@ -6,20 +6,28 @@ from functools import partial
 from uuid import uuid4
 
 from nicegui import ui
+from nicegui.elements.mixins.disableable_element import DisableableElement
 
 from qkms_client.aio.client import AsyncClient
+from qkms_client.console.layout import action_button, open_dialog, problem
+from qkms_client.console.live import follow, is_transient
+from qkms_client.console.monitor import Monitor
 from qkms_client.errors import Category, QkmsError
 from qkms_client.types import Key, KeyState, KeyVersion, VersionState
 
 
 @dataclass(frozen=True)
 class Change:
-    """A change that an operator may choose. `run` takes the request id, so a retry has no second effect."""
+    """A change that an operator may choose. `run` takes the request id, so a retry has no second effect.
+
+    `form` adds the inputs that `run` reads.
+    """
 
     label: str
     effect: str
     run: Callable[..., Awaitable[object]]
     dangerous: bool = False
+    form: Callable[[], Sequence[DisableableElement]] = tuple
 
 
 def of_key(client: AsyncClient, key: Key) -> list[Change]:
@@ -32,11 +40,11 @@ def of_key(client: AsyncClient, key: Key) -> list[Change]:
                 "Enable", "Everybody whom policy allows can use the key again.", partial(client.enable_key, key)
             )
         ]
-    following, primary = key.version_count + 1, key.primary_version
+    primary = key.primary_version
     found = [
         Change(
             "Rotate",
-            f"Version {following} is created and protects new data from now on. Data under version {primary} and "
+            f"A new version is created and protects new data from now on. Data under version {primary} and "
             "older ones stays readable.",
             partial(client.rotate_key, key, expected_primary_version=primary),
         ),
@@ -45,7 +53,7 @@ def of_key(client: AsyncClient, key: Key) -> list[Change]:
         ),
     ]
     if not key.staged_version:
-        text = f"Version {following} is created. It protects nothing before it is validated and activated."
+        text = "A new version is created. It protects nothing before it is validated and activated."
         found.insert(1, Change("Stage", text, partial(client.stage_version, key)))
     return found
 
@@ -80,38 +88,48 @@ def of_version(client: AsyncClient, key: Key, version: KeyVersion) -> list[Chang
     return []
 
 
-def buttons(changes: Sequence[Change], what: str, done: Callable[[], object]) -> None:
+def buttons(monitor: Monitor, changes: Sequence[Change], what: str, done: Callable[[], object]) -> None:
     """A button for every change, each with its dialog. `done` is called after a change."""
     for change in changes:
-        button = ui.button(change.label, on_click=partial(_confirm, change, what, done)).props(
-            "outline no-caps padding='4px 12px'"
-        )
-        button.props(f'aria-label="{change.label} {what}"')
+        button = action_button(change.label, what, partial(confirm, monitor, change, what, done))
         if change.dangerous:
             button.props("color=negative")
 
 
-def _confirm(change: Change, what: str, done: Callable[[], object]) -> None:
-    request_id = uuid4()  # one for all attempts of this dialog
-    with ui.dialog(value=True).props("persistent") as dialog, ui.card().classes("max-w-lg"):
-        ui.label(f"{change.label} {what}?").classes("text-h6")
+def confirm(monitor: Monitor, change: Change, what: str, done: Callable[[], object]) -> None:
+    """Opens the dialog of a change. Its attempts share a request id until one is definitely refused."""
+    request_id, may_have_happened = uuid4(), False
+
+    async def run() -> None:
+        nonlocal request_id, may_have_happened
+        for element in (button, *inputs):
+            element.disable()
+        error_label.set_text("")
+        try:
+            await change.run(request_id=request_id)
+        except (QkmsError, ValueError) as error:
+            again = isinstance(error, QkmsError) and is_transient(error)
+            may_have_happened |= isinstance(error, QkmsError) and error.category is Category.UNANSWERED
+            error_label.set_text(f"{error} Try again: the change happens only once." if again else str(error))
+            button.set_enabled(again or bool(inputs))
+            if not may_have_happened:  # otherwise a retry must be the same request
+                request_id = request_id if again else uuid4()
+                for element in inputs:
+                    element.enable()
+        else:
+            dialog.close()
+            done()
+
+    with open_dialog(f"{change.label} {what}?") as dialog:
         ui.label(change.effect)
-        ui.label(f"Request {request_id}").classes("text-caption opacity-70")
-        error_label = ui.label().classes("text-negative").props('role="alert"')
-
-        async def run() -> None:
-            confirm.disable()
-            try:
-                await change.run(request_id=request_id)
-            except QkmsError as error:
-                again = error.category in (Category.UNAVAILABLE, Category.UNANSWERED)
-                error_label.set_text(f"{error} Try again: the change happens only once." if again else str(error))
-                confirm.set_enabled(again)
-            else:
-                dialog.close()
-                done()
-
+        inputs = change.form()
+        follow(lambda: f"Request {request_id}", lambda text: ui.label(text).classes("text-caption opacity-70"))
+        warning = "Writes have stopped: this cannot succeed until the cluster has a quorum again."
+        follow(lambda: monitor.writes_stopped, lambda stopped: problem(warning) if stopped else None)
+        error_label = problem("")
         with ui.row().classes("w-full justify-end"):
             ui.button("Cancel", on_click=dialog.close).props("flat no-caps")
             colour = "negative" if change.dangerous else "primary"
-            confirm = ui.button(change.label, on_click=run).props(f"color={colour} no-caps autofocus")
+            button = ui.button(change.label, on_click=run).props(f"color={colour} no-caps")
+            if not inputs:
+                button.props("autofocus")

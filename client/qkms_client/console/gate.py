@@ -2,7 +2,8 @@
 
 Other programs of this machine can reach the port, and so can every web page that its user visits. So each request
 needs the cookie that the link brings, and the correct Host, which a name that was rebound to loopback does not
-have. WebSockets also need the console's own Origin.
+have. A page on another port of this machine is sent the cookie too, so no request may have a foreign Origin, and
+WebSockets and their fallback, polling, must prove the console's own.
 """
 
 import hmac
@@ -17,7 +18,7 @@ Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
 Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 App = Callable[[Scope, Receive, Send], Awaitable[None]]
 
-ENTRANCE = "/enter"
+ENTRANCE, SOCKET = "/enter", "/_nicegui_ws"
 POLICY = (
     "default-src 'self' data: blob:; script-src 'self' 'unsafe-inline' 'unsafe-eval'; "
     "style-src 'self' 'unsafe-inline'; connect-src 'self'; frame-ancestors 'none'; form-action 'none'"
@@ -30,6 +31,7 @@ class Gate:
     def __init__(self, app: App, host: str) -> None:
         self._app = app
         self._hosts = {host, host.replace("127.0.0.1", "localhost")}
+        self._origins = {f"http://{name}" for name in self._hosts}
         self._cookie_name = f"qkms-console-{host.rpartition(':')[2]}"  # browsers share cookies between ports
         self._cookie = secrets.token_urlsafe(32)
         self._key: str | None = secrets.token_urlsafe(32)
@@ -42,13 +44,15 @@ class Gate:
             return
         headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}
         if scope["type"] == "websocket":
-            if self._is_known(headers) and headers.get("origin", "").removeprefix("http://") in self._hosts:
+            if self._is_known(headers) and headers.get("origin") in self._origins:
                 await self._app(scope, receive, send)
             else:
                 await receive()
                 await send({"type": "websocket.close", "code": 1008})
         elif headers.get("host") not in self._hosts:
             await _respond(send, 421, "This address does not belong to the console.")
+        elif self._is_foreign(scope, headers):
+            await _respond(send, 403, "Only the console's own pages may call it.")
         elif scope["path"] == ENTRANCE:
             await self._enter(scope, send)
         elif self._is_known(headers):
@@ -64,6 +68,14 @@ class Gate:
         self._key = None
         cookie = f"{self._cookie_name}={self._cookie}; HttpOnly; SameSite=Strict; Path=/"
         await _respond(send, 303, "", ("location", "/"), ("set-cookie", cookie))
+
+    def _is_foreign(self, scope: Scope, headers: MutableMapping[str, str]) -> bool:
+        if "origin" in headers:
+            return headers["origin"] not in self._origins
+        if scope["method"] not in ("GET", "HEAD"):
+            return True
+        # Browsers send no Origin with a page's own GET, but neither with a foreign page's script or image.
+        return scope["path"].startswith(SOCKET) and headers.get("sec-fetch-site") != "same-origin"
 
     def _is_known(self, headers: MutableMapping[str, str]) -> bool:
         try:

@@ -1,13 +1,14 @@
-"""The layout of all pages: colours, navigation, tables, and how errors are shown."""
+"""The layout of all pages: colours, navigation, tables, dialogs, and how errors are shown."""
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, TypeVar
 
 from nicegui import ui
 
-from qkms_client.errors import QkmsError
+from qkms_client.console.banner import add_banner
+from qkms_client.console.monitor import Monitor
 
 PAGES = {
     "/": "Map",
@@ -22,11 +23,24 @@ STYLE = """
   --qk-old: #6b89a8; --qk-node: #1f5f99; --qk-paper: #ffffff; --qk-ink: #1d2733; --qk-root: #7440a8 }
 body.body--dark { --qk-good: #4cae7b; --qk-soft: #4b78a3; --qk-warn: #e0a040; --qk-bad: #e8705f; --qk-off: #5d6b7a;
   --qk-old: #55718d; --qk-node: #5aa0e0; --qk-paper: #121212; --qk-ink: #e4eaf1; --qk-root: #c39bf0 }
-svg { width: 100%; height: auto } svg text { fill: var(--qk-ink); font: 13px system-ui, sans-serif }
+.qk-figure svg { width: 100%; height: auto }
+.qk-figure text { fill: var(--qk-ink); font: 13px system-ui, sans-serif }
 .nicegui-content { max-width: 1200px; margin: 0 auto; width: 100% }
 nav a { color: white; text-decoration: none; padding: .3rem .6rem; border-radius: .3rem }
 nav a[aria-current] { background: rgba(255, 255, 255, .25); font-weight: 600 }
 .q-table a { color: var(--qk-node); font-weight: 600 }
+.nicegui-column:empty { display: none }
+.qk-good { --qk-tone: var(--qk-good) } .qk-warn { --qk-tone: var(--qk-warn) }
+.qk-bad { --qk-tone: var(--qk-bad) } .qk-off { --qk-tone: var(--qk-off) }
+.qk-verdict { width: 100%; padding: .5rem .8rem; border-left: 6px solid var(--qk-tone); border-radius: .3rem;
+  background: color-mix(in srgb, var(--qk-tone) 16%, transparent); font-size: 15px }
+.qk-findings { display: flex; align-items: flex-end; gap: .5rem; width: 100% }
+.qk-alarms { flex: 1; min-width: 0; margin: 0; padding: 0 0 0 .8rem; list-style: none; line-height: 1.6 }
+.qk-alarms div { display: inline } .qk-alarms, .qk-wrap { overflow-wrap: anywhere }
+.qk-alarms .qk-severity { display: inline-block; min-width: 4.2rem; color: var(--qk-tone); font-weight: 600 }
+.qk-short { white-space: nowrap; overflow: hidden; text-overflow: ellipsis }
+.qk-swatch { width: 18px; height: 8px; border-radius: 2px }
+.qk-code textarea { font-family: monospace; font-size: 12px; word-break: break-all }
 a:focus-visible, button:focus-visible { outline: 3px solid var(--qk-warn); outline-offset: 2px }
 """
 PAGE, MAX_ROWS = 25, 200
@@ -35,8 +49,8 @@ _Record = TypeVar("_Record")
 
 
 @contextmanager
-def page_layout(path: str) -> Iterator[None]:
-    """A page with the navigation; the block adds its content."""
+def page_layout(path: str, monitor: Monitor) -> Iterator[None]:
+    """A page with the navigation and the verdict; the block adds its content."""
     ui.colors(primary="#1f5f99")
     ui.add_css(STYLE)
     with ui.header().classes("items-center q-py-sm"):
@@ -46,23 +60,54 @@ def page_layout(path: str) -> Iterator[None]:
                 link = ui.link(name, target)
                 if target == path:
                     link.props('aria-current="page"')
-    with ui.column().classes("w-full gap-4"):
+    with ui.column().classes("w-full gap-3"):
+        add_banner(monitor)
         yield
 
 
 def heading(text: str) -> None:
     """A heading inside a page."""
-    ui.label(text).classes("text-h6 q-mt-md").props('role="heading" aria-level="2"')
+    ui.label(text).classes("text-h6 q-mt-sm").props('role="heading" aria-level="2"')
 
 
-def listing(columns: Sequence[str], rows: Sequence[Sequence[object]], empty: str = "none") -> None:
+def legend(colours: Mapping[str, str], text: str) -> None:
+    """Explains the colours and the other signs of a drawing."""
+    with ui.row().classes("items-center text-caption gap-x-4 gap-y-0"):
+        for name, colour in colours.items():
+            with ui.row().classes("items-center gap-1"):
+                ui.element("span").classes("qk-swatch").style(f"background: {colour}")
+                ui.label(name)
+        ui.label(text).classes("opacity-70")
+
+
+def action_button(label: str, what: str, on_click: Callable[[], object]) -> ui.button:
+    """One of several buttons with the same label; screen readers also say `what` it acts on."""
+    button = ui.button(label, on_click=on_click).props("outline no-caps padding='4px 12px'")
+    button.props["aria-label"] = f"{label} {what}"
+    return button
+
+
+@contextmanager
+def open_dialog(title: str) -> Iterator[ui.dialog]:
+    """A dialog that stays while the page behind it is redrawn; the block adds its content."""
+    with ui.context.client.content, ui.dialog(value=True).props("persistent") as dialog:
+        dialog.on("hide", dialog.delete)
+        with ui.card().classes("w-full").style("max-width: 36rem"):
+            ui.label(title).classes("text-h6 qk-wrap")
+            yield dialog
+
+
+def listing(
+    columns: Sequence[str], rows: Sequence[Sequence[object]], empty: str = "none", *, sortable: bool = True
+) -> None:
     """A table; the cells are text."""
     if not rows:
-        ui.label(empty).classes("opacity-70")
+        if empty:
+            ui.label(empty).classes("opacity-70")
         return
     names = [str(number) for number in range(len(columns))]
     titles = [
-        {"name": name, "label": column, "field": name, "align": "left", "sortable": True}
+        {"name": name, "label": column, "field": name, "align": "left", "sortable": sortable}
         for name, column in zip(names, columns, strict=True)
     ]
     cells = [
@@ -70,7 +115,7 @@ def listing(columns: Sequence[str], rows: Sequence[Sequence[object]], empty: str
         for number, row in enumerate(rows)
     ]
     table = ui.table(rows=cells, columns=titles, row_key="id", pagination=PAGE if len(cells) > PAGE else None)
-    table.props("flat wrap-cells").classes("w-full")
+    table.props("flat dense wrap-cells").classes("w-full")
 
 
 def shown(value: object) -> str:
@@ -92,15 +137,6 @@ async def first(found: AsyncIterator[_Record], limit: int = MAX_ROWS) -> list[_R
     return records
 
 
-@contextmanager
-def show_errors() -> Iterator[None]:
-    """Shows an error of the cluster in place of what the block would have added."""
-    try:
-        yield
-    except QkmsError as error:
-        problem(error)
-
-
-def problem(error: Exception) -> Any:
+def problem(error: Exception | str) -> Any:
     """A message that stays on the page."""
     return ui.label(str(error)).classes("text-negative").props('role="alert"')

@@ -1,27 +1,23 @@
 """The page about quantum links: all of them in a table, and the curves of one."""
 
-from collections.abc import Callable
 from datetime import UTC, datetime
 
 from nicegui import ui
 
-from qkms_client.console import drawing
-from qkms_client.console.layout import PAGE, heading, listing, page_layout
-from qkms_client.console.monitor import POLL_INTERVAL_S, Monitor, Pair, Point
-from qkms_client.types import AlarmSeverity, Link
+from qkms_client.console import charts, drawing
+from qkms_client.console.charts import Curve, Panel
+from qkms_client.console.layout import PAGE, listing, page_layout, problem, shown
+from qkms_client.console.live import follow
+from qkms_client.console.monitor import Monitor
+from qkms_client.console.view import Pair, View, name_pair, to_pair
+from qkms_client.types import Link
 
 LIMIT = 0.11
 """QBER from which no key is secret."""
-CURVES: tuple[tuple[str, int, Callable[[Point], float | None], float], ...] = (
-    ("QBER", 0, lambda point: point.qber, 100),
-    ("produced", 1, lambda point: point.rate_bps, 0.001),
-    ("used by this node", 1, lambda point: point.used_bps, 0.001),
-    ("store", 2, lambda point: point.fill, 100),
-)
-"""Name, diagram, value and scale of each curve."""
-_COLUMNS = ("link", "state", "QBER", "key rate", "store", "empty in", "alarms")
+_COLUMNS = ("link", "state", "QBER", "key rate", "store", "empty in", "alarms", "reported by")
 _LINK = """<q-td :props="props">
-  <a :href="'/links?link=' + encodeURIComponent(props.value)">{{ props.value }}</a>
+  <a v-if="props.row['reported by']" :href="'/links?link=' + encodeURIComponent(props.value)">{{ props.value }}</a>
+  <span v-else>{{ props.value }}</span>
 </q-td>"""
 
 
@@ -30,50 +26,69 @@ def add_page(monitor: Monitor) -> None:
 
     @ui.page("/links")
     def links_page(link: str = "") -> None:
-        with page_layout("/links"):
-            if not monitor.links:
-                ui.label("No node has a quantum link, or none responds.")
-                return
+        with page_layout("/links", monitor):
+            follow(lambda: _explain_absence(monitor), lambda text: ui.label(text) if text else None)
             titles = [{"name": name, "label": name, "field": name, "align": "left"} for name in _COLUMNS]
             table = ui.table(rows=[], columns=titles, row_key="link", pagination=PAGE)
-            table.props("flat").classes("w-full").add_slot("body-cell-link", _LINK)
-            pair = next((pair for pair in monitor.links if _name(pair) == link), _worst(monitor))
-            update = _chart(monitor, pair)
+            table.props("flat dense").classes("w-full").add_slot("body-cell-link", _LINK)
+            chosen: list[Pair] = []
 
-            def draw() -> None:
-                table.rows = [_row(pair, found) for pair, found in sorted(monitor.links.items())]
-                if pair in monitor.links:
-                    update()
+            def fill(rows: list[dict[str, str]]) -> None:
+                table.rows = rows
+                table.set_visibility(bool(rows))
+                table.props["hide-pagination"] = len(rows) <= PAGE
 
-            draw()
-            ui.timer(POLL_INTERVAL_S, draw)
+            def choose() -> Pair | None:
+                """The link that was asked for, or else the worst when the page was opened."""
+                links = monitor.links
+                if links and not (chosen and chosen[0] in links):
+                    ranks = {pair: (drawing.rank_link(each), each.qber or 0.0) for pair, each in links.items()}
+                    chosen[:] = [max(sorted(links), key=lambda pair: (name_pair(pair) == link, ranks[pair]))]
+                return chosen[0] if links else None
 
-
-def _name(pair: Pair) -> str:
-    return " - ".join(pair)
-
-
-def _worst(monitor: Monitor) -> Pair:
-    """The link to show first: the one with the highest alarm, then QBER."""
-    return max(monitor.links, key=lambda pair: (_severity(monitor.links[pair]), monitor.links[pair].qber or 0.0))
+            follow(lambda: list_rows(monitor), fill)
+            follow(choose, lambda pair: _show_link(monitor, pair) if pair else None)
 
 
-def _severity(link: Link) -> AlarmSeverity:
-    return max((alarm.severity for alarm in link.alarms), default=AlarmSeverity.CLEARED)
+def list_rows(view: View) -> list[dict[str, str]]:
+    """A row for each link that a node reports, and for those of the topology that none does."""
+    rows = [_describe(view, link) for _, link in sorted(view.links.items())]
+    if view.topology:
+        site_of = {node: site.id for site in view.topology.sites for node in site.node_ids}
+        reported = [{site_of.get(node) for node in pair} for pair in view.links]
+        rows += [
+            (f"sites {' - '.join(link.sites)}", "unknown: no node reports it", *[""] * 6)
+            for link in view.topology.links
+            if {*link.sites} not in reported
+        ]
+    return [dict(zip(_COLUMNS, row, strict=True)) for row in rows]
 
 
-def _row(pair: Pair, link: Link) -> dict[str, str]:
-    alarms = [alarm.severity.name.lower() for alarm in link.alarms if alarm.severity > AlarmSeverity.CLEARED]
-    cells = (
-        _name(pair),
-        link.state_name.lower().replace("_", " "),
+def _explain_absence(view: View) -> str:
+    if view.links:
+        return ""
+    if view.link_errors and not view.reports:
+        return f"No node reports its links: {view.link_errors[min(view.link_errors)]}"
+    return "No node that responds has a quantum link." if view.reports else "Waiting for the cluster…"
+
+
+def _describe(view: View, link: Link) -> tuple[str, ...]:
+    name, state = name_pair(to_pair(link)), link.state_name.lower().replace("_", " ")
+    alarms = ", ".join(
+        alarm.severity.name.lower() for each, alarm in view.alarms if to_pair(each) == to_pair(link)
+    )
+    if not view.is_current(link):
+        return name, f"unknown, last {state}", *[""] * 4, alarms, f"{link.node_id}, {shown(link.observe_time)}"
+    return (
+        name,
+        state,
         f"{link.qber:.2%}" if link.qber is not None else "unknown",
         drawing.rate_text(link.skr) if link.skr is not None else "unknown",
         f"{link.fill:.0%}" if link.fill is not None else "unknown",
         _left(link),
-        ", ".join(alarms),
+        alarms,
+        link.node_id,
     )
-    return dict(zip(_COLUMNS, cells, strict=True))
 
 
 def _left(link: Link) -> str:
@@ -84,50 +99,29 @@ def _left(link: Link) -> str:
     return f"{minutes:.0f} min" if minutes < 180 else f"{minutes / 60:.0f} h"
 
 
-def _chart(monitor: Monitor, pair: Pair) -> Callable[[], None]:
-    """Adds the curves of a link; returns the function that updates them."""
-    heading(_name(pair))
-    link = monitor.links[pair]
-    marks = [{"yAxis": 100 * LIMIT, "name": "no secret key"}]
-    marks += [{"yAxis": 100 * link.qber_baseline, "name": "baseline"}] if link.qber_baseline is not None else []
-    line = {"type": "line", "showSymbol": False}
-    axes = (("QBER, %", 12), ("kbit/s", None), ("store, %", 100))
-    chart = ui.echart(
-        {
-            "animation": False,
-            "color": ["#3b82c4", "#2e8b57", "#c0392b", "#b8730a"],
-            "textStyle": {"color": "#8896a5"},
-            "grid": [{"left": 60, "right": 20, "top": 30 + 110 * row, "height": 70} for row in range(3)],
-            "tooltip": {"trigger": "axis"},
-            "xAxis": [{"type": "time", "gridIndex": row, "axisLabel": {"show": row == 2}} for row in range(3)],
-            "yAxis": [
-                {"name": name, "gridIndex": row, "min": 0, "max": limit, "splitNumber": 2}
-                for row, (name, limit) in enumerate(axes)
-            ],
-            "series": [{**line, "xAxisIndex": row, "yAxisIndex": row, "name": name} for name, row, *_ in CURVES],
-        }
+def _show_link(monitor: Monitor, pair: Pair) -> None:
+    baseline = monitor.links[pair].qber_baseline
+    marks = {"no secret key": 100 * LIMIT} | ({} if baseline is None else {"baseline": 100 * baseline})
+    rates = (
+        Curve("key produced", "skr", charts.GREEN, 0.001),
+        Curve("key used by one end", "used", charts.RED, 0.001),
     )
-    chart.classes("w-full").style("height: 370px")
-    label = {"formatter": "{b}", "position": "insideEndTop"}
-    chart.options["series"][0]["markLine"] = {"silent": True, "symbol": "none", "data": marks, "label": label}
-    alarms = [(alarm.severity.name.lower(), alarm.cause, alarm.raise_time) for alarm in link.alarms]
-    for error in filter(None, (link.error, link.telemetry_error)):
-        ui.label(error).classes("text-negative")
-    listing(("alarm", "cause", "since"), alarms, "no alarms")
+    panels = (
+        Panel("QBER, %", [Curve("QBER", "qber", charts.BLUE, 100)], marks=marks, least=15),
+        Panel("kbit/s", rates),
+        Panel("store, %", [Curve("fill level of the store", "fill", charts.AMBER, 100)], least=100),
+    )
+    charts.add_chart(name_pair(pair), panels, lambda: monitor.curves.get(pair))
 
-    def update() -> None:
-        points = downsample(list(monitor.curves[pair]))
-        for series, (_, _, value, scale) in zip(chart.options["series"], CURVES, strict=True):
-            seen = ((point.time, value(point)) for point in points)
-            series["data"] = [
-                [time.timestamp() * 1000, None if found is None else scale * found] for time, found in seen
-            ]
-        chart.update()
+    def read_troubles() -> tuple[list[str], list[tuple[object, ...]]]:
+        link = monitor.links.get(pair)
+        alarms = [alarm for each, alarm in monitor.alarms if to_pair(each) == pair]
+        errors = [error for error in (link.error, link.telemetry_error) if error] if link else []
+        return errors, [(alarm.severity.name.lower(), alarm.cause, alarm.raise_time) for alarm in alarms]
 
-    return update
+    def draw_troubles(troubles: tuple[list[str], list[tuple[object, ...]]]) -> None:
+        for error in troubles[0]:
+            problem(error)
+        listing(("alarm", "cause", "since"), troubles[1], "no alarms")
 
-
-def downsample(points: list[Point], limit: int = 300) -> list[Point]:
-    """As many points as a chart can show, with the newest."""
-    every = -(-len(points) // limit)
-    return points[::-1][::every][::-1] if every > 1 else points
+    follow(read_troubles, draw_troubles)

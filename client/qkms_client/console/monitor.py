@@ -1,124 +1,188 @@
-"""Polls the cluster's state periodically, once for all pages."""
+"""Polls the cluster's state periodically, once for all pages. No node's poll waits for another's."""
 
 import asyncio
-from collections import deque
-from collections.abc import Mapping
+import logging
+from collections.abc import Callable, Coroutine, Hashable
 from contextlib import suppress
-from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from functools import partial
 
 from qkms_client.aio.client import AsyncClient
-from qkms_client.consistency import STALE_OK
-from qkms_client.errors import QkmsError, Retryable
+from qkms_client.consistency import STALE_OK, Consistency
+from qkms_client.console.series import Point, Series, compute_rates
+from qkms_client.console.view import Pair, View, to_pair
+from qkms_client.errors import Category, QkmsError
 from qkms_client.flows.sites import require_sites
-from qkms_client.types import Link, NodeStatus, Role, Topology
+from qkms_client.types import Link, LinkSample, NodeStatus
+from qkms_client.verdict.credentials import read_caller
+from qkms_client.verdict.judge import Verdict, judge
+from qkms_client.verdict.members import Responses
 
-POLL_INTERVAL_S, TIMEOUT_S = 2.0, 2.0
-POINTS = 900
-"""Points of a curve: half an hour."""
-Pair = tuple[str, str]
+POLL_INTERVAL_S, TIMEOUT_S = 2.0, 3.0
+DENIED_PAUSE = timedelta(minutes=1)
+"""Each denied call is an audit record, so it is not repeated with every poll."""
 
-
-@dataclass(frozen=True)
-class Point:
-    """A moment of a link. `fill`: of its store, from 0 to 1; `used_bps`: by the node that reports it."""
-
-    time: datetime
-    qber: float | None
-    rate_bps: float | None
-    fill: float | None
-    used_bps: float | None = None
+log = logging.getLogger(__name__)
 
 
-@dataclass(kw_only=True)
-class View:
-    """The state of the cluster. `nodes` has the reason for each one that does not respond.
-
-    `topology`: None if the cluster has no sites yet, or the caller may not read them.
-    """
-
-    nodes: Mapping[str, NodeStatus | QkmsError] = field(default_factory=dict)
-    links: dict[Pair, Link] = field(default_factory=dict)
-    topology: Topology | None = None
-
-    @property
-    def responding(self) -> dict[str, NodeStatus]:
-        """The nodes that respond."""
-        return {name: status for name, status in self.nodes.items() if isinstance(status, NodeStatus)}
-
-    @property
-    def leader(self) -> NodeStatus | None:
-        """The leader's view, or that of the newest node."""
-        views = sorted(self.responding.values(), key=lambda one: (one.role is Role.LEADER, one.term, one.revision))
-        return views[-1] if views else None
-
-
-@dataclass
 class Monitor(View):
-    """The latest view, and the history of each link."""
+    """The latest view with its verdict, and the figures of the last day. Raises ProfileInvalid."""
 
-    client: AsyncClient
-    curves: dict[Pair, deque[Point]] = field(default_factory=dict)
+    def __init__(self, client: AsyncClient) -> None:
+        super().__init__(asked=tuple(client.endpoints))
+        self.client = client
+        self.verdict: Verdict | None = None
+        """None until a node with a quorum has responded, or the first poll of every node has ended."""
+        self.curves: dict[Pair, Series] = {}
+        self.rates: dict[str, dict[str, float]] = {}
+        """Calls a second of each node that reports them."""
+        self.traffic = Series()
+        """The sum of `rates`."""
+        self._caller = read_caller(client.profile)
+        self._earlier: Responses = {}
+        self._read_at: dict[str, datetime] = {}
+        self._denied_at: dict[str, datetime] = {}
+        self._tasks: dict[Hashable, asyncio.Task[None]] = {}
+
+    @property
+    def writes_stopped(self) -> bool:
+        """Whether nodes respond, but have no quorum."""
+        return self.verdict is not None and self.verdict.writes is False
+
+    @property
+    def consistency(self) -> Consistency | None:
+        """How pages read: as usual or, without a quorum, what a node has."""
+        return STALE_OK if self.writes_stopped else None
+
+    @property
+    def revision(self) -> int:
+        """The newest revision of any node."""
+        return max((status.revision for status in self.responding.values()), default=0)
 
     async def run(self) -> None:
         """Polls until cancelled."""
-        while True:
-            with suppress(QkmsError):  # the pages show the last view, and each its own errors
-                await self.poll()
-            await asyncio.sleep(POLL_INTERVAL_S)
+        try:
+            while True:
+                self._earlier = dict(self.nodes)
+                with suppress(QkmsError):  # a renewal may be replacing the files
+                    self._caller = read_caller(self.client.profile)
+                for node in self.asked:
+                    self._start(("node", node), partial(self._poll_node, node))
+                await asyncio.sleep(POLL_INTERVAL_S)
+                self._record_points()
+        finally:
+            for task in self._tasks.values():
+                task.cancel()
 
-    async def poll(self) -> None:
-        """Polls every node once."""
-        self.nodes = await self.client.status_of_all(timeout=TIMEOUT_S)
-        seen = await asyncio.gather(*map(self._links, self.responding))
-        found: dict[Pair, Link] = {}
-        for links in seen:
-            for link in links:
-                pair = (link.node_id, link.peer_node_id)
-                # Both ends report a link; the one with the smaller name stands for it.
-                if pair[0] < pair[1] or pair[::-1] not in found:
-                    found[min(pair, pair[::-1])] = link
-        self.links, self.topology = found, await self._topology()
-        for pair, link in found.items():
-            if pair not in self.curves:
-                self.curves[pair] = deque(await self._history(link), maxlen=POINTS)
-            self.curves[pair].append(
-                Point(datetime.now(UTC), link.qber, link.skr, link.fill, link.expected_consumption)
-            )
+    def _start(self, name: Hashable, poll: Callable[[], Coroutine[None, None, None]]) -> None:
+        """Starts a poll, unless the last one of that name still runs."""
+        if name not in self._tasks or self._tasks[name].done():
+            self._tasks[name] = asyncio.create_task(poll())
+            self._tasks[name].add_done_callback(_log_failure)
 
-    async def _topology(self) -> Topology | None:
+    async def _poll_node(self, node: str) -> None:
+        try:
+            status = await self.client.status(node, timeout=TIMEOUT_S)
+        except QkmsError as error:
+            self.nodes[node] = self.link_errors[node] = error
+            self.rates.pop(node, None)
+        else:
+            self._measure(node, status)
+            self.nodes[node] = status
+            self._start(("links", node), partial(self._poll_links, node))
+            self._start("topology", self._poll_topology)
+            self._follow_members()
+        self._judge()
+
+    def _judge(self) -> None:
+        """The first node to respond may be the one that is cut off, so bad news waits for the others."""
+        verdict = judge(self.nodes, datetime.now(UTC), self._caller, earlier=self._earlier)
+        if verdict.writes or self.verdict is not None or self.nodes.keys() >= set(self.asked):
+            self.verdict = verdict
+
+    def _measure(self, node: str, status: NodeStatus) -> None:
+        before, now = self.nodes.get(node), datetime.now(UTC)
+        self.rates.pop(node, None)
+        if isinstance(before, NodeStatus) and before.start_time == status.start_time and status.call_counts:
+            elapsed = max(now - self._read_at[node], timedelta(seconds=POLL_INTERVAL_S / 2))
+            self.rates[node] = compute_rates(before.call_counts, status.call_counts, elapsed)
+        self._read_at[node] = now
+
+    def _follow_members(self) -> None:
+        """Polls the nodes that have joined, and forgets those that were removed."""
+        if (reference := self.reference) is None:
+            return
+        member_ids = {member.id for member in reference.members}
+        joined = {member.id for member in reference.members if member.joined}
+        wanted = [*self.client.endpoints, *([] if self.client.profile.pin_endpoints else sorted(joined))]
+        self.asked = tuple(dict.fromkeys(wanted))
+        for known in (self.nodes, self.rates, self.link_errors):
+            for node in known.keys() - set(self.asked):
+                del known[node]
+        self.reports = {node: links for node, links in self.reports.items() if node in member_ids}
+
+    async def _poll_topology(self) -> None:
         """Needs no quorum. While no node responds, the last one stays."""
-        leader = self.leader
-        if leader is None:
-            return self.topology
+        reference = self.reference
+        if reference is None or self._is_denied("topology"):
+            return
+        if self.topology and self.topology.header and self.topology.header.revision >= self.revision:
+            return
         try:
-            require_sites(leader)
-            return await self.client.get_topology(consistency=STALE_OK, timeout=TIMEOUT_S)
-        except Retryable:
-            return self.topology
-        except QkmsError:
-            return None
+            require_sites(reference)
+            self.topology = await self.client.get_topology(consistency=STALE_OK, timeout=TIMEOUT_S)
+        except QkmsError as error:
+            self._note_denial("topology", error)
 
-    async def _links(self, node: str) -> list[Link]:
+    async def _poll_links(self, node: str) -> None:
+        if self._is_denied("links"):
+            return
         try:
-            return await self.client.list_links(node, timeout=TIMEOUT_S)
-        except QkmsError:
-            return []
+            links = await self.client.list_links(node, timeout=TIMEOUT_S)
+        except QkmsError as error:
+            self.link_errors[node] = error
+            self._note_denial("links", error)
+            return
+        self.reports[node] = links
+        self.link_errors.pop(node, None)
+        for link in links:
+            if to_pair(link) not in self.curves:
+                self._start(("samples", to_pair(link)), partial(self._fetch_samples, link))
 
-    async def _history(self, link: Link) -> list[Point]:
-        try:
+    async def _fetch_samples(self, link: Link) -> None:
+        samples: list[LinkSample] = []
+        with suppress(QkmsError):  # the curves then begin now
             samples = await self.client.list_link_samples(link.node_id, link.peer_node_id, timeout=TIMEOUT_S)
-        except QkmsError:
-            return []
-        return [
-            Point(
-                sample.time,
-                sample.qber,
-                sample.skr,
-                sample.stored_key_count / sample.max_key_count
-                if sample.stored_key_count is not None and sample.max_key_count
-                else None,
-            )
-            for sample in samples
-            if sample.time is not None
-        ]
+        self.curves[to_pair(link)] = Series(Point(each.time, _read_figures(each)) for each in samples if each.time)
+
+    def _is_denied(self, what: str) -> bool:
+        return what in self._denied_at and datetime.now(UTC) - self._denied_at[what] < DENIED_PAUSE
+
+    def _note_denial(self, what: str, error: QkmsError) -> None:
+        if error.category is Category.DENIED:
+            self._denied_at[what] = datetime.now(UTC)
+
+    def _record_points(self) -> None:
+        """What nobody reports now leaves a gap."""
+        now, links = datetime.now(UTC), self.links
+        self.curves = {pair: series for pair, series in self.curves.items() if pair in links}
+        for pair, series in self.curves.items():
+            link = links[pair]
+            figures = {**_read_figures(link), "used": link.expected_consumption}
+            series.add(Point(now, figures if self.is_current(link) else {}))
+        names = {name for rates in self.rates.values() for name in rates}
+        self.traffic.add(Point(now, {name: sum(rates[name] for rates in self.rates.values()) for name in names}))
+
+
+def _read_figures(sample: Link | LinkSample) -> dict[str, float | None]:
+    stored, limit = sample.stored_key_count, sample.max_key_count
+    return {
+        "qber": sample.qber,
+        "skr": sample.skr,
+        "fill": stored / limit if stored is not None and limit else None,
+    }
+
+
+def _log_failure(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and task.exception() is not None:
+        log.error("a poll of the cluster failed", exc_info=task.exception())

@@ -10,7 +10,7 @@ from fastapi import FastAPI
 from nicegui import ui
 
 from qkms_client.aio.client import AsyncClient
-from qkms_client.console import access, keys, links, overview
+from qkms_client.console import access, audit, cluster, key_list, keys, links, overview
 from qkms_client.console.gate import Gate
 from qkms_client.console.monitor import Monitor
 from qkms_client.profile import Profile
@@ -27,11 +27,9 @@ async def serve(profile: Profile, port: int, open_browser: bool, announce: Calla
     with socket.create_server((HOST, port)) as listener:
         async with AsyncClient(profile) as client:
             monitor = Monitor(client)
-            await monitor.poll()
             app = FastAPI(docs_url=None, redoc_url=None, openapi_url=None)
-            links.add_page(monitor)
-            for pages in (overview, keys, access):
-                pages.add_pages(monitor)
+            for page in (overview, links, key_list, keys, access, audit, cluster):
+                page.add_page(monitor)
             ui.run_with(app, title="qkms console", dark=None, show_welcome_message=False, tailwind=True)
             gate = Gate(app, f"{HOST}:{listener.getsockname()[1]}")
             settings = uvicorn.Config(gate, log_level="warning", server_header=False, lifespan="on")

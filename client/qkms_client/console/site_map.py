@@ -6,10 +6,11 @@ from dataclasses import dataclass
 from html import escape
 from itertools import groupby
 
-from qkms_client.console.drawing import BAD, GOOD, OFF, WARN, link_colour, link_text
-from qkms_client.console.monitor import Pair, View
-from qkms_client.errors import QkmsError
+from qkms_client.console.drawing import BAD, BEST_FIRST, GOOD, OFF, WARN, link_colour, link_text, rank_link
+from qkms_client.console.view import Pair, View
+from qkms_client.errors import Category, QkmsError
 from qkms_client.types import Link, LinkState, NodeStatus, Role, RootEpoch, Site
+from qkms_client.verdict.members import has_quorum
 
 WIDTH, BOX, ROW, GAP, RADIUS = 1100, 270, 46, 120, 11
 """Least width of the map, width of a site, height of a node, least distance between sites, radius of a node."""
@@ -17,11 +18,8 @@ LETTER = 7
 """Approximate width of a letter."""
 MAX_LABELS = 10
 NODE, PAPER, ROOT = "var(--qk-node)", "var(--qk-paper)", "var(--qk-root)"
-LEGEND = (
-    "A ring marks the leader, a hollow node a witness. The colour of a link shows its QBER and alarms; grey is "
-    "unknown. Arrows show how the root crossed between sites."
-)
-_WORST_FIRST = (BAD, WARN, OFF, GOOD)
+COLOURS = {"good link": GOOD, "warning": WARN, "down or alarm": BAD, "unknown": OFF, "path of the root": ROOT}
+LEGEND = "A ring marks the leader, a hollow node a witness. A dashed link is down, or nobody reports it."
 _ARROWHEAD = (
     '<defs><marker id="qk-arrow" viewBox="0 0 10 10" refX="9" refY="5" markerWidth="6" markerHeight="6" '
     f'orient="auto"><path d="M0 0L10 5L0 10z" fill="{ROOT}"/></marker></defs>'
@@ -53,15 +51,15 @@ def draw_map(view: View) -> str:
     order = list(boxes)
     lines, labels = [], []
     # Links in trouble are drawn last, so that no other covers them.
-    for pair, link in sorted(links.items(), key=lambda item: -_WORST_FIRST.index(_colour(item[1]))):
+    for pair, link in sorted(links.items(), key=lambda item: BEST_FIRST.index(_colour(view, item[1]))):
         one, other = boxes[pair[0]], boxes[pair[1]]
-        texts = [link_text(link, short=True) if link else "state and QBER unknown", *_name_link(view, pair)]
-        lines.append(_draw_link(one, other, link, texts, fastest, crowd=len(links)))
+        texts = [_describe_link(view, link), *_name_link(view, pair)]
+        lines.append(_draw_link(one, other, _style_link(view, link, fastest, crowd=len(links)), texts))
         if len(links) <= MAX_LABELS:
             # Diagonals cross in the middle.
             share = 0.5 if abs(order.index(pair[0]) - order.index(pair[1])) in (1, len(order) - 1) else 0.33
             labels.append(_label(one.x + share * (other.x - one.x), one.y + share * (other.y - one.y), texts))
-    root = view.leader.active_root if view.leader else None
+    root = view.reference.active_root if view.reference else None
     crossings = {(site_of.get(hop.sender), site_of.get(hop.receiver)) for hop in root.path} if root else set()
     arrows = [_draw_arrow(boxes[a], boxes[b]) for a in boxes for b in boxes if a != b and (a, b) in crossings]
     drawn = "".join((*lines, *(_draw_site(box, view, root) for box in boxes.values()), *labels, *arrows))
@@ -75,10 +73,9 @@ def _list_sites(view: View) -> list[Site]:
     """The sites of the topology, or else of the members. A node without one is drawn alone."""
     sites = list(view.topology.sites) if view.topology else []
     placed = {node for site in sites for node in site.node_ids}
-    named = {member.id: member.site for member in view.leader.members} if view.leader else {}
-    kmes = {link.node_id: link.source_kme_id for link in view.links.values()}
-    kmes = {link.peer_node_id: link.target_kme_id for link in view.links.values()} | kmes
-    rest = sorted((named.get(node) or node, node) for node in {*named, *view.nodes} - placed)
+    named = {member.id: member.site for member in view.reference.members} if view.reference else {}
+    kmes = view.kmes
+    rest = sorted((named.get(node) or node, node) for node in {*named, *view.asked, *view.nodes, *kmes} - placed)
     for name, group in groupby(rest, key=lambda pair: pair[0]):
         nodes = tuple(node for _, node in group)
         known = next((site for site in sites if site.id == name), Site(name))
@@ -91,11 +88,11 @@ def _list_sites(view: View) -> list[Site]:
 
 
 def _group_links(view: View, site_of: Mapping[str, str]) -> dict[Pair, Link | None]:
-    """For each two linked sites, the worst report of their nodes; None if there is no report."""
+    """For each two linked sites, their nodes' worst report, a current one if possible; None without any."""
     found: dict[Pair, Link | None] = {}
     for known in view.topology.links if view.topology else ():
         found[min(known.sites), max(known.sites)] = None
-    for pair, link in sorted(view.links.items(), key=lambda item: -_WORST_FIRST.index(link_colour(item[1]))):
+    for pair, link in sorted(view.links.items(), key=lambda item: (view.is_current(item[1]), rank_link(item[1]))):
         ends = {site_of[node] for node in pair if node in site_of}
         if len(ends) == 2:
             found[min(ends), max(ends)] = link
@@ -149,21 +146,34 @@ def _measure(site: Site) -> int:
     return 60 + ROW * len(site.node_ids)
 
 
-def _colour(link: Link | None) -> str:
-    return OFF if link is None else link_colour(link)
+def _colour(view: View, link: Link | None) -> str:
+    """Without a current report a link is grey, but one that was last seen in trouble stays red."""
+    if link is None or not (view.is_current(link) or link_colour(link) == BAD):
+        return OFF
+    return link_colour(link)
 
 
-def _draw_link(one: _Box, other: _Box, link: Link | None, texts: Sequence[str], fastest: float, crowd: int) -> str:
+def _describe_link(view: View, link: Link | None) -> str:
+    if link is None:
+        return "state and QBER unknown"
+    if view.is_current(link):
+        return link_text(link, short=True)
+    return f"state unknown, last {link.state_name.lower().replace('_', ' ')}"
+
+
+def _style_link(view: View, link: Link | None, fastest: float, crowd: int) -> str:
     """The width of a good link shows its key rate."""
-    width = 4.0
-    if link is not None and _colour(link) == GOOD:
+    width, colour = 4.0, _colour(view, link)
+    if link is not None and colour == GOOD:
         width = 1 + min(1.0, 15 / crowd) * (1 + 5 * math.sqrt((link.skr or 0.0) / fastest))
-    dashes = "" if link is not None and link.state is LinkState.UP else ' stroke-dasharray="7 7"'
+    is_up = link is not None and view.is_current(link) and link.state is LinkState.UP
+    return f'stroke="{colour}" stroke-width="{width:.1f}"' + ("" if is_up else ' stroke-dasharray="7 7"')
+
+
+def _draw_link(one: _Box, other: _Box, style: str, texts: Sequence[str]) -> str:
     title = escape(f"{one.site.id} - {other.site.id}: {'; '.join(texts)}")
-    return (
-        f'<line x1="{one.x:.0f}" y1="{one.y:.0f}" x2="{other.x:.0f}" y2="{other.y:.0f}" stroke="{_colour(link)}" '
-        f'stroke-width="{width:.1f}"{dashes}><title>{title}</title></line>'
-    )
+    ends = f'x1="{one.x:.0f}" y1="{one.y:.0f}" x2="{other.x:.0f}" y2="{other.y:.0f}"'
+    return f"<line {ends} {style}><title>{title}</title></line>"
 
 
 def _draw_arrow(sender: _Box, receiver: _Box) -> str:
@@ -202,16 +212,25 @@ def _draw_site(box: _Box, view: View, root: RootEpoch | None) -> str:
 
 def _draw_node(x: float, y: float, name: str, view: View, root: RootEpoch | None) -> str:
     status = view.nodes.get(name)
-    witness = view.leader is not None and any(m.witness for m in view.leader.members if m.id == name)
-    if status is None:
+    witness = view.reference is not None and any(m.witness for m in view.reference.members if m.id == name)
+    if status is None and name in view.asked:
+        colour, state, title = OFF, "waiting", f"{name} has not responded yet"
+    elif status is None:
         colour, state, title = OFF, "not in your profile", f"add {name} to [endpoints] of your profile"
     elif isinstance(status, QkmsError):
-        colour, state, title = BAD, "no response", str(status)
+        denied = status.category is Category.DENIED
+        colour, state, title = OFF if denied else BAD, "status denied" if denied else "no response", str(status)
     else:
         sealed = not witness and status.seal is not None and status.seal.sealed
-        behind = max(other.applied_index for other in view.responding.values()) - status.applied_index
-        colour = WARN if sealed or status.warnings else NODE
-        notes = [status.role.name.lower(), "sealed" if sealed else "", f"{behind:,} behind" if behind else ""]
+        cut_off = status.header is not None and not has_quorum(status)
+        members = view.reference.members if view.reference else ()
+        behind = next((member.behind for member in members if member.id == name), None)
+        colour = WARN if sealed or cut_off or status.warnings else NODE
+        notes = [
+            "no quorum" if cut_off else status.role.name.lower(),
+            "sealed" if sealed else "",
+            f"{behind:,} behind" if behind else "",
+        ]
         state = ", ".join(filter(None, notes))
         title = f"{name}: release {status.version}, revision {status.revision}, term {status.term}"
         title = "; ".join((title, *status.warnings))

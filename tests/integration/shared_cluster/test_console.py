@@ -3,73 +3,33 @@
 With QKMS_PICTURES=FOLDER, as in `make pictures`, the tests save the pictures of the docs.
 """
 
-import os
+import base64
 import re
-import shutil
-import subprocess
-import sys
-from pathlib import Path
+from datetime import datetime, timedelta
 
 import pytest
-from playwright.sync_api import expect, sync_playwright
+from cryptography.hazmat.primitives.serialization import load_pem_public_key
+from playwright.sync_api import expect
 
+from console_browser import WINDOW, at, open_browser, open_console, picture
 from qkms_client import Rule
-from qkms_dev.cluster.waits import patient
+from qkms_client.errors import KeyNotFound
+from qkms_dev.cluster.waits import NotYet, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
-PICTURES = os.environ.get("QKMS_PICTURES")
-QUIET = (
-    *("--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
-    *("--disable-component-update", "--disable-sync"),
-)
 EVIL = "<img src=x onerror=\"document.title='owned'\">"
 
 
 @pytest.fixture(scope="module")
-def browser():
-    found = shutil.which("chromium")
-    if found is None:
-        pytest.skip("chromium is not installed: run `make test-tools` as root")
-    alone = ("--no-sandbox",) if os.geteuid() == 0 else ()
-    with sync_playwright() as playwright:
-        started = playwright.chromium.launch(executable_path=found, args=[*QUIET, *alone])
-        yield started
-        started.close()
-
-
-@pytest.fixture(scope="module")
-def link(lasting):
-    """The one-time link of a running console."""
-    command = [str(Path(sys.executable).with_name("qkms")), "--profile", str(lasting.cluster.layout.profile)]
-    with subprocess.Popen([*command, "console", "--no-open"], stdout=subprocess.PIPE, text=True) as console:
-        yield console.stdout.readline().strip()
-        console.terminate()
-
-
-@pytest.fixture(scope="module")
-def session(browser, link):
-    context = browser.new_context(viewport={"width": 1200, "height": 800})
-    context.set_default_timeout(1000 * patient(10))
-    expect.set_options(timeout=1000 * patient(10))
-    context.new_page().goto(link)
-    yield context
-    context.close()
+def session(lasting):
+    with open_browser() as browser, open_console(browser, lasting.cluster.layout.profile) as opened:
+        yield opened
 
 
 @pytest.fixture
 def page(session, healthy):
-    opened = session.pages[0]
-    opened.goto(opened.url.partition("/enter")[0])
-    return opened
-
-
-def picture(page, name):
-    if PICTURES:
-        page.screenshot(path=Path(PICTURES) / f"{name}.png")
-
-
-def at(page, path):
-    page.goto(f"{page.url.split('/', 3)[0]}//{page.url.split('/')[2]}{path}")
+    at(session, "/")
+    return session
 
 
 def test_the_map_shows_nodes_links_and_what_the_root_rests_on(page, healthy):
@@ -90,11 +50,13 @@ def test_a_key_is_found_and_rotated_after_its_effect_was_shown(page, healthy, ne
     healthy.payments.create_key(key, labels={"team": "billing"})
     page.get_by_role("link", name="Keys", exact=True).click()
     page.get_by_label("Name begins with").fill(key)
+    grade = healthy.payments.list_versions(key)[0].grade
+    expect(page.get_by_role("row").filter(has_text="team=billing").first).to_contain_text(str(grade))
     page.get_by_role("link", name=key, exact=True).click()
     rotate = page.get_by_role("button", name=f"Rotate {key}")
     rotate.focus()
     page.keyboard.press("Enter")
-    expect(page.get_by_text("Version 2 is created and protects new data")).to_be_visible()
+    expect(page.get_by_text("A new version is created and protects new data")).to_be_visible()
     picture(page, "console-rotate")
     page.get_by_role("dialog").get_by_role("button", name="Rotate", exact=True).click()
     expect(page.get_by_text("Version 2: active")).to_be_visible()
@@ -122,8 +84,12 @@ def test_links_audit_and_members_are_shown(page, healthy):
     at(page, "/links")
     page.get_by_role("link", name="node-2 - node-3").click()
     expect(page.get_by_role("heading", name="node-2 - node-3")).to_be_visible()
-    expect(page.locator("canvas").first).to_be_visible()
+    expect(page.get_by_text("key produced")).to_be_visible()
     picture(page, "console-links")
+    before = page.locator(".nicegui-echart text").all_text_contents()
+    page.get_by_role("button", name="24 h").click()
+    expect(page.locator(".nicegui-echart text", has_text=re.compile(r"^\d\d:00$")).nth(3)).to_be_visible()
+    assert page.locator(".nicegui-echart text").all_text_contents() != before
     at(page, "/audit")
     page.get_by_role("button", name="Verify").click()
     expect(page.get_by_text("intact").first).to_be_visible()
@@ -131,14 +97,114 @@ def test_links_audit_and_members_are_shown(page, healthy):
     expect(page.get_by_text("voter").first).to_be_visible()
 
 
+def create_key(page, key, algorithm):
+    at(page, "/keys")
+    page.get_by_role("button", name="Create a key").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Name").fill("no spaces!")
+    dialog.get_by_role("button", name="Create").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("INVALID")
+    dialog.get_by_label("Name").fill(key)
+    dialog.get_by_label("Days between rotations").fill("30")
+    dialog.get_by_role("combobox").first.click()
+    page.get_by_role("option", name=algorithm).click()
+    dialog.get_by_role("button", name="Create").click()
+    expect(page.get_by_text("Version 1: active")).to_be_visible()
+
+
+def test_a_new_key_encrypts_what_a_service_decrypts(page, healthy, new_key_id):
+    create_key(page, key := new_key_id(), "AES_256_GCM")
+    assert healthy.payments.get_key(key).rotation_period == timedelta(days=30)
+    page.get_by_role("button", name="Try an encryption").click()
+    page.get_by_label("Plaintext").fill("grüß dich")
+    page.get_by_label("Context").fill("tenant=7")
+    page.get_by_role("button", name="Encrypt", exact=True).click()
+    expect(page.get_by_text("Encrypted with version 1")).to_be_visible()
+    ciphertext = base64.b64decode(page.get_by_label("Ciphertext").input_value())
+    assert healthy.payments.decrypt(key, ciphertext, context={"tenant": "7"}).plaintext == "grüß dich".encode()
+    healthy.payments.rotate_key(key)
+    expect(page.get_by_text("Version 2: active")).to_be_visible()  # and the dialog stays open
+    page.get_by_role("button", name="Decrypt").click()
+    expect(page.get_by_text("Decrypted with version 1: grüß dich")).to_be_visible()
+    page.get_by_label("Context").fill("tenant=8")
+    page.get_by_role("button", name="Decrypt").click()
+    expect(page.get_by_text("CIPHERTEXT_REJECTED")).to_be_visible()
+
+
+def test_the_copied_public_key_verifies_a_signature(page, healthy, new_key_id):
+    create_key(page, key := new_key_id(), "ED25519")
+    page.get_by_role("button", name="Public key of version 1").click()
+    page.get_by_role("button", name="Copy").click()
+    expect(page.get_by_text("Copied.")).to_be_visible()
+    public = load_pem_public_key(page.evaluate("navigator.clipboard.readText()").encode())
+    public.verify(healthy.payments.sign(key, b"release").signature, b"release")
+
+
+def test_audit_starts_with_the_newest_records_and_pages_through_them(page, healthy, new_key_id):
+    key = new_key_id()
+    healthy.payments.create_key(key)
+    for _ in range(30):
+        healthy.payments.encrypt(key, b"x")
+    healthy.payments.rotate_key(key)
+    at(page, "/audit")
+    page.get_by_label("Resource").fill(key)
+    page.get_by_role("button", name="Search").click()
+    rows = page.get_by_role("row")
+    expect(rows.filter(has_text=f"keys/{key}")).to_have_count(25)
+    expect(rows.nth(1)).to_contain_text("RotateKey")
+    page.get_by_role("button", name="Older").click()
+    expect(page.get_by_text(re.compile("Records 26 to .* No older records"))).to_be_visible()
+    expect(rows.last).to_contain_text("CreateKey")
+    page.get_by_role("button", name="Newer").click()
+    expect(rows.nth(1)).to_contain_text("RotateKey")
+    page.get_by_text("any time").click()
+    page.get_by_role("option", name="until").click()
+    for hours, found in ((-1, "No records found."), (1, "Records 1 to 25")):
+        page.get_by_label("Until", exact=True).fill(
+            f"{datetime.now().astimezone() + timedelta(hours=hours):%Y-%m-%dT%H:%M}"
+        )
+        page.get_by_role("button", name="Search").click()
+        expect(page.get_by_text(found)).to_be_visible()
+
+
+def test_errors_of_callers_show_in_the_rates(page, healthy):
+    at(page, "/cluster")
+    refused = page.get_by_role("table").last.locator("td:nth-child(3)", has_text=re.compile("[1-9]"))
+
+    def is_shown():
+        with pytest.raises(KeyNotFound):
+            healthy.payments.get_key("absent")
+        if not refused.count():
+            raise NotYet("no refusals are shown")
+
+    expect(page.get_by_text("all requests")).to_be_visible()
+    wait_for("the rate of refusals", is_shown, 20)
+
+
+def test_polling_works_for_the_console_alone(page):
+    """The fallback of a browser without WebSockets."""
+    handshake = "/_nicegui_ws/socket.io/?EIO=4&transport=polling"
+    status = page.evaluate(
+        """async path => {
+            const sid = JSON.parse((await (await fetch(path)).text()).slice(1)).sid;
+            return (await fetch(`${path}&sid=${sid}`, {method: "POST", body: "1"})).status;
+        }""",
+        handshake,
+    )
+    assert status == 200
+    url = page.url.rstrip("/") + handshake
+    assert page.request.get(url, headers={"origin": "http://127.0.0.1:1"}).status == 403
+
+
 @pytest.mark.parametrize(
     ("path", "last"),
     {
         "/": "Root epoch",
         "/links": "node-2 - node-3",
-        "/keys": re.compile(r"^\d+ keys$|search for the others"),
+        "/keys": re.compile(r"^\d+ keys?$|search for the others"),
         "/access": "Explain",
-        "/audit": "Verify",
+        "/audit": "newest first",
+        "/cluster": "voter",
     }.items(),
 )
 def test_pages_fit_on_a_phone(page, path, last):
@@ -148,4 +214,4 @@ def test_pages_fit_on_a_phone(page, path, last):
         expect(page.get_by_text(last).first).to_be_visible()
         assert page.evaluate("document.documentElement.scrollWidth <= window.innerWidth")
     finally:
-        page.set_viewport_size({"width": 1200, "height": 800})
+        page.set_viewport_size(WINDOW)

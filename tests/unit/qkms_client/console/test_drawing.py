@@ -1,18 +1,16 @@
-"""The console's drawings are well-formed for any names, states and sizes, and its curves stay short."""
+"""The console's drawings are well-formed for any names, states and sizes."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from itertools import combinations
 from xml.etree import ElementTree
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
-from qkms_client.console.drawing import versions
-from qkms_client.console.links import downsample
-from qkms_client.console.monitor import Point, View
 from qkms_client.console.overview import root_text
 from qkms_client.console.site_map import draw_map
+from qkms_client.console.view import View
 from qkms_client.errors import QkmsError
-from qkms_client.types import Grade, KeyVersion, Link, LinkState, VersionState
+from qkms_client.types import Link, LinkState
 
 NOW = datetime(2026, 1, 31, tzinfo=UTC)
 
@@ -27,15 +25,17 @@ def link(one, other, state=LinkState.UP, qber=0.03):
     return Link(other, **known, state=state, **figures, error="", observe_time=NOW, node_id=one)
 
 
-def version(number, state, activated=None, destroyed=None):
-    day = NOW - timedelta(days=30 - number)
-    return KeyVersion(f"keys/a/versions/{number}", number, state, Grade.PQC, 1, day, activated, destroyed, ())
+def reported(links):
+    reports = {}
+    for each in links:
+        reports.setdefault(each.node_id, []).append(each)
+    return reports
 
 
 def test_a_hundred_links_and_silent_nodes_are_drawn():
     nodes = {f"node-{number}&<b>": QkmsError("no response") for number in range(15)}
     links = {pair: link(*pair) for pair in combinations(sorted(nodes), 2)}
-    drawn = parsed(draw_map(View(nodes=nodes, links=links)))
+    drawn = parsed(draw_map(View(nodes=nodes, reports=reported(links.values()))))
     assert len(drawn.findall("line")) == 105
     assert {"node-3&<b>", "no response"} <= {text.text for text in drawn.iter("tspan")}
     corners = [(int(box.get("x")), int(box.get("y"))) for box in drawn.findall("g/rect")]
@@ -52,7 +52,7 @@ def test_the_colour_of_a_link_follows_its_state():
         link("a", "b", LinkState.DOWN),
         link("a", "b", qber=None),
     ):
-        found.append(parsed(draw_map(View(nodes=nodes, links={("a", "b"): one}))).find("line").get("stroke"))
+        found.append(parsed(draw_map(View(nodes=nodes, reports=reported([one])))).find("line").get("stroke"))
     assert found == ["var(--qk-good)", "var(--qk-warn)", "var(--qk-bad)", "var(--qk-off)"]
 
 
@@ -88,7 +88,7 @@ def test_sites_show_their_nodes_kmes_and_where_the_root_came_from():
 
 def test_a_link_between_sites_shows_the_worst_report_of_their_nodes():
     links = {("a1", "b1"): link("a1", "b1", LinkState.DOWN), ("a2", "b1"): link("a2", "b1")}
-    drawn = parsed(draw_map(View(nodes={"a1": status("a1")}, links=links)))
+    drawn = parsed(draw_map(View(nodes={"a1": status("a1")}, reports=reported(links.values()))))
     assert [line.get("stroke") for line in drawn.findall("line")] == ["var(--qk-bad)"]
 
 
@@ -99,22 +99,23 @@ def test_an_aborted_attempt_is_not_the_root():
     assert "QKD" not in text
 
 
-def test_a_version_is_used_until_the_next_one_is_active():
-    first, second = NOW - timedelta(days=29), NOW - timedelta(days=10)
-    found = [
-        version(1, VersionState.DESTROYED, first, NOW),
-        version(2, VersionState.ACTIVE, second),
-        version(3, VersionState.PRE_ACTIVATION),
-    ]
-    drawn = parsed(versions(found, NOW))
-    titles = [bar.find("title").text for bar in drawn.findall("rect")]
-    assert titles == ["destroyed", "protected new data", "active", "protected new data", "pre activation"]
-    old, new = (float(bar.get("x")) + float(bar.get("width")) for bar in drawn.findall("rect")[1:4:2])
-    assert old < new
+def test_each_node_has_its_own_kme_whoever_reports():
+    nodes = {"a": QkmsError("no response"), "b": QkmsError("no response"), "c": QkmsError("no response")}
+    drawn = parsed(draw_map(View(nodes=nodes, reports={"c": [link("c", "a"), link("c", "b")]})))
+    assert [texts[-1] for texts in read_sites(drawn).values()] == ["KME: a", "KME: <c>", "KME: b"]
 
 
-def test_long_curves_keep_their_newest_point():
-    points = [Point(NOW + timedelta(seconds=number), 0.03, None, None) for number in range(1_000)]
-    shown = downsample(points)
-    assert (len(shown), shown[-1]) == (250, points[-1])
-    assert downsample(points[:10]) == points[:10]
+def test_the_worse_end_of_a_link_counts_and_a_cut_link_outlasts_its_nodes():
+    view = View(reports={"a": [link("a", "b")], "b": [link("b", "a", LinkState.DOWN)]})
+
+    def read_line():
+        line = parsed(draw_map(view)).find("line")
+        return line.get("stroke"), line.find("title").text.partition(": ")[2].partition(" 3")[0]
+
+    assert read_line() == ("var(--qk-bad)", "down")
+    view.link_errors = dict.fromkeys("ab", QkmsError("no response"))
+    assert read_line() == ("var(--qk-bad)", "state unknown, last down")
+    del view.link_errors["a"]
+    assert read_line() == ("var(--qk-good)", "QBER")
+    view.reports, view.link_errors = {"a": [link("a", "b")]}, {"a": QkmsError("no response")}
+    assert read_line() == ("var(--qk-off)", "state unknown, last usable")

@@ -71,6 +71,26 @@ async def test_websockets_need_the_origin_and_the_cookie(gate, origin, opened):
         assert ("websocket.close" not in answers) is accepted
 
 
+@pytest.mark.parametrize(
+    ("method", "headers", "status"),
+    [
+        ("GET", {"sec-fetch-site": "same-origin"}, 200),
+        ("POST", {"origin": f"http://{HOST}"}, 200),
+        ("GET", {"origin": "http://127.0.0.1:9000"}, 403),
+        ("POST", {"origin": "http://127.0.0.1:9000"}, 403),
+        ("POST", {"origin": "null"}, 403),
+        ("POST", {}, 403),
+        ("GET", {"sec-fetch-site": "same-site"}, 403),
+        ("GET", {}, 403),
+    ],
+)
+async def test_polling_needs_the_origin_too(gate, method, headers, status):
+    async with browser(gate) as mine:
+        await mine.get(gate.link)
+        response = await mine.request(method, "/_nicegui_ws/socket.io/?transport=polling", headers=headers)
+        assert response.status_code == status
+
+
 async def test_the_console_listens_on_loopback(monkeypatch):
     def refuse(address):
         raise OSError(f"asked for {address[0]}")

@@ -1,14 +1,15 @@
 """The console names commands that exist."""
 
-from types import SimpleNamespace
 
 from documented_commands import problem_of
-from qkms_client.console.overview import _member
+from qkms.v1 import cluster_pb2 as pb
+from qkms_client.codec import decode
+from qkms_client.console.cluster import list_members
+from qkms_client.console.view import View
 
 
 def test_the_next_step_of_a_sealed_node_unseals_it():
-    status = SimpleNamespace(seal=SimpleNamespace(sealed=True), version="1", certificate_expire_time=None)
-    member = SimpleNamespace(id="node-2", role=None, behind=0, trouble="", site="", witness=False)
-    step = _member(SimpleNamespace(responding={"node-2": status}), member)[-1]
+    status = pb.NodeStatus(node_id="node-2", seal={"sealed": True}, members=[{"id": "node-2"}])
+    step = list_members(View(nodes={"node-2": decode.node_status(status, None)}))[0][-1]
     assert step.startswith("qkms unseal")
     assert not problem_of(step.split())

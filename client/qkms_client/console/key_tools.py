@@ -1,0 +1,121 @@
+"""Dialogs that use a key: try an encryption, and copy a public key."""
+
+import base64
+import binascii
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from nicegui import ui
+
+from qkms_client.console.layout import action_button, open_dialog
+from qkms_client.console.monitor import Monitor
+from qkms_client.errors import QkmsError
+from qkms_client.types import Algorithm, Key, PublicKeyFormat
+
+_COPY = """() => navigator.clipboard.writeText(getElement(%d).inputValue)
+  .then(() => emit(true), () => emit(false))"""
+
+
+def can_encrypt(key: Key) -> bool:
+    """Whether the key's algorithm encrypts."""
+    return key.algorithm == Algorithm.AES_256_GCM or "_OAEP_" in key.algorithm
+
+
+def has_public_key(key: Key) -> bool:
+    """Whether the key's algorithm is asymmetric."""
+    return not key.algorithm.startswith(("AES_", "HMAC_"))
+
+
+def parse_context(text: str) -> dict[str, str]:
+    """Reads a pair NAME=VALUE from each line. Raises ValueError."""
+    context: dict[str, str] = {}
+    for number, line in enumerate(text.splitlines(), start=1):
+        name, equals, value = line.partition("=")
+        if line.strip() and (not equals or name in context):
+            raise ValueError(f"Line {number} of the context must be NAME=VALUE, with a name of its own.")
+        if equals:
+            context[name] = value
+    return context
+
+
+def add_encryption_button(monitor: Monitor, key: Key) -> None:
+    """A button that opens a dialog to encrypt and decrypt text."""
+    action_button("Try an encryption", key.key_id, partial(_open_encryption, monitor, key))
+
+
+def add_public_key_button(monitor: Monitor, key: Key, version: int) -> None:
+    """A button that opens a dialog with the public key of a version."""
+    action_button("Public key", f"of version {version}", partial(_open_public_key, monitor, key, version))
+
+
+def _open_encryption(monitor: Monitor, key: Key) -> None:
+    client, is_rsa = monitor.client, key.algorithm != Algorithm.AES_256_GCM
+    versions: dict[str, int] = {}  # a ciphertext of RSA-OAEP does not name its version
+
+    async def encrypt() -> str:
+        ciphertext.set_value("")
+        made = await client.encrypt(key, plaintext.value.encode(), context=parse_context(context.value))
+        ciphertext.set_value(base64.b64encode(made.ciphertext).decode())
+        versions[ciphertext.value] = made.version
+        return f"Encrypted with version {made.version}, grade {made.grade}."
+
+    async def decrypt() -> str:
+        try:
+            data = base64.b64decode("".join(ciphertext.value.split()), validate=True)
+        except (binascii.Error, ValueError):
+            raise ValueError("The ciphertext is not base64.") from None
+        version = versions.get(ciphertext.value, key.primary_version) if is_rsa else None
+        opened = await client.decrypt(key, data, version=version, context=parse_context(context.value))
+        return f"Decrypted with version {opened.version}: {opened.plaintext.decode(errors='backslashreplace')}"
+
+    async def show(call: Callable[[], Awaitable[str]]) -> None:
+        result.classes(remove="text-negative").set_text("Waiting for the cluster…")
+        try:
+            result.set_text(await call())
+        except (QkmsError, ValueError) as error:
+            result.classes("text-negative").set_text(str(error))
+
+    with open_dialog(f"Try an encryption with {key.key_id}") as dialog:
+        ui.label("These are real calls, with your permissions, and the audit log records them.")
+        plaintext = _add_text("Plaintext").props("autofocus")
+        context = _add_text("Context: NAME=VALUE on each line", "\n".join(f"{n}=" for n in key.required_context))
+        context.set_visibility(not is_rsa)
+        ciphertext = _add_text("Ciphertext in base64").classes("qk-code")
+        result = ui.label().classes("w-full qk-wrap").props('role="status"')
+        with ui.row().classes("w-full justify-end"):
+            ui.button("Close", on_click=dialog.close).props("flat no-caps")
+            _add_copy_button(ciphertext, "Copy ciphertext", result).props("outline")
+            ui.button("Decrypt", on_click=partial(show, decrypt)).props("outline no-caps")
+            ui.button("Encrypt", on_click=partial(show, encrypt)).props("no-caps")
+
+
+async def _open_public_key(monitor: Monitor, key: Key, version: int) -> None:
+    with open_dialog(f"Public key of {key.key_id}, version {version}") as dialog:
+        text = _add_text("Public key").props("readonly rows=8").classes("qk-code")
+        result = ui.label("Waiting for the cluster…").props('role="status"')
+        with ui.row().classes("w-full justify-end"):
+            ui.button("Close", on_click=dialog.close).props("flat no-caps")
+            copy = _add_copy_button(text, "Copy", result)
+            copy.disable()
+    try:
+        public = await monitor.client.get_public_key(key, version=version)
+    except QkmsError as error:
+        result.classes("text-negative").set_text(str(error))
+        return
+    is_pem = public.format is PublicKeyFormat.SPKI_DER
+    text.set_value(public.pem() if is_pem else base64.b64encode(public.public_key).decode())
+    result.set_text(f"{public.algorithm}, {'in PEM' if is_pem else 'raw bytes in base64'}")
+    copy.enable()
+
+
+def _add_text(label: str, value: str = "") -> ui.textarea:
+    return ui.textarea(label, value=value).props("outlined dense rows=2 spellcheck=false").classes("w-full")
+
+
+def _add_copy_button(source: ui.textarea, label: str, result: ui.label) -> ui.button:
+    """Copies in the browser: some allow that only while they handle the click."""
+    texts = {True: "Copied.", False: "The browser refused to copy: select the text instead."}
+    button = ui.button(label).props("no-caps")
+    return button.on(
+        "click", lambda event: result.set_text(texts[event.args is True]), js_handler=_COPY % source.id
+    )

@@ -1,0 +1,84 @@
+"""What the nodes have reported of the cluster, combined for the pages. Pure."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from qkms_client.console.drawing import rank_link
+from qkms_client.errors import QkmsError
+from qkms_client.types import AlarmSeverity, Link, LinkAlarm, NodeStatus, Topology
+from qkms_client.verdict.members import survey
+
+Pair = tuple[str, str]
+
+
+@dataclass(kw_only=True)
+class View:
+    """The state of the cluster. `nodes` has the reason for each one that does not respond.
+
+    `asked`: the nodes that are polled; `nodes` lacks one until its first poll ends. `reports`: each node's links,
+    as it last reported them. `link_errors`: why a node did not report them just now. `topology`: None if the
+    cluster has no sites yet, or the caller may not read them.
+    """
+
+    asked: Sequence[str] = ()
+    nodes: dict[str, NodeStatus | QkmsError] = field(default_factory=dict)
+    reports: dict[str, Sequence[Link]] = field(default_factory=dict)
+    link_errors: dict[str, QkmsError] = field(default_factory=dict)
+    topology: Topology | None = None
+
+    @property
+    def responding(self) -> dict[str, NodeStatus]:
+        """The nodes that respond."""
+        return {name: status for name, status in self.nodes.items() if isinstance(status, NodeStatus)}
+
+    @property
+    def reference(self) -> NodeStatus | None:
+        """The leader's view or, without one, the most trustworthy."""
+        found = survey(self.nodes)
+        return found.reference if found else None
+
+    @property
+    def links(self) -> dict[Pair, Link]:
+        """For each two nodes, the worse of their current reports. If neither responds, the last one."""
+        ranked = sorted(self._list_reports(), key=lambda link: (self.is_current(link), rank_link(link)))
+        return {to_pair(link): link for link in ranked}
+
+    @property
+    def alarms(self) -> list[tuple[Link, LinkAlarm]]:
+        """The alarms of the links, most severe first; one that both ends raise, once."""
+        shown = self.links
+        raised = [
+            (link, alarm)
+            for link in self._list_reports()
+            if self.is_current(link) or link is shown[to_pair(link)]
+            for alarm in link.alarms
+            if alarm.severity > AlarmSeverity.CLEARED
+        ]
+        raised.sort(key=lambda each: each[1].severity)
+        distinct = {(to_pair(link), alarm.kind): (link, alarm) for link, alarm in raised}
+        return sorted(distinct.values(), key=lambda each: (-each[1].severity, to_pair(each[0])))
+
+    @property
+    def kmes(self) -> Mapping[str, str]:
+        """The KME of each node: as it names it or, failing that, as a peer does."""
+        links = list(self._list_reports())
+        named = {link.peer_node_id: link.target_kme_id for link in links if link.target_kme_id}
+        return named | {link.node_id: link.source_kme_id for link in links if link.source_kme_id}
+
+    def is_current(self, link: Link) -> bool:
+        """Whether the node that reported a link has done so in its last poll."""
+        return link.node_id not in self.link_errors
+
+    def _list_reports(self) -> Iterator[Link]:
+        for node in sorted(self.reports, reverse=True):
+            yield from self.reports[node]
+
+
+def to_pair(link: Link) -> Pair:
+    """The two nodes of a link, whichever reports it."""
+    return min(link.node_id, link.peer_node_id), max(link.node_id, link.peer_node_id)
+
+
+def name_pair(pair: Pair) -> str:
+    """The name of a link."""
+    return " - ".join(pair)

@@ -1,0 +1,86 @@
+"""Every page of the console while nodes fail one by one. QKMS_SCREENSHOTS=FOLDER saves a picture of each."""
+
+import re
+from dataclasses import replace
+
+import pytest
+from playwright.sync_api import expect
+
+import unhurried
+from console_browser import at, open_browser, open_console, picture
+from qkms_client import Client, Rule
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
+FILLED = {
+    "/": "Root epoch 1 has grade",
+    "/links": "key produced",
+    "/keys": "QKD+PQC",
+    "/keys/payments": "Version 1: active",
+    "/access": "policies/auditors",
+    "/audit": "CryptoService/Encrypt",
+    "/cluster": "There is no recovery key. Create",
+}
+"""What each page can show only after a node has responded."""
+
+
+def visit_all(page, day, on_top, contents=FILLED):
+    for path, content in contents.items():
+        at(page, path)
+        banner = page.get_by_role("region", name="verdict")
+        for text in on_top:
+            expect(banner.get_by_text(text).first).to_be_in_viewport()
+        expect(page.get_by_text(content).first).to_be_visible()
+        picture(page, f"{day}{path.replace('/', '-')}", "QKMS_SCREENSHOTS")
+
+
+def test_every_page_works_while_nodes_fail(make_world):
+    overrides = {"node": {"raft": {**unhurried.RAFT, "barrier_timeout_ms": 5_000}, "qkd": unhurried.QKD}}
+    with make_world(overrides=overrides) as world, open_browser() as browser:
+        cluster = world.cluster
+        world.observer.wait_root(1)
+        world.lead("node-2")
+        world.operator.create_policy("auditors", [Rule(("audit.query",))])
+        world.operator.create_role(
+            "auditors", principals=["spiffe://qkms.dev/user/*"], policies=["policies/auditors"]
+        )
+        world.payments.create_key("payments")
+        with Client(
+            replace(
+                world.payments.profile, endpoints={"node-3": cluster.network.rpc("node-3")}, pin_endpoints=True
+            )
+        ) as near:
+            near.encrypt("payments", b"x")
+        cluster.kme_admin.cut("kme-1", "kme-2")
+        cluster.member("node-1").kill()
+
+        with open_console(browser, cluster.layout.profile) as page:
+            visit_all(
+                page, "down", ("writes work; the cluster can take 0", "node-1 is down", "link node-1 - node-2")
+            )
+            at(page, "/")
+            for number in (1, 2, 3):
+                expect(
+                    page.locator("g", has_text=f"node-{number} ").filter(has_text=f"KME: kme-{number}")
+                ).to_be_visible()
+            at(page, "/audit")
+            expect(page.get_by_text("Records of node-1 are missing")).to_be_visible()
+
+            cluster.member("node-2").pause()  # it accepts connections, but never responds
+            visit_all(page, "no-quorum", ("writes have stopped", "Start the voters", "link node-1 - node-2"))
+            at(page, "/")
+            expect(page.locator("svg text", has_text="state unknown, last down")).to_be_visible()
+            picture(page, "console-no-quorum")
+            at(page, "/keys/payments")
+            page.get_by_role("button", name="Rotate payments").click()
+            expect(page.get_by_role("dialog").get_by_text("Writes have stopped")).to_be_visible()
+
+            cluster.member("node-2").resume()
+            expect(page.get_by_text("writes work")).to_be_visible()
+            page.get_by_role("dialog").get_by_role("button", name="Rotate").click()
+            expect(page.get_by_text("Version 2: active")).to_be_visible()
+
+        for node in ("node-2", "node-3"):
+            cluster.member(node).kill()
+        with open_console(browser, cluster.layout.profile) as page:
+            waiting = re.compile("Waiting for the cluster|Unknown until|UNAVAILABLE")
+            visit_all(page, "nobody", ("no node responds",), dict.fromkeys(FILLED, waiting))

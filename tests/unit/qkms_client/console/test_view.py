@@ -1,0 +1,37 @@
+"""What the banner and the Cluster page say about alarms, backups and histories."""
+
+from datetime import UTC, datetime, timedelta
+
+from qkms.v1 import cluster_pb2 as pb
+from qkms.v1 import qkd_pb2
+from qkms_client.codec import decode
+from qkms_client.console.banner import list_alarms
+from qkms_client.console.cluster import describe_past
+from qkms_client.console.view import View
+
+NOW = datetime(2026, 1, 31, tzinfo=UTC)
+
+
+def link(node, peer, *alarms):
+    raised = [{"kind": kind, "severity": severity, "cause": f"{node} {kind}"} for kind, severity in alarms]
+    return decode.link(qkd_pb2.Link(peer_node_id=peer, state=1, alarms=raised), node)
+
+
+def status(node, **fields):
+    return decode.node_status(pb.NodeStatus(node_id=node, members=[{"id": "a"}, {"id": "b"}], **fields), None)
+
+
+def test_alarms_of_either_end_are_listed_once_and_the_worst_first():
+    view = View(reports={"a": [link("a", "b", (3, 3), (4, 1))], "b": [link("b", "a", (3, 6), (5, 4))]})
+    assert [alarm.text for alarm in list_alarms(view, None)] == ["link a - b: b 3", "link a - b: b 5"]
+
+
+def test_the_newest_backup_of_any_node_and_the_history_are_described():
+    history = {"id": 77, "cause": "BACKUP_RESTORED", "base_revision": 12, "first_version": 2_592_000}
+    nodes = {
+        "a": status("a", history=history, backup={"last_time": NOW - timedelta(days=3)}),
+        "b": status("b", history=history, backup={"last_time": NOW - timedelta(hours=5)}),
+    }
+    backup, past = describe_past(View(nodes=nodes), NOW)
+    assert backup.startswith("The newest backup is 5 hours old")
+    assert all(part in past for part in ("History 77", "a backup was restored", "revision 12", "from 2592000"))
