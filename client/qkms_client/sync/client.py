@@ -8,6 +8,7 @@ from qkms_client.profile import load_profile
 from qkms_client.sync.access import AccessCalls
 from qkms_client.sync.audit import AuditCalls
 from qkms_client.sync.batch import BatchCalls
+from qkms_client.sync.certificates import CertificateCalls
 from qkms_client.sync.cluster import ClusterCalls
 from qkms_client.sync.crypto import CryptoCalls
 from qkms_client.sync.files import FileCalls
@@ -40,6 +41,7 @@ class Client(
     AccessCalls,
     TenantCalls,
     TokenCalls,
+    CertificateCalls,
     AuditCalls,
     RootCalls,
 ):

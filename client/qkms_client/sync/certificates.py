@@ -1,0 +1,73 @@
+"""CertificateService: revocations, and the inventory of certificates."""
+
+# Generated from aio/certificates.py by `make sync-client`: edit that file.
+from collections.abc import Iterator
+from uuid import UUID
+
+from qkms.v1 import certificate_pb2 as pb
+from qkms_client.consistency import Consistency
+from qkms_client.flows import certificates as flows
+from qkms_client.sync.runner import Runner
+from qkms_client.transport.client_state import new_request_id
+from qkms_client.types.certificates import CertificateSelector, KnownCertificate, Revocation, RevocationResult
+
+
+class CertificateCalls(Runner):
+    """Revocations, and the inventory of certificates."""
+
+    def revoke_certificates(
+        self,
+        selector: CertificateSelector,
+        *,
+        reason: str = "",
+        force: bool = False,
+        dry_run: bool = False,
+        request_id: str | UUID | None = None,
+        timeout: float | None = None,
+    ) -> RevocationResult:
+        """Revokes certificates for good, with their renewals and login tokens. `dry_run` only reports the impact.
+
+        Raises RevocationUnsafe if the impact has risks and `force` is not set, or if no quorum would remain;
+        also UpgradeRequired, OutcomeUnknown.
+        """
+        request = pb.RevokeCertificatesRequest(
+            request_id=new_request_id(request_id),
+            selector=flows.encode_selector(selector),
+            reason=reason,
+            force=force,
+            dry_run=dry_run,
+        )
+        return self._run(flows.revoke(self._rules, request, timeout))
+
+    def list_revocations(
+        self, *, page_size: int = 0, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Iterator[Revocation]:
+        """Returns all revocations."""
+        request = pb.ListRevocationsRequest(page_size=page_size)
+        while True:
+            page = flows.page_revocations(self._rules, request, consistency, timeout)
+            records, request.page_token = self._run(page)
+            yield from records
+            if not request.page_token:
+                return
+
+    def list_certificates(
+        self,
+        *,
+        principal: str = "",
+        page_size: int = 0,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Iterator[KnownCertificate]:
+        """Returns the certificates that nodes have issued, met or been told of, or those of one principal."""
+        request = pb.ListCertificatesRequest(principal=principal, page_size=page_size)
+        while True:
+            page = flows.page_certificates(self._rules, request, consistency, timeout)
+            records, request.page_token = self._run(page)
+            yield from records
+            if not request.page_token:
+                return
+
+    def register_certificate(self, certificate: bytes, *, timeout: float | None = None) -> KnownCertificate:
+        """Adds a certificate of the cluster's CA (PEM, then any intermediates) to the inventory."""
+        return self._run(flows.register(self._rules, certificate, timeout))
