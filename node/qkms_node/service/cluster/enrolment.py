@@ -110,10 +110,10 @@ class Enrolment:
         key = self._check_csr(csr, node_id, hosts)
         try:
             authority = self.signing.require_authority(accepts_chain=application.accepts_chain)
-        except QkmsError:
+        except QkmsError as own:
             if not forward:
                 raise
-            return await self._signers.enrol(application), False
+            return await self._forward(application, own), False
         issued = sign_node(
             authority, key, self._domain, node_id, hosts, self.signing.leaf_lifetime, generate_serial(now_ms)
         )
@@ -132,9 +132,19 @@ class Enrolment:
         issuers = find_issuers(leaf, [*trusted, *(authority.chain if authority is not None else ())])
         if issuers:
             return Issued.encode(leaf, *(each for each in issuers if not is_root(each)))
-        if forward:
+        own = QkmsError("CA_NOT_HERE", f"{self._config.node.id} lacks the CA that signed for this token")
+        if not forward:
+            raise own
+        return await self._forward(application, own)
+
+    async def _forward(self, application: Application, own: QkmsError) -> Issued:
+        """Asks the other nodes. If none signs, the error also tells why this one did not."""
+        try:
             return await self._signers.enrol(application)
-        raise QkmsError("CA_NOT_HERE", f"{self._config.node.id} did not sign this certificate; ask another node")
+        except QkmsError as error:
+            if error.code != "CA_UNAVAILABLE":
+                raise
+            raise QkmsError(error.code, f"{own.message}; {error.message}", error.retry_after_s) from None
 
     async def renew_own(self, csr: bytes) -> Issued:
         """Returns a new certificate for this node, from its own CA or another node. Raises QkmsError."""

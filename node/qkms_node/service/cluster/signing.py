@@ -61,9 +61,9 @@ class Signing:
         """
         authority = self._ca.get_current()
         if authority is None:
-            raise QkmsError("CA_NOT_HERE", f"{self._node_id} has no CA and cannot sign; ask another node")
+            raise QkmsError("CA_NOT_HERE", f"{self._node_id} has no CA and cannot sign")
         if problem := self._find_problem(authority):
-            raise QkmsError("CA_NOT_HERE", f"{self._node_id} cannot sign: its CA {problem}; ask another node")
+            raise QkmsError("CA_NOT_HERE", f"{self._node_id} cannot sign: its CA {problem}")
         if not accepts_chain and not all(each in authority.trusted for each in authority.chain):
             raise QkmsError(
                 "CA_NOT_HERE",
