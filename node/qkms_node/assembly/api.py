@@ -38,7 +38,6 @@ from qkms_node.service.audit.archiving import Archiver
 from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.certificates.administrator import AdministratorRecovery
 from qkms_node.service.certificates.use_cases import Revocations
-from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.endpoints import Endpoints
 from qkms_node.service.cluster.restore import Restore
 from qkms_node.service.cluster.roster import Roster
@@ -88,7 +87,6 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     import_handlers = ImportExportHandlers(import_export, keys, headers)
     audit = Audit(config, guard, store, freshness, base.calls, background.anchorer, base.work)
     sealing = NodeSeal(config, guard, replica, store, roots, background.voter, background.successors)
-    backup = Backup(config, guard, store, roots, freshness, now_ms)
     restore = Restore(config, guard, store, roots, proposer)
 
     vault = config.integrations.vault
@@ -111,14 +109,16 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         tokens=TokenHandlers(tokens, headers),
         audit=AuditHandlers(audit, headers),
         status=StatusHandlers(
-            config, _build_status(base, background, archiving), roster, sealing, headers, base.metrics.call_counts
+            *(config, _build_status(base, background, archiving), roster, sealing, headers),
+            base.metrics.call_counts,
+            background.read_backups,
         ),
         members=MemberHandlers(config.cluster.id, roster, endpoints, headers),
         sites=SiteHandlers(Sites(guard, base.members, store, proposer, freshness), headers),
         roots=RootHandlers(RootRotation(background.attachment.get_settings, guard, store, proposer), headers),
         seal=SealHandlers(sealing, headers),
         recovery=RecoveryHandlers(config.cluster.id, background.recovery, headers),
-        backup=BackupHandlers(backup, restore, headers),
+        backup=BackupHandlers(background.backup, restore, headers),
         links=LinkHandlers(LinkReporter(config.node.id, guard, store, base.members, base.links), headers),
         enrolment=EnrolHandlers(
             background.enrolment,

@@ -1,4 +1,4 @@
-"""Runs a node's background work: membership, certificates, root epochs, rewrapping, rotation, audit anchors."""
+"""Runs a node's background work: membership, certificates, root epochs, rewrapping, rotation, audit, backups."""
 
 import time
 from collections.abc import Callable, Coroutine
@@ -8,6 +8,8 @@ from typing import Any
 from qkms_node.assembly.foundation import Foundation, monotonic_ms, now_ms
 from qkms_node.assembly.signers import NodeSigners
 from qkms_node.service.audit.anchoring import Anchorer
+from qkms_node.service.backups.schedule import BackupSchedule
+from qkms_node.service.cluster.backup import Backup
 from qkms_node.service.cluster.certificates import Certificates
 from qkms_node.service.cluster.enrolment import Enrolment
 from qkms_node.service.cluster.leadership import Leadership
@@ -43,6 +45,7 @@ from qkms_node.service.root_epochs.seeder import Seeder
 from qkms_node.service.root_epochs.survey import Survey
 from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.sites.attachment import Attachment
+from qkms_node.telemetry.backups import BackupState, BackupView
 from qkms_node.telemetry.state import CacheState, RootPolicyState
 
 
@@ -83,6 +86,11 @@ class Background:
         self.materials = Materials(store, roots, self._factory, proposer, freshness)
         self._rotator = Rotator(replica, store, self.materials, proposer, monotonic_ms)
         self.anchorer = Anchorer(config, store, roots, proposer, freshness, base.calls, base.spool)
+        self.backup = Backup(config, base.guard, store, roots, proposer, freshness, now_ms)
+        self._schedule = config.backup and BackupSchedule(
+            config, config.backup, base.members, store, roots, freshness, self.backup, now_ms
+        )
+        base.metrics.collect_from(BackupState(self.read_backups, now_ms))
         rewrapper = Rewrapper(store, roots, proposer, monotonic_ms)
         self._root_steps = self.voter, seeder, redistribution, rewrapper
         self.seeder = seeder
@@ -128,7 +136,14 @@ class Background:
         }
         if self._unlocking is not None:
             loops["prefetch"] = self._unlocking.run
+        if self._schedule is not None:
+            loops |= self._schedule.list_loops()
         return {name: supervise(name, loop) for name, loop in loops.items()}
+
+    def read_backups(self) -> BackupView:
+        """Returns the time of the newest backup, and the state of this node's schedule."""
+        last_ms, schedule = self.backup.find_last_ms(), self._schedule
+        return BackupView(last_ms, schedule.interval_ms, schedule.failure) if schedule else BackupView(last_ms)
 
     def describe_waiting(self) -> str:
         """Returns what the root epochs wait for at this node; empty: nothing."""

@@ -1341,6 +1341,7 @@ class BackupHeader(_message.Message):
     RECOVERY_SET_ID_FIELD_NUMBER: _builtins.int
     PASSPHRASE_FIELD_NUMBER: _builtins.int
     SEALED_FILE_KEY_FIELD_NUMBER: _builtins.int
+    HISTORY_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node_id: _builtins.str
     revision: _builtins.int
@@ -1349,6 +1350,8 @@ class BackupHeader(_message.Message):
     recovery_set_id: _builtins.str
     sealed_file_key: _builtins.bytes
     """The file key (32 bytes), encrypted to the backup key (see qkms.crypto.hybrid_encryption)."""
+    history: _builtins.int
+    """As in ResponseHeader; also 0 from nodes before 0.2.0."""
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -1365,10 +1368,11 @@ class BackupHeader(_message.Message):
         recovery_set_id: _builtins.str = ...,
         passphrase: Global___PassphraseKey | None = ...,
         sealed_file_key: _builtins.bytes = ...,
+        history: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "key", b"key", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_epoch", b"active_epoch", "cluster_id", b"cluster_id", "create_time", b"create_time", "key", b"key", "key_count", b"key_count", "node_id", b"node_id", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_epoch", b"active_epoch", "cluster_id", b"cluster_id", "create_time", b"create_time", "history", b"history", "key", b"key", "key_count", b"key_count", "node_id", b"node_id", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_key: _TypeAlias = _typing.Literal["recovery_set_id", "passphrase"]  # noqa: Y015
     _WhichOneofArgType_key: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
@@ -1382,8 +1386,11 @@ class BackupRequest(_message.Message):
 
     RECOVERY_SET_ID_FIELD_NUMBER: _builtins.int
     PASSPHRASE_FIELD_NUMBER: _builtins.int
+    CURRENT_RECOVERY_KEY_FIELD_NUMBER: _builtins.int
     recovery_set_id: _builtins.str
     """The set id of the current recovery key."""
+    current_recovery_key: _builtins.bool
+    """True for whichever recovery key is current. Nodes before 0.2.0 refuse it with INVALID_FIELD."""
     @_builtins.property
     def passphrase(self) -> Global___PassphraseBackupKey:
         """A key that the caller derived from a passphrase, which never leaves the caller."""
@@ -1393,12 +1400,13 @@ class BackupRequest(_message.Message):
         *,
         recovery_set_id: _builtins.str = ...,
         passphrase: Global___PassphraseBackupKey | None = ...,
+        current_recovery_key: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["current_recovery_key", b"current_recovery_key", "key", b"key", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_recovery_key", b"current_recovery_key", "key", b"key", "passphrase", b"passphrase", "recovery_set_id", b"recovery_set_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_key: _TypeAlias = _typing.Literal["recovery_set_id", "passphrase"]  # noqa: Y015
+    _WhichOneofReturnType_key: _TypeAlias = _typing.Literal["recovery_set_id", "passphrase", "current_recovery_key"]  # noqa: Y015
     _WhichOneofArgType_key: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_key) -> _WhichOneofReturnType_key | None: ...
 
@@ -1435,10 +1443,15 @@ class BackupResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     LAST_FIELD_NUMBER: _builtins.int
+    SIGNATURE_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The next bytes of the file."""
     last: _builtins.bool
     """Whether `data` is the end of the file."""
+    signature: _builtins.bytes
+    """Only in the last message: the content of the signature file (see qkms.pki.backup_signature). Empty if the node
+    cannot sign.
+    """
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader:
         """Only in the first message."""
@@ -1449,10 +1462,11 @@ class BackupResponse(_message.Message):
         header: _common_pb2.ResponseHeader | None = ...,
         data: _builtins.bytes = ...,
         last: _builtins.bool = ...,
+        signature: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "header", b"header", "last", b"last"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "header", b"header", "last", b"last", "signature", b"signature"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -215,10 +215,10 @@ class ClusterServiceServicer:
         """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
         backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
 
-        Action: `backup.save`.
+        Action: `backup.save`; for the recovery key, `backup.save_to_recovery_key`, which is a part of it.
         Idempotency: read.
         Consistency: LINEARIZABLE, or it fails before the first byte.
-        Errors: SEALED, ROOT_NOT_READY.
+        Errors: SEALED, ROOT_NOT_READY, RECOVERY_CONFLICT.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -94,10 +94,10 @@ class ClusterServiceStub:
     """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
     backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
 
-    Action: `backup.save`.
+    Action: `backup.save`; for the recovery key, `backup.save_to_recovery_key`, which is a part of it.
     Idempotency: read.
     Consistency: LINEARIZABLE, or it fails before the first byte.
-    Errors: SEALED, ROOT_NOT_READY.
+    Errors: SEALED, ROOT_NOT_READY, RECOVERY_CONFLICT.
     """
     RestoreBackup: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RestoreBackupRequest, _cluster_pb2.RestoreBackupResponse]
     """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
@@ -242,10 +242,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
     backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
 
-    Action: `backup.save`.
+    Action: `backup.save`; for the recovery key, `backup.save_to_recovery_key`, which is a part of it.
     Idempotency: read.
     Consistency: LINEARIZABLE, or it fails before the first byte.
-    Errors: SEALED, ROOT_NOT_READY.
+    Errors: SEALED, ROOT_NOT_READY, RECOVERY_CONFLICT.
     """
     RestoreBackup: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RestoreBackupRequest, _cluster_pb2.RestoreBackupResponse]  # type: ignore[assignment]
     """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
@@ -435,10 +435,10 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns the whole ledger at one revision, and the roots of its epochs, encrypted to a
         backup key. This is a LINEARIZABLE read; if that is not possible, it fails before the first byte.
 
-        Action: `backup.save`.
+        Action: `backup.save`; for the recovery key, `backup.save_to_recovery_key`, which is a part of it.
         Idempotency: read.
         Consistency: LINEARIZABLE, or it fails before the first byte.
-        Errors: SEALED, ROOT_NOT_READY.
+        Errors: SEALED, ROOT_NOT_READY, RECOVERY_CONFLICT.
         """
 
     @_abc_1.abstractmethod

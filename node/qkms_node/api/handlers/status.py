@@ -1,6 +1,6 @@
 """A node's status: GetStatus of ClusterService, and access to `metrics.tls_listen`."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
@@ -16,6 +16,7 @@ from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.status import StatusReporter
 from qkms_node.service.ledger.freshness import STALE_OK
 from qkms_node.service.root_epochs.node_seal import NodeSeal
+from qkms_node.telemetry.backups import BackupView
 
 
 class StatusHandlers(Handlers):
@@ -32,6 +33,7 @@ class StatusHandlers(Handlers):
         sealing: NodeSeal,
         headers: Headers,
         call_counts: Mapping[str, int],
+        read_backups: Callable[[], BackupView],
     ) -> None:
         self._config = config
         self._status = status
@@ -39,6 +41,7 @@ class StatusHandlers(Handlers):
         self._sealing = sealing
         self._headers = headers
         self._call_counts = call_counts
+        self._read_backups = read_backups
 
     @read("cluster.status", urgent=True, audited=Audited.IF_POSSIBLE)
     async def GetStatus(self, caller: Caller, request: pb.GetStatusRequest) -> pb.GetStatusResponse:
@@ -70,11 +73,19 @@ class StatusHandlers(Handlers):
             crypto_address=config.rpc.crypto_listen or "",
             signs=view.signs,
             call_counts=self._call_counts,
+            backup=_convert_backups(self._read_backups()),
             history=None if view.history is None else _convert_history(view.history),
         )
         if view.root is not None:
             status.root.CopyFrom(messages.root(view.root))
         return pb.GetStatusResponse(header=self._headers.make(STALE_OK), status=status)
+
+
+def _convert_backups(view: BackupView) -> pb.BackupStatus:
+    status = pb.BackupStatus(last_time=timestamp(view.last_ms), failure=view.failure)
+    if view.interval_ms:
+        status.interval.FromMilliseconds(view.interval_ms)
+    return status
 
 
 def _convert_history(history: HistoryRecord) -> pb.History:

@@ -1,11 +1,14 @@
 """Backs up the ledger at one revision, with the root epochs it needs, encrypted to a backup key.
 
-The backup is made from a node's memory while commands continue to be applied. Nothing stored on the nodes can
-decrypt it, only the backup key, which is held as recovery shares or derived from a passphrase.
-`qkms.crypto.backup` defines the format.
+The backup is made from a node's memory, in a thread, while commands continue to be applied. Nothing stored on the
+nodes can decrypt it, only the backup key, which is held as recovery shares or derived from a passphrase.
+`qkms.crypto.backup` defines the format, and `qkms.pki.backup_signature` the signature.
 """
 
+import asyncio
+import hashlib
 import secrets
+import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 
@@ -15,14 +18,21 @@ import structlog
 from qkms.crypto.backup import FILE_KEY_BYTES, encrypt_chunks, frame, preamble, wrap_file_key
 from qkms.crypto.kem import HybridPublicKey
 from qkms.errors import CryptoError
+from qkms.pki.backup_signature import Signer
 from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.ledger.backups.rules import find_last_backup_ms
+from qkms_node.ledger.commands import ReportBackup
 from qkms_node.ledger.roots.records import EpochState, RootRecord
+from qkms_node.ledger.roots.recovery import present_set
+from qkms_node.ledger.state import State
 from qkms_node.ledger.store.snapshot import snapshot
+from qkms_node.pki import tls_files
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer, make_request
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
 
@@ -30,19 +40,58 @@ log = structlog.get_logger(__name__)
 
 MESSAGE_BYTES = 256 * 1024
 IN_USE = frozenset({EpochState.ACTIVE, EpochState.RETIRED})
+NO_RECOVERY_KEY = "the cluster has no recovery key; create one with `qkms recovery init`"
+
+
+@dataclass(frozen=True)
+class PassphraseKey:
+    """A public key that the caller has derived from a passphrase."""
+
+    public: HybridPublicKey
+    derivation: pb.PassphraseKey
 
 
 @dataclass(frozen=True)
 class BackupKey:
-    """The public key that a backup is encrypted to: of a recovery set, or derived from a passphrase."""
+    """A recovery set, or a key derived from a passphrase."""
 
-    public: HybridPublicKey
+    public: HybridPublicKey | None
     recovery_set: str
     passphrase: pb.PassphraseKey | None
 
 
+class Capture:
+    """One backup. `pieces` encodes and encrypts it, about 256 KiB at a time; consume it in a thread."""
+
+    def __init__(self, header: pb.BackupHeader, file_key: bytes, records: Iterator[bytes]) -> None:
+        self.header = header
+        self.digest = hashlib.sha256()
+        self.size = 0
+        self.pieces = self._encrypt(file_key, records)
+
+    def sign(self, signer: Signer) -> bytes:
+        """Returns the signature file, once all pieces have been consumed."""
+        return signer.sign(self.digest.digest(), self.size)
+
+    def _encrypt(self, file_key: bytes, records: Iterator[bytes]) -> Iterator[bytes]:
+        before = preamble(self.header.SerializeToString())
+        piece = bytearray(before)
+        for chunk in encrypt_chunks(file_key, before, records):
+            if len(piece) >= MESSAGE_BYTES:
+                yield self._take(piece)
+            piece += chunk
+        yield self._take(piece)
+
+    def _take(self, piece: bytearray) -> bytes:
+        data = bytes(piece)
+        piece.clear()
+        self.digest.update(data)
+        self.size += len(data)
+        return data
+
+
 class Backup:
-    """Creates backups."""
+    """Creates backups, and records them in the ledger."""
 
     def __init__(
         self,
@@ -50,75 +99,124 @@ class Backup:
         guard: Guard,
         store: LedgerStore,
         roots: RootStore,
+        proposer: Proposer,
         freshness: Freshness,
         now_ms: Callable[[], int],
     ) -> None:
-        self._cluster_id = config.cluster.id
-        self._node_id = config.node.id
+        self._config = config
         self._guard = guard
         self._store = store
         self._roots = roots
+        self._proposer = proposer
         self._freshness = freshness
         self._now_ms = now_ms
+        self._last = (0, 0)
+        """History and time of the last backup of this process, which the ledger may lack."""
 
     def recovery_key(self, principal: str, set_id: str) -> BackupKey:
-        """Returns the current recovery key. Raises QkmsError RECOVERY_CONFLICT if its set is not `set_id`."""
+        """Names the recovery key of `set_id`."""
         self._guard.require(principal, "backup.save")
-        with self._store.view() as state:
-            record = state.recovery.get(set_id)
-            present = next(iter(state.recovery), "none")
-        if record is None:
-            raise QkmsError(
-                "RECOVERY_CONFLICT",
-                f"the current recovery set is {present}, not {set_id}; check it and retry",
-                expected=set_id,
-                actual=present,
-            )
-        return BackupKey(HybridPublicKey(record.mlkem_public, record.x25519_public), set_id, None)
+        return BackupKey(None, set_id, None)
 
     async def save(self, principal: str, key: BackupKey) -> AsyncIterator[tuple[bytes, bool]]:
-        """Yields the file in pieces of about 256 KiB, each with a flag for the last one.
+        """Like `stream`, with a flag for the last piece in place of the signature."""
+        chosen = PassphraseKey(key.public, key.passphrase) if key.public and key.passphrase else key.recovery_set
+        async for data, signature in self.stream(principal, chosen):
+            yield data, signature is not None
 
-        Raises QkmsError only before the first piece: NO_QUORUM, SEALED, ROOT_NOT_READY.
+    async def stream(self, principal: str, key: PassphraseKey | str) -> AsyncIterator[tuple[bytes, bytes | None]]:
+        """Yields the file in pieces, and then an empty piece with the signature. See `capture` for `key`.
+
+        Raises QkmsError only before the first piece: NO_QUORUM, and those of `capture`.
         """
-        await admit(self._guard, self._freshness, LINEARIZABLE, principal, "backup.save")
+        if isinstance(key, PassphraseKey):
+            await admit(self._guard, self._freshness, LINEARIZABLE, principal, "backup.save")
+        else:
+            await admit(self._guard, self._freshness, LINEARIZABLE, principal, "backup.save_to_recovery_key")
+        capture = self.capture(principal, key)
+        try:
+            signer = await asyncio.to_thread(self.load_signer)
+        except tls_files.TlsFilesInvalid as error:  # an unsigned backup is better than none
+            signer = None
+            log.error("backup.not_signed", reason=str(error))
+        while piece := await asyncio.to_thread(next, capture.pieces, b""):
+            yield piece, None
+        await self.report(principal, capture)
+        yield b"", capture.sign(signer) if signer else b""
+
+    def capture(self, principal: str, key: PassphraseKey | str) -> Capture:
+        """Begins a backup of this node's ledger. A `key` that is text is the recovery set; empty: the current one.
+
+        Raises QkmsError SEALED, ROOT_NOT_READY, RECOVERY_CONFLICT.
+        """
+        cluster_id = self._config.cluster.id
+        header = pb.BackupHeader(cluster_id=cluster_id, node_id=self._config.node.id)
         with self._store.view() as state:
+            if isinstance(key, PassphraseKey):
+                public = key.public
+                header.passphrase.CopyFrom(key.derivation)
+            else:
+                header.recovery_set_id, public = _find_recovery_key(state, key)
             state.active_root()
+            roots = self._encode_roots([root for root in state.roots.values() if root.state in IN_USE])
             rows = snapshot(state)
-            in_use = [root for root in state.roots.values() if root.state in IN_USE]
-            header = pb.BackupHeader(
-                cluster_id=self._cluster_id,
-                node_id=self._node_id,
-                revision=state.revision,
-                active_epoch=state.active_epoch,
-                key_count=len(state.keys),
-            )
+            header.revision, header.history = state.revision, state.history_id
+            header.active_epoch, header.key_count = state.active_epoch, len(state.keys)
         header.create_time.FromMilliseconds(self._now_ms())
         file_key = secrets.token_bytes(FILE_KEY_BYTES)
         try:
-            header.sealed_file_key = wrap_file_key(key.public, file_key, self._cluster_id, key.recovery_set)
+            header.sealed_file_key = wrap_file_key(public, file_key, cluster_id, header.recovery_set_id)
         except CryptoError as error:
             raise InvalidField("passphrase.public_key", str(error)) from error
-        if key.passphrase is not None:
-            header.passphrase.CopyFrom(key.passphrase)
-        else:
-            header.recovery_set_id = key.recovery_set
-        first = self._roots_record(in_use)
-        before = preamble(header.SerializeToString())
         log.warning("backup.begun", principal=principal, revision=header.revision, keys=header.key_count)
-        piece = bytearray(before)
-        for chunk in encrypt_chunks(file_key, before, _records(first, rows)):
-            piece += chunk
-            if len(piece) >= MESSAGE_BYTES:
-                yield bytes(piece), False
-                piece.clear()
-        yield bytes(piece), True
+        return Capture(header, file_key, _frame_records(roots, rows))
 
-    def _roots_record(self, in_use: list[RootRecord]) -> bytes:
+    def load_signer(self) -> Signer:
+        """Reads this node's certificate and key. Raises TlsFilesInvalid."""
+        pem = tls_files.read(self._config.tls)
+        try:
+            return Signer(pem.certificate + pem.ca, pem.private_key)
+        except ValueError:
+            raise tls_files.TlsFilesInvalid(f"{self._config.tls.ca}: is not a valid certificate in PEM") from None
+
+    async def report(self, principal: str, capture: Capture) -> bool:
+        """Records a finished backup in the ledger, and so in the audit log. Returns False if that failed."""
+        header, request_id = capture.header, str(uuid.uuid4())
+        create_ms = header.create_time.ToMilliseconds()
+        self._last = max(self._last, (header.history, create_ms))
+        request = make_request(request_id, principal, "ReportBackup", request_id.encode())
+        command = ReportBackup(
+            request, header.node_id, header.recovery_set_id, header.history, create_ms, capture.digest.digest()
+        )
+        try:
+            await self._proposer.execute(command)
+        except QkmsError as error:
+            log.info("backup.not_reported", code=error.code, reason=error.message)
+            return False
+        self._last = (0, 0)
+        return True
+
+    def find_last_ms(self) -> int:
+        """Returns the time of the current history's newest backup, by any node or caller; 0: none is known."""
+        history, own_ms = self._last
+        with self._store.view() as state:
+            return max(find_last_backup_ms(state), own_ms if history == state.history_id else 0)
+
+    def _encode_roots(self, in_use: list[RootRecord]) -> bytes:
         return msgspec.msgpack.encode({root.epoch: bytes(self._roots.root(root).reveal()) for root in in_use})
 
 
-def _records(first: bytes, rows: Iterator[bytes]) -> Iterator[bytes]:
+def _find_recovery_key(state: State, expected: str) -> tuple[str, HybridPublicKey]:
+    present = present_set(state)
+    if not present or expected not in ("", present):
+        changed = f"the current recovery set is {present or 'none'}, not {expected}; check it and retry"
+        message = changed if expected else NO_RECOVERY_KEY
+        raise QkmsError("RECOVERY_CONFLICT", message, expected=expected, actual=present or "none")
+    record = state.recovery[present]
+    return present, HybridPublicKey(record.mlkem_public, record.x25519_public)
+
+
+def _frame_records(first: bytes, rows: Iterator[bytes]) -> Iterator[bytes]:
     yield frame(first)
     for row in rows:
         yield frame(row)

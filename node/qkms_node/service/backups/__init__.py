@@ -1,0 +1,1 @@
+"""Scheduled backups: their folder, retention, and the copy of the audit log beside them."""

@@ -1,0 +1,135 @@
+"""A folder of scheduled backups, which other nodes, other clusters and people may also write to.
+
+A file is a scheduled backup only if it has the name that its own header gives, so a renamed one is left alone. A
+backup gets its name when it is complete, synced and read back. All methods block, and raise OSError.
+"""
+
+import errno
+import os
+import shutil
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from google.protobuf.message import DecodeError
+
+from qkms.crypto.backup import MAGIC, MAX_HEADER_BYTES, read_preamble
+from qkms.errors import BackupRejected
+from qkms.fs.atomic import Stamp, stamp, sync_folder, write_durably
+from qkms.pki.backup_signature import locate_signature, read_signature, verify_content
+from qkms.v1 import cluster_pb2 as pb
+
+JOURNAL_RESERVE_BYTES = 256 * 1024 * 1024
+"""Space that stays free if the folder is on the disk of the node's journal."""
+WRITING_S = 30
+"""A partial file that has not changed for this long was abandoned."""
+
+
+@dataclass(frozen=True, order=True)
+class Stored:
+    """A scheduled backup. The order is that of the ledger, whatever the clocks of the nodes said."""
+
+    revision: int
+    create_ms: int
+    path: Path
+    history: int
+    recovery_set: str
+
+
+class BackupFolder:
+    """The scheduled backups of one cluster id."""
+
+    def __init__(self, path: Path, cluster_id: str, node_id: str, data_dir: Path) -> None:
+        self.path = path
+        self._cluster_id = cluster_id
+        self._data_dir = data_dir
+        self._partial = path / f".{cluster_id}@{node_id}.partial"
+        self._checked: dict[Path, tuple[Stamp, bool]] = {}
+
+    def list_backups(self) -> list[Stored]:
+        """Returns the backups, newest first. Never creates the folder: its disk may not be mounted."""
+        paths = [path for path in self.path.iterdir() if path.match(f"{self._cluster_id}-*.backup")]
+        self._checked = {path: self._checked[path] for path in paths if path in self._checked}
+        return sorted(filter(None, map(self._read, paths)), reverse=True)
+
+    def is_intact(self, backup: Stored) -> bool:
+        """Whether a backup matches its signature. Reads it again only if it has changed."""
+        current = stamp(backup.path, locate_signature(backup.path))
+        known = self._checked.get(backup.path)
+        if known is None or known[0] != current:
+            try:
+                known = self._checked[backup.path] = current, _matches_signature(backup.path)
+            except OSError:
+                return False
+        return known[1]
+
+    def is_another_writing(self) -> bool:
+        """Whether another node is writing a backup here."""
+        for path in self.path.glob(f".{self._cluster_id}@*.partial"):
+            with suppress(FileNotFoundError):
+                if path != self._partial and abs(time.time() - path.stat().st_mtime) < WRITING_S:
+                    return True
+        return False
+
+    def write(self, header: pb.BackupHeader, pieces: Iterable[bytes], sign: Callable[[], bytes]) -> Stored:
+        """Stores a backup and its signature. After an error, nothing of them remains."""
+        stored, partial = self._describe(header), self._partial
+        try:
+            partial.unlink(missing_ok=True)
+            with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+                for piece in pieces:
+                    self.require_space(len(piece))
+                    file.write(piece)
+                file.flush()
+                os.fsync(file.fileno())
+            write_durably(locate_signature(partial), sign())
+            if not _matches_signature(partial):
+                raise OSError(errno.EIO, "the backup does not read back as it was written")
+            partial.rename(stored.path)
+            locate_signature(partial).rename(locate_signature(stored.path))
+            sync_folder(self.path)
+        finally:
+            for path in (partial, locate_signature(partial)):
+                with suppress(OSError):
+                    path.unlink()
+        return stored
+
+    def require_space(self, size: int) -> None:
+        """Raises OSError if writing `size` bytes here could stop the node's journal."""
+        is_shared = self.path.stat().st_dev == self._data_dir.stat().st_dev
+        if is_shared and shutil.disk_usage(self.path).free - size < JOURNAL_RESERVE_BYTES:
+            raise OSError(errno.ENOSPC, "the last 256 MiB of this disk are reserved for the node's journal")
+
+    def delete(self, backup: Stored) -> None:
+        """Deletes a backup, which another node may be deleting too."""
+        locate_signature(backup.path).unlink(missing_ok=True)
+        backup.path.unlink(missing_ok=True)
+
+    def _read(self, path: Path) -> Stored | None:
+        try:
+            if not path.is_file():
+                return None
+            with path.open("rb") as file:
+                header = pb.BackupHeader.FromString(read_preamble(file.read(len(MAGIC) + 4 + MAX_HEADER_BYTES))[0])
+            stored = self._describe(header)
+        except (OSError, BackupRejected, DecodeError, ValueError):
+            return None
+        return stored if header.cluster_id == self._cluster_id and stored.path == path else None
+
+    def _describe(self, header: pb.BackupHeader) -> Stored:
+        made = header.create_time
+        name = f"{header.cluster_id}-{made.ToDatetime():%Y%m%dT%H%M%SZ}-r{header.revision}-{header.node_id}.backup"
+        return Stored(
+            header.revision, made.ToMilliseconds(), self.path / name, header.history, header.recovery_set_id
+        )
+
+
+def _matches_signature(path: Path) -> bool:
+    try:
+        with path.open("rb") as file:
+            verify_content(file, read_signature(locate_signature(path)))
+    except (BackupRejected, FileNotFoundError):
+        return False
+    return True

@@ -1,0 +1,28 @@
+"""Tells which files in a backup folder belong to the cluster as it is now."""
+
+from dataclasses import dataclass
+
+from qkms_node.ledger.roots.recovery import present_set
+from qkms_node.ledger.state import State
+
+
+@dataclass(frozen=True)
+class Series:
+    """The current history and recovery set (empty: none). A change of either calls for a new backup."""
+
+    history: int
+    recovery_set: str
+
+
+def read_series(state: State) -> Series:
+    """Returns the series of a backup of `state`."""
+    return Series(state.history_id, present_set(state))
+
+
+def list_own_series(state: State) -> set[Series]:
+    """Returns the series whose files retention may delete.
+
+    Those of another history may hold what this one has lost. Those with a recovery key that this ledger never
+    backed up to are of another cluster with the same id.
+    """
+    return {Series(state.history_id, each) for each in (*state.backups, *state.recovery) if each}

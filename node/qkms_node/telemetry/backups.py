@@ -1,0 +1,40 @@
+"""Backup metrics: the age of the newest backup, and this node's schedule."""
+
+import math
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from prometheus_client.core import Metric
+from prometheus_client.registry import Collector
+
+from qkms_node.telemetry.state import gauge
+
+
+@dataclass(frozen=True)
+class BackupView:
+    """`last_ms`: time of the newest backup; 0: none. `interval_ms`: of this node's schedule; 0: it has none."""
+
+    last_ms: int = 0
+    interval_ms: int = 0
+    failure: str = ""
+
+
+class BackupState(Collector):
+    """Collects the backup metrics when scraped."""
+
+    def __init__(self, read: Callable[[], BackupView], now_ms: Callable[[], int]) -> None:
+        self._read = read
+        self._now_ms = now_ms
+
+    def collect(self) -> Iterator[Metric]:
+        """Yields the metrics of one scrape."""
+        seen = self._read()
+        yield gauge(
+            "qkms_backup_age_seconds",
+            "Age of the current history's newest backup, by any node or caller; +Inf if none is known.",
+            max(0.0, float(self._now_ms() - seen.last_ms) / 1000) if seen.last_ms else math.inf,
+        )
+        interval = "Interval of this node's scheduled backups; 0 if it makes none."
+        yield gauge("qkms_backup_interval_seconds", interval, seen.interval_ms / 1000)
+        fails = "1 while this node cannot make or delete scheduled backups, or copy the audit log beside them."
+        yield gauge("qkms_backup_fails", fails, bool(seen.failure))
