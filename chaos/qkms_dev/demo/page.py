@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from html import escape
-from itertools import groupby
+from itertools import cycle, groupby
 from math import ceil, cos, log10, pi, sin
 from statistics import quantiles
 
@@ -14,9 +14,11 @@ FASTEST_S, SLOWEST_S = 0.001, 10.0
 
 STYLE = """
 :root { --ink: #1d2733; --soft: #5d6b7a; --paper: #ffffff; --line: #d9e0e7; --lead: #1f5f99; --follow: #a9c4de;
-  --down: #c0392b; --good: #2e8b57; --root: #d8e8dc; --step: #eef2f6 }
+  --down: #c0392b; --good: #2e8b57; --root: #e4dcf3; --next-root: #c5b3e6; --step: #eef2f6;
+  --other: #e0b040 }
 @media (prefers-color-scheme: dark) { :root { --ink: #e4eaf1; --soft: #9aa8b8; --paper: #141a21; --line: #2d3947;
-  --lead: #5aa0e0; --follow: #35526f; --down: #e8705f; --good: #3d8a62; --root: #24402f; --step: #1e2833 } }
+  --lead: #5aa0e0; --follow: #35526f; --down: #e8705f; --good: #3d8a62; --root: #352b4d; --next-root: #5a4690;
+  --step: #1e2833; --other: #a57f22 } }
 body { font: 16px/1.5 system-ui, sans-serif; color: var(--ink); background: var(--paper); margin: 0 auto;
   max-width: 1240px; padding: 2rem 1rem }
 h1 { margin: 0 0 .2rem; font-size: 1.7rem } h2 { margin: 2rem 0 .5rem; font-size: 1.2rem } p { margin: .3rem 0 }
@@ -30,9 +32,22 @@ td, th { border-bottom: 1px solid var(--line) }
 td:last-child { white-space: nowrap; text-align: right }
 .figures { display: flex; flex-wrap: wrap; gap: 1rem 2.5rem }
 .figures b { display: block; font-size: 1.5rem }
+.legend { display: flex; flex-wrap: wrap; gap: .2rem 1.4rem; margin: .5rem 0; padding: 0; list-style: none;
+  font-size: .85rem }
+.legend i { display: inline-block; width: 1.4rem; height: .8rem; margin-right: .4rem; vertical-align: -1px }
+.legend .dot { width: .6rem; height: .6rem; border-radius: 50% } .legend .line { height: 4px; vertical-align: 3px }
 """
 LINKS = {"up": "var(--good)", "cut": "var(--down)"}
 ROLES = {"leader": "var(--lead)", "follower": "var(--follow)", "down": "var(--down)"}
+OTHER_ROLE = "var(--other)"
+ROOTS = ("var(--root)", "var(--next-root)")
+DASHED = "repeating-linear-gradient(90deg, var(--down) 0 7px, transparent 7px 13px)"
+MAP_LEGEND = (
+    ("dot", "var(--lead)", "node"),
+    ("dot", "var(--down)", "node that was killed"),
+    ("line", "var(--good)", "QKD link"),
+    ("line", DASHED, "QKD link that was cut"),
+)
 
 
 def page(record: Record, version: str) -> str:
@@ -49,14 +64,44 @@ def page(record: Record, version: str) -> str:
 {_figures(record)}
 <h2>The cluster</h2>
 {_map(record)}
+{_legend(MAP_LEGEND)}
 <h2>What happened</h2>
+{_legend(_list_timeline_legend(record))}
 <div class="wide">{_timeline(record)}</div>
-<p class="soft">Dots are encryptions by a service, one after the other. Move the pointer over a bar to see what it
-says.</p>
+<p class="soft">The numbers are those of the steps below. Each dot is one encryption by a service; its height is
+the time that it took. Move the pointer over a bar to see what it says.</p>
 <h2>Step by step</h2>
 {_steps(record)}
 </body></html>
 """
+
+
+def _legend(entries: Iterable[tuple[str, str, str]]) -> str:
+    """Each entry is a shape, its colour and its meaning."""
+    items = (
+        f'<li><i class="{shape}" style="background: {fill}"></i>{escape(text)}</li>'
+        for shape, fill, text in entries
+    )
+    return f'<ul class="legend">{"".join(items)}</ul>'
+
+
+def _list_timeline_legend(record: Record) -> list[tuple[str, str, str]]:
+    others = sorted({sample.role for sample in record.samples} - ROLES.keys())
+    return [
+        ("bar", ROLES["leader"], "leader"),
+        ("bar", ROLES["follower"], "follower"),
+        *([("bar", OTHER_ROLE, " or ".join(others))] if others else []),
+        ("bar", ROLES["down"], "node down, or link cut"),
+        ("bar", LINKS["up"], "link up"),
+        *(("bar", colour, f"root {root}") for root, colour in _colour_roots(record).items()),
+        ("dot", "var(--lead)", "encryption"),
+        ("dot", "var(--down)", "failed encryption"),
+    ]
+
+
+def _colour_roots(record: Record) -> dict[str, str]:
+    roots = sorted({sample.root for sample in record.samples} - {""})
+    return dict(zip(roots, cycle(ROOTS)))
 
 
 def _figures(record: Record) -> str:
@@ -111,16 +156,20 @@ def _timeline(record: Record) -> str:
         left, width = x(begun_s), max(1.5, x(ended_s) - x(begun_s))
         drawn = f'<rect x="{left:.1f}" y="{_top(row)}" width="{width:.1f}" height="{ROW}" fill="{colour}">'
         drawn += f"<title>{escape(title)}</title></rect>"
-        if label and width > 7 * len(label) + 6:
-            centre = left + width / 2
-            drawn += f'<text x="{centre:.1f}" y="{_top(row) + 18}" text-anchor="middle">{escape(label)}</text>'
+        fitting = [text for text in (label, label.partition(",")[0]) if width > 7 * len(text) + 6]
+        if fitting:
+            drawn += _label(left + width / 2, row, fitting[0], "middle")
+        elif ended_s == end_s:  # the last root epoch is named however short it is
+            drawn += _label(left + width - 3, row, label.partition(",")[0], "end")
         return drawn
 
-    def line(name: str, seen: Sequence[tuple[float, str]], colours: Mapping[str, str]) -> None:
+    def line(
+        name: str, seen: Sequence[tuple[float, str]], colours: Mapping[str, str], named: bool = False
+    ) -> None:
         """A row in which each state has its colour; states without a name are left out."""
         for (begun_s, ended_s), state in _spans(seen, end_s):
             if state:
-                colour, label = colours.get(state, "var(--root)"), "" if state in colours else state
+                colour, label = colours.get(state, OTHER_ROLE), state if named else ""
                 parts.append(bar(len(rows), begun_s, ended_s, colour, f"{name}: {state}", label))
         rows.append(name)
 
@@ -131,7 +180,7 @@ def _timeline(record: Record) -> str:
             parts.append(bar(0, step.begun_s, step.ended_s - 0.02, colour, f"{number}. {step.title}", str(number)))
     for node in record.nodes:
         line(node, sorted((sample.at_s, sample.role) for sample in record.samples if sample.node == node), ROLES)
-    line("root", _kept((sample.at_s, sample.root) for sample in record.samples), {})
+    line("root", _kept((sample.at_s, sample.root) for sample in record.samples), _colour_roots(record), named=True)
     for ends in sorted({sample.ends for sample in record.links}):
         states = [(sample.at_s, "up" if sample.up else "cut") for sample in record.links if sample.ends == ends]
         line(f"link {' - '.join(end.removeprefix('node-') for end in ends)}", states, LINKS)
@@ -151,6 +200,10 @@ def _timeline(record: Record) -> str:
     drawn = "".join((*parts, *names, *ticks))
     size = f'viewBox="0 0 {WIDTH} {base + 32}" style="min-width: 760px"'
     return f'<svg {size} role="img" aria-label="timeline">{drawn}</svg>'
+
+
+def _label(x: float, row: int, text: str, anchor: str) -> str:
+    return f'<text x="{x:.1f}" y="{_top(row) + 18}" text-anchor="{anchor}">{escape(text)}</text>' if text else ""
 
 
 def _top(row: int) -> int:

@@ -174,9 +174,7 @@ class Tour:
         self._cut = [(layout.kme_of(node), layout.kme_of(other)) for other in others]
         for ends in self._cut:
             self._cluster.kme_admin.cut(*ends)
-        for other in others:
-            self._wait_link_down(node, other)
-            self._wait_link_down(other, node)
+        self._wait_links(down=True)
         self._operator.rotate_root(expected_epoch=self._epoch)
 
         def refused() -> str:
@@ -200,13 +198,18 @@ class Tour:
             f"encryption continues under root epoch {self._epoch}"
         )
 
-    def _wait_link_down(self, node: str, peer: str) -> None:
-        def probe() -> None:
-            states = {link.peer_node_id: link.state.name for link in self._observer.links(node)}
-            if states.get(peer) != "DOWN":
-                raise NotYet(f"{node} sees its link to {peer} as {states.get(peer)}")
+    def _wait_links(self, *, down: bool) -> None:
+        """Waits until both ends of each link of the first node see it down, or no longer."""
+        first, *others = self._cluster.layout.nodes
 
-        wait_for(f"{node} to see its link to {peer} down", probe, REFUSAL_TIMEOUT_S, on_progress=self._on_progress)
+        def probe() -> None:
+            for node, peer in (ends for other in others for ends in ((first, other), (other, first))):
+                states = {link.peer_node_id: link.state.name for link in self._observer.links(node)}
+                if peer not in states or (states[peer] == "DOWN") != down:
+                    raise NotYet(f"{node} sees its link to {peer} as {states.get(peer)}")
+
+        what = f"the links of {first} to be {'down' if down else 'up'}"
+        wait_for(what, probe, 2 * REFUSAL_TIMEOUT_S, on_progress=self._on_progress)
 
     def heal_links(self) -> str:
         """The rotation requested while the links were down now completes."""
@@ -214,6 +217,7 @@ class Tour:
             self._cluster.kme_admin.heal(*ends)
         seen = self._observer.wait_root(self._epoch + 1, Grade.QKD_PQC)
         self._epoch += 1
+        self._wait_links(down=False)
         return "; ".join(f"{node}: {describe_root(status)}" for node, status in seen.items())
 
     def decrypt_everything(self) -> str:

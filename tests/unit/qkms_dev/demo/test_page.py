@@ -1,5 +1,6 @@
 """The page about a tour shows every state and step, and escapes what others wrote."""
 
+import re
 from html.parser import HTMLParser
 
 from qkms_dev.demo.page import page
@@ -58,3 +59,14 @@ def test_states_follow_each_other_and_a_failure_is_named():
 def test_a_tour_that_failed_at_once_has_a_page_too():
     record = Record(steps=[Step("start", "no port", 0.0, 0.1, False)])
     assert "failed at “start”" in Reader(page(record, "1.0")).texts
+
+
+def test_a_short_last_epoch_is_named_and_the_legend_explains_every_colour():
+    record = Record(nodes=("node-1",), steps=[Step("tour", "done", 0.0, 100.0, True)])
+    states = ((0.0, "candidate", ""), (1.0, "leader", "epoch 1, QKD+PQC"), (99.5, "leader", "epoch 2, QKD+PQC"))
+    record.samples += [NodeSample(at_s, "node-1", role, root) for at_s, role, root in states]
+    text = page(record, "1.0")
+    assert {"epoch 2", "root epoch 2, QKD+PQC", "candidate", "QKD link that was cut"} <= set(Reader(text).texts)
+    bars = {title: colour for colour, title in re.findall(r'fill="([^"]+)"><title>([^<]+: [^<]+)', text)}
+    assert bars["root: epoch 1, QKD+PQC"] != bars["root: epoch 2, QKD+PQC"]
+    assert set(bars.values()) <= set(re.findall(r'background: ([^"]+)"', text))
