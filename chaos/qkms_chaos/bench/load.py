@@ -140,7 +140,9 @@ class _Run:
     def fail(self, reason: str) -> None:
         self._failure = self._failure or reason
 
-    async def measure(self, requests: Iterable[Iterator[Request]], seconds: float) -> Cost:
+    async def measure(
+        self, requests: Iterable[Iterator[Request]], seconds: float, connected: asyncio.Barrier | None = None
+    ) -> Cost:
         loop, callers = asyncio.get_running_loop(), []
         with ExitStack() as stack:
             for each in requests:
@@ -149,6 +151,8 @@ class _Run:
                 stack.callback(transport.abort)
                 callers.append(caller)
             await self._wait(lambda: all(caller.responded for caller in callers))
+            if connected is not None:
+                await connected.wait()
             await asyncio.sleep(WARM_UP_S)
             begun, used, before = time.monotonic(), self._cpu_s(), self.responses
             await asyncio.sleep(seconds)
@@ -180,3 +184,16 @@ def measure(
     Raises CallsRefused if any call fails, or has a response shorter than `minimum_bytes`.
     """
     return uvloop.run(_Run(endpoint, minimum_bytes).measure(requests, seconds))
+
+
+def measure_together(
+    endpoints: Iterable[Endpoint], requests: Sequence[Iterator[Request]], seconds: float, minimum_bytes: int = 0
+) -> list[Cost]:
+    """Like `measure`, at several listeners in the same seconds."""
+
+    async def run() -> list[Cost]:
+        runs = [_Run(endpoint, minimum_bytes) for endpoint in endpoints]
+        connected = asyncio.Barrier(len(runs))
+        return await asyncio.gather(*(each.measure(requests, seconds, connected) for each in runs))
+
+    return uvloop.run(run())
