@@ -238,7 +238,7 @@ class LifecycleCalls(Runner):
         """Takes the next step towards destroying a version that is no longer needed. Call it again later.
 
         Before the first call, rotate the key and rewrap all data under the version. The first call disables the
-        version; `enable_version` reverts that. After `quiet`, if no node in the profile has refused a call that
+        version; `enable_version` reverts that. After `quiet`, if no member has refused a call that
         needed it, the next call schedules the destruction with the cluster's grace period; `restore_version`
         reverts that. Requires `audit.query`. Raises VersionIsPrimary.
         """

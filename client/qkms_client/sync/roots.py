@@ -14,7 +14,7 @@ from qkms_client.types.roots import RecoveryInfo, RecoveryShares, RestoreResult
 
 
 class RootCalls(Runner):
-    """Seals, recovery and backups. `node`: a node id of the profile."""
+    """Seals, recovery and backups. `node`: the id of a member."""
 
     def seal(self, node: str, *, even_if_last: bool = False, timeout: float | None = None) -> SealStatus:
         """Wipes all roots and keys from a node's memory until it is unsealed. Raises LastHolder."""

@@ -60,12 +60,15 @@ class MemberFile:
 
 
 def list_remembered(profile: Profile) -> Mapping[str, str]:
-    """The endpoints of a profile, then those of the other members in its file."""
+    """The endpoints of a profile; once one of its nodes has been removed, those of the members in its file."""
     path = None if profile.pin_endpoints else profile.find_members_file()
     directory = Directory(profile.endpoints, Router(profile.endpoints), random.Random())  # noqa: S311
     if path is not None:
         MemberFile(path, directory)
-    return directory.addresses
+    nodes = directory.list_nodes()
+    if profile.endpoints.keys() <= set(nodes):
+        return profile.endpoints
+    return {node: directory.addresses[node] for node in nodes}
 
 
 def dump_members(directory: Directory) -> dict[str, Any]:

@@ -27,6 +27,7 @@ def server():
         yield running
 
 
+@pytest.mark.slow
 def test_a_service_waits_for_the_restore_then_drops_its_leases(server, caplog):
     with server.client("payments") as kms, kms.watch_keys("cards") as events, ThreadPoolExecutor() as pool:
         cards = kms.leased_key("cards")
@@ -35,7 +36,7 @@ def test_a_service_waits_for_the_restore_then_drops_its_leases(server, caplog):
         event = pool.submit(next, events)
         for consistency in (None, linearizable()):
             with pytest.raises(errors.RevisionNotReached, match="waiting for a restore"):
-                kms.encrypt("cards", b"", consistency=consistency, timeout=patient(5))
+                kms.encrypt("cards", b"", consistency=consistency, timeout=patient(4))
         with server.client("newcomer") as newcomer, pytest.raises(errors.KeyNotFound):
             newcomer.encrypt("cards", b"")
 
@@ -59,6 +60,7 @@ def test_a_client_that_starts_in_a_history_reports_no_change(server, caplog):
     assert not [message for message in caplog.messages if "new history" in message]
 
 
+@pytest.mark.slow
 def test_the_kubernetes_plugin_serves_from_its_cache_until_the_restore(server, monkeypatch):
     monkeypatch.setattr(wrapping_keys, "FALLBACK_S", patient(3))
     with server.client("etcd") as kms:

@@ -27,7 +27,7 @@ Response = SealStatus | QkmsError
     "--all",
     "everywhere",
     is_flag=True,
-    help="Seal every node of the profile but the witnesses; no key can then be used.",
+    help="Seal every member but the witnesses; no key can then be used.",
 )
 @click.option(
     "--even-if-last", is_flag=True, help="In mode peers: seal the node even if no other one holds the root."
@@ -51,9 +51,7 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
 
 @click.command(cls=secrets.SecretCommand)
 @click.option("--node", help="The node to unseal.")
-@click.option(
-    "--all", "everywhere", is_flag=True, help="Unseal every sealed node of the profile, with the same secret."
-)
+@click.option("--all", "everywhere", is_flag=True, help="Unseal every sealed member, with the same secret.")
 @click.option(
     "--secret-file",
     type=options.FileName(),

@@ -236,19 +236,18 @@ def test_leases_follow_a_policy_without_derive(withdrawn):
             assert keys.decrypt(*stored) == b"seed"
 
 
-def test_the_key_id_changes_when_a_restored_cluster_reuses_a_version_number():
+def test_the_key_id_changes_when_a_new_cluster_reuses_a_version_number():
+    """So does a restored cluster of 0.1.0; later ones skip the numbers."""
     with LosableServer() as server, server.client("etcd") as kms:
         kms.name = kms.create_key("etcd").key_id
-        backup = server.back_up()
         rotate(kms)
-        for number in range(20):  # a revision that the restored cluster does not reach
+        for number in range(20):  # a revision that the new cluster does not reach
             kms.create_key(f"lost-{number}")
         keys = start(kms)
         assert keys.key_id == "etcd/2"
         server.lose_data()
-        server.restore(backup)
         with server.client("operator") as operator:
-            operator.update_key("etcd", max_staleness=timedelta(milliseconds=1))
+            operator.create_key("etcd", max_staleness=timedelta(milliseconds=1))
             operator.rotate_key("etcd")
         keys.check()
         assert keys.key_id.startswith("etcd/2-")

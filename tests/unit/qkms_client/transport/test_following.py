@@ -18,6 +18,7 @@ from qkms.pki.development import DevelopmentPki, Identity
 from qkms.v1 import cluster_pb2, key_pb2
 from qkms_client import Client, errors, linearizable, load_profile
 from qkms_client.transport import following
+from qkms_client.transport.member_file import list_remembered
 from qkms_dev.cluster.waits import patient
 
 LIST, GET, CREATE = "ClusterService/ListEndpoints", "KeyService/GetKey", "KeyService/CreateKey"
@@ -192,7 +193,9 @@ async def test_a_short_program_remembers_members_for_its_next_run(
     advertised.change(node_1=first, node_2=cluster.endpoints["node-2"])
     assert [await run(), await run(), cluster.total(LIST)] == ["node-1", "node-1", 1]
     await cluster.stop("node-1")
+    advertised.change(node_2=cluster.endpoints["node-2"])
     assert await run() == "node-2"
+    assert list_remembered(load_profile(path)) == advertised.addresses  # for renewals and new profiles
 
     # Other endpoints may be those of another cluster.
     write_profile(replace(cluster.profile(), endpoints={"elsewhere": first}), path)
@@ -252,11 +255,11 @@ async def test_a_client_never_returns_to_an_earlier_history(cluster, advertised,
     await cluster.serve("node-1", material)
     await cluster.stop("node-2")
     with pytest.raises(errors.Retryable):
-        await sdk("create_key", "k", timeout=patient(3))
+        await sdk("create_key", "k", timeout=patient(1))
     assert cluster.nodes["node-1"].requests(LIST)
     assert cluster.total(CREATE) == 0
     with pytest.raises(errors.RevisionNotReached if pinned else errors.Unavailable):
-        await find_server(sdk, consistency=linearizable(), timeout=patient(2))
+        await find_server(sdk, consistency=linearizable(), timeout=patient(0.5))
 
 
 async def test_a_pickled_client_knows_the_members(cluster, advertised, open_sdk):
