@@ -1,7 +1,6 @@
 """CryptoService: batches of calls."""
 
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import TypeVar
 
 from qkms_client.aio.runner import AsyncRunner
@@ -22,5 +21,4 @@ class AsyncBatchCalls(AsyncRunner):
         retried as if it were made alone, until `timeout` seconds after the start. Raises ValueError for invalid
         arguments; nothing is sent then.
         """
-        rules = replace(self._rules, pace=None)
-        return await self._run(flows.run([item.flow(rules, timeout) for item in items]))
+        return await self._run(flows.run([item.flow(self._batch_rules, timeout) for item in items]))

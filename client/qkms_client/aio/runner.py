@@ -68,13 +68,13 @@ class AsyncRunner(ClientState):
 
     def _schedule_round(self) -> None:
         """The timer does not keep the client alive."""
-        client = ref(self)
+        client, loop = ref(self), asyncio.get_running_loop()
 
         def start() -> None:
-            if (self := client()) is not None:
+            if (self := client()) is not None and self._loop is loop:
                 self._following = asyncio.ensure_future(self._run_round())
 
-        self._following = asyncio.get_running_loop().call_later(TICK_S, start)
+        self._following = loop.call_later(TICK_S, start)
 
     async def _run_round(self, *, closing: bool = False) -> None:
         with suppress(ClientClosed):
@@ -98,10 +98,15 @@ class AsyncRunner(ClientState):
 
     async def close(self) -> None:
         """Ends all calls and watches and closes all connections."""
-        if self._loop is asyncio.get_running_loop():
-            await self._run_round(closing=True)
-            if self._following is not None:
-                self._following.cancel()
+        try:
+            if self._loop is asyncio.get_running_loop():
+                await self._run_round(closing=True)
+                if self._following is not None:
+                    self._following.cancel()
+        finally:
+            await self._close_channels()
+
+    async def _close_channels(self) -> None:
         self._closed = True
         for pool in self._stream_pools.values():
             pool.close()
@@ -138,6 +143,9 @@ class AsyncRunner(ClientState):
     async def _run(self, flow: Flow[T], stream: "AsyncStream | None" = None) -> T:
         event: Event | None = None
         if self._loop is not (loop := asyncio.get_running_loop()):
+            if self._loop is not None and self._following is not None:
+                with suppress(RuntimeError):  # the earlier loop is closed
+                    self._loop.call_soon_threadsafe(self._following.cancel)
             self._begin(loop)
         while True:
             try:

@@ -2,7 +2,6 @@
 
 # Generated from aio/batch.py by `make sync-client`: edit that file.
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import TypeVar
 
 from qkms_client.batch import Item
@@ -23,5 +22,4 @@ class BatchCalls(Runner):
         retried as if it were made alone, until `timeout` seconds after the start. Raises ValueError for invalid
         arguments; nothing is sent then.
         """
-        rules = replace(self._rules, pace=None)
-        return self._run(flows.run([item.flow(rules, timeout) for item in items]))
+        return self._run(flows.run([item.flow(self._batch_rules, timeout) for item in items]))

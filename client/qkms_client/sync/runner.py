@@ -68,6 +68,7 @@ class Runner(ClientState):
         if closed:
             self._closed.set()
         self._begin()
+        self._draw_again()
 
     def _run_round(self, *, closing: bool = False) -> None:
         with suppress(ClientClosed):

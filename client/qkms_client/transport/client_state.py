@@ -47,6 +47,7 @@ class ClientState:
         self._reread_at = float("-inf")
         self._profile_problem = ""
         self._use_endpoints()
+        self._batch_rules = replace(self._rules, pace=None)
         self._dialled = self._addresses
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -141,6 +142,7 @@ class ClientState:
         if _describe_nodes(old) != _describe_nodes(new):
             log.info("the profile has changed; its nodes are %s", ", ".join(new.endpoints))
             self._use_endpoints()
+        vars(self._batch_rules).update(vars(self._rules), pace=None)  # in place, for batches in progress
 
     def _use_endpoints(self) -> None:
         """Starts anew from the profile's endpoints, which may be those of a cluster that replaces the last."""
@@ -155,6 +157,12 @@ class ClientState:
             self._follower = Follower(rules, rules.directory)
             if path := profile.find_members_file():
                 self._member_file = MemberFile(path, rules.directory)
+
+    def _draw_again(self) -> None:
+        """In the child of a fork, or all workers of a server would choose the same node and the same moments."""
+        self._rules.spread.seed()
+        if self._rules.directory is not None:
+            self._rules.directory.draw_again()
 
     @property
     def _can_follow(self) -> bool:

@@ -149,6 +149,11 @@ class Directory:
         self._responders.pop(name, None)
         self._first = "" if self._first == name else self._first
 
+    def draw_again(self) -> None:
+        """Draws a new order of the equally near nodes."""
+        self._lots.clear()
+        self.arrange()
+
     def arrange(self) -> None:
         """Puts the nearest nodes first, in an order that each client draws, so that clients spread over them."""
         names = [name for name in self.addresses if self._is_usable(name)] or list(self.configured)

@@ -264,17 +264,17 @@ def test_leaving_a_client_closes_it(server: MemoryServer) -> None:
 async def test_members_are_recorded_once_and_only_the_first_response_has_the_token(
     kms: Sdk, server: MemoryServer
 ) -> None:
-    invitation = await kms("add_member", "node-4", "10.0.0.4:9101", "10.0.0.4:9201")
+    invitation = await kms("add_member", "node-4", "127.0.0.4:9101", "127.0.0.4:9201")
     assert invitation.token.startswith("node-4.")
     assert invitation.token not in repr(invitation)
     assert len(invitation.ca_fingerprint) == 64
     assert invitation.member.role is MemberRole.LEARNER
-    again = await kms("add_member", "node-4", "10.0.0.4:9101", "10.0.0.4:9201")
+    again = await kms("add_member", "node-4", "127.0.0.4:9101", "127.0.0.4:9201")
     assert again.token != invitation.token
     with pytest.raises(e.MemberExists):
-        await kms("add_member", "node-4", "10.0.0.5:9101", "10.0.0.5:9201")
+        await kms("add_member", "node-4", "127.0.0.5:9101", "127.0.0.5:9201")
     with pytest.raises(e.InvalidField, match="host:port"):
-        await kms("add_member", "node-5", "10.0.0.5", "10.0.0.5:9201")
+        await kms("add_member", "node-5", "127.0.0.5", "127.0.0.5:9201")
     with pytest.raises(e.MemberNotReady):
         await kms("promote_member", "node-4")
     found = {m.id: m for m in await kms("list_members")}

@@ -31,6 +31,7 @@ from qkms_client.cli.output_files import new_folder
 from qkms_client.errors import ProfileInvalid, QkmsError
 from qkms_client.profile import Profile, load_profile
 from qkms_client.transport import renewal
+from qkms_client.transport.member_file import list_remembered
 
 KINDS = ("service", "operator", "auditor", "sae", "kme")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,49}")
@@ -136,7 +137,7 @@ def issue(
             write_durably(temporary / f"{name}.key", key)
         write_durably(temporary / f"{name}.pem", certificate, 0o644)
         write_durably(temporary / "ca.pem", add_intermediates(read_pem(known.ca), authority), 0o644)
-        write_durably(temporary / "profile.toml", _profile(name, dict(known.endpoints)).encode())
+        write_durably(temporary / "profile.toml", _profile(name, dict(list_remembered(known))).encode())
     revocation.register_if_reachable(settings, certificate)
     if request is not None and request.ignored:
         warn(f"ignored in the request: {'; '.join(request.ignored)}. KIND, NAME and --host set the names")

@@ -15,9 +15,9 @@ from tests.unit.qkms_client.conftest import Sdk, header, write_profile
 
 from qkms.endpoints import hash_endpoints
 from qkms.pki.development import DevelopmentPki, Identity
-from qkms.v1 import cluster_pb2, key_pb2
-from qkms_client import Client, errors, linearizable, load_profile
-from qkms_client.transport import following
+from qkms.v1 import cluster_pb2, crypto_pb2, key_pb2
+from qkms_client import Client, batch, errors, linearizable, load_profile
+from qkms_client.transport import directory, following
 from qkms_client.transport.member_file import list_remembered
 from qkms_dev.cluster.waits import patient
 
@@ -233,10 +233,14 @@ async def test_a_running_client_rereads_its_profile(cluster, advertised, open_sd
 
     await cluster.stop("node-1")
     advertised.change(node_3=cluster.endpoints["node-3"])
-    calling = asyncio.create_task(find_server(sdk))
+    encrypted = crypto_pb2.EncryptResponse(header=advertised.make_header("node-3"), version=7)
+    cluster.nodes["node-3"].on("CryptoService/Encrypt", crypto_pb2.EncryptRequest, lambda *_: encrypted)
+    calling = asyncio.gather(find_server(sdk), sdk("batch", [batch.encrypt("k", b"")]))
+    await asyncio.sleep(0.1)  # Both are in progress when the profile changes.
     other = cluster.authority.issue(Identity("service", "other"))
     write("node-3", certificate=other.certificate, private_key=other.private_key, attempt_timeout_s=77)
-    assert await calling == "node-3"
+    server, [result] = await calling
+    assert (server, result.version) == ("node-3", 7)
     assert (sdk.client.endpoints, sdk.client.principal) == (("node-3",), "spiffe://qkms.dev/service/other")
     assert sdk.client.principal in cluster.nodes["node-3"].peers
     assert (sdk.client.profile.timeout_s, sdk.client.profile.attempt_timeout_s) == (99, 77)
@@ -270,6 +274,20 @@ async def test_a_pickled_client_knows_the_members(cluster, advertised, open_sdk)
     copy = open_sdk(select(cluster, "node-1"))
     copy.client = pickle.loads(pickle.dumps(sdk.client))  # noqa: S301
     assert await find_server(copy) in ("node-2", "node-3")
+
+
+async def test_forked_workers_draw_nodes_of_their_own(cluster, advertised, monkeypatch):
+    monkeypatch.setattr(directory, "NEAR_S", 3_600)
+    sdk = Sdk(cluster.profile(), "Client")
+    await find_server(sdk)
+    await until(lambda: sdk.client._rules.router._near == 3)
+    await sdk.close()
+    state, preferred = sdk.client._rules.spread.getstate(), set()
+    for _ in range(50):
+        sdk.client._rules.spread.setstate(state)  # as each child inherits it
+        sdk.client._reset_after_fork()
+        preferred.add(sdk.client._rules.router.endpoints[0])
+    assert preferred == set(cluster.nodes)
 
 
 async def test_following_does_not_keep_a_forgotten_client_alive(cluster, advertised, kind):

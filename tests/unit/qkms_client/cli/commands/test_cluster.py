@@ -46,7 +46,7 @@ def qkms(profile: Path) -> Line:
 
 
 def test_adding_prints_the_command_to_run_on_the_new_machine(qkms: Line) -> None:
-    where = ("--raft-address", "10.0.0.4:9101", "--rpc-address", "10.0.0.4:9201", "--no-wait")
+    where = ("--raft-address", "127.0.0.4:9101", "--rpc-address", "127.0.0.4:9201", "--no-wait")
     text = qkms("add", "node-4", *where)
     assert text.exit_code == 0
     command, _, rest = text.output.partition("The token: ")
@@ -68,11 +68,11 @@ def test_adding_prints_the_command_to_run_on_the_new_machine(qkms: Line) -> None
 
 
 def test_a_change_that_takes_longer_is_reported_as_recorded(qkms: Line) -> None:
-    where = ("--raft-address", "10.0.0.5:9101", "--rpc-address", "10.0.0.5:9201")
+    where = ("--raft-address", "127.0.0.5:9101", "--rpc-address", "127.0.0.5:9201")
     refused = qkms("add", "node-5", *where)
     assert (refused.exit_code, "no node can enrol node-5" in refused.output) == (2, True)
     assert "node-5" not in qkms("members").output
-    waiting = qkms("add", "node-5", *where, "--server", "10.0.0.1:9203", "--timeout", str(patient(0.4)))
+    waiting = qkms("add", "node-5", *where, "--server", "127.0.0.1:9203", "--timeout", str(patient(0.4)))
     assert waiting.exit_code == 4
     assert "still waiting for node-5 to be admitted" in waiting.output
     assert qkms("promote", "node-5").exit_code == 3
@@ -95,7 +95,7 @@ async def test_a_node_is_not_added_while_nobody_could_sign_its_certificate(tmp_p
     enrol = EnrolSection(listen=f"127.0.0.1:{free_ports(1)[0]}")
     async with local_node(tmp_path / "node", enrol=enrol) as node:
         profile = write_profile(node.profile(), tmp_path / "profile.toml")
-        where = ["--raft-address", "10.0.0.5:9101", "--rpc-address", "10.0.0.5:9201"]
+        where = ["--raft-address", "127.0.0.5:9101", "--rpc-address", "127.0.0.5:9201"]
         add = ["cluster", "add", "node-5", *where, "--profile", str(profile)]
         refused = await asyncio.to_thread(CliRunner().invoke, main, add)
     assert (refused.exit_code, "no node can sign a certificate for node-5" in refused.output) == (2, True)
