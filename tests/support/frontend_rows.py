@@ -107,6 +107,7 @@ def build_request(method, subject, kind="aes", use=""):
         **dict.fromkeys(("request_id", "session_id", "restore_id", "grant_id"), unique),
         **dict.fromkeys(("policy_id", "role_id", "tenant_id", "node_id", "peer_node_id"), "other"),
         "declared": {"preferred_site": "nowhere"},
+        "part": {"restore_id": unique},
         **dict.fromkeys(("raft_address", "rpc_address"), "127.0.0.1:1"),
         **dict.fromkeys(("plaintext", "data", "message", "wrapped_material"), DATA),
         **dict.fromkeys(("ciphertext", "mac", "signature"), subject.made.get(kind)),

@@ -15,6 +15,7 @@ from qkms_client.aio.keys import AsyncKeyCalls
 from qkms_client.aio.leasing import AsyncLeaseCalls
 from qkms_client.aio.lifecycle import AsyncLifecycleCalls
 from qkms_client.aio.members import AsyncMemberCalls
+from qkms_client.aio.restore import AsyncRestoreCalls
 from qkms_client.aio.roots import AsyncRootCalls
 from qkms_client.aio.sessions import AsyncSessionCalls
 from qkms_client.aio.signing import AsyncSigningCalls
@@ -43,6 +44,7 @@ class AsyncClient(
     AsyncTokenCalls,
     AsyncCertificateCalls,
     AsyncAuditCalls,
+    AsyncRestoreCalls,
     AsyncRootCalls,
 ):
     """A connection to the cluster as one principal, for one event loop at a time.

@@ -108,7 +108,7 @@ def check(folder: Path, trusted: Collection[str] = ()) -> list[AuditVerdict]:
 
 
 def _check(folder: Path, trusted: Collection[str]) -> list[AuditVerdict]:
-    anchors = _read_anchors(folder)
+    anchors = read_anchors(folder)
     names = sorted(path.name for path in folder.glob(f"{CALLS}-*.jsonl"))
     if not (folder / f"{MUTATIONS}.jsonl").is_file():
         raise ExportInvalid(
@@ -238,7 +238,8 @@ def _encode_anchor(anchor: AuditAnchor) -> dict[str, Any]:
     }
 
 
-def _read_anchors(folder: Path) -> Anchors:
+def read_anchors(folder: Path) -> Anchors:
+    """Reads `anchors.json` of an export. Raises ExportInvalid."""
     path = folder / ANCHORS_FILE
     try:
         content = json.loads(path.read_text(encoding="ascii"))

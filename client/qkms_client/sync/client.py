@@ -16,6 +16,7 @@ from qkms_client.sync.keys import KeyCalls
 from qkms_client.sync.leasing import LeaseCalls
 from qkms_client.sync.lifecycle import LifecycleCalls
 from qkms_client.sync.members import MemberCalls
+from qkms_client.sync.restore import RestoreCalls
 from qkms_client.sync.roots import RootCalls
 from qkms_client.sync.sessions import SessionCalls
 from qkms_client.sync.signing import SigningCalls
@@ -43,6 +44,7 @@ class Client(
     TokenCalls,
     CertificateCalls,
     AuditCalls,
+    RestoreCalls,
     RootCalls,
 ):
     """A connection to the cluster as one principal. Safe for use by several threads, and after a fork.

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from qkms.redacted import Redacted
+from qkms_client.types.restore import RestoreReport
 
 
 @dataclass(frozen=True)
@@ -51,9 +52,13 @@ class BackupCheck:
 
 @dataclass(frozen=True)
 class RestoreResult:
-    """The result of a restore: the number of keys, and the root epochs of the backup."""
+    """The result of a restore: the number of keys, and the root epochs of the backup.
+
+    `report` is None if the node runs a release before 0.2.0.
+    """
 
     restore_id: str
     node_id: str
     key_count: int
     epochs: tuple[int, ...]
+    report: RestoreReport | None = None

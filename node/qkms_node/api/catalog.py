@@ -28,6 +28,7 @@ from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
 from qkms_node.api.handlers.members import MemberHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
+from qkms_node.api.handlers.restore import RestoreHandlers
 from qkms_node.api.handlers.roots import RecoveryHandlers, RootHandlers, SealHandlers
 from qkms_node.api.handlers.sae import SaeHandlers
 from qkms_node.api.handlers.sessions import SessionHandlers
@@ -81,6 +82,7 @@ class Api:
     seal: SealHandlers
     recovery: RecoveryHandlers
     backup: BackupHandlers
+    restore: RestoreHandlers
     links: LinkHandlers
     enrolment: EnrolHandlers
     certificates: CertificateHandlers

@@ -30,6 +30,7 @@ from qkms_node.audit.call_log import CallLog
 from qkms_node.audit.trail import trail
 from qkms_node.errors import QkmsError, Unidentified, fault
 from qkms_node.service.ledger.refusals import RefusalCheck, is_revisable
+from qkms_node.service.restore.gate import RestoreGate
 from qkms_node.service.work.waiting import MustWait
 from qkms_node.telemetry.traces import NoSpans, Spans, read_trace_id
 
@@ -60,6 +61,7 @@ class Pipeline:
         spans: Spans,
         hint: Callable[[QkmsError], dict[str, str]],
         revocations: RevocationCheck,
+        restore: RestoreGate,
     ) -> None:
         self.limiter = limiter
         self._witness_id = ""
@@ -70,6 +72,7 @@ class Pipeline:
         self._is_tracing = not isinstance(spans, NoSpans)
         self._hint = hint
         self._revocations = revocations
+        self._restore = restore
         self._loop = asyncio.get_running_loop()
         self._ended: list[AnyCall] = []
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -240,6 +243,8 @@ class Pipeline:
         self._require_unrevoked(call)
         if self._witness_id and not call.operation.administers:
             raise _refuse_as_witness(self._witness_id)
+        if self._restore.is_closed and not _is_about_the_cluster(call.operation):
+            self._restore.require_open()
         if call.operation.audited is Audited.BEFORE_RESPONSE:
             self._audit.require()
         if call.bytes:  # the items of a batch have none
@@ -388,6 +393,12 @@ def _report_incident(call: AnyCall, error: BaseException) -> QkmsError:
     call.trace_id = call.trace_id or read_trace_id(call.traceparent) or uuid.uuid4().hex
     log.error("rpc.incident", incident=number, method=call.operation.name, **_list_ids(call), **fault(error))
     return QkmsError("INTERNAL", f"internal error; search the node's log for incident {number}", incident=number)
+
+
+def _is_about_the_cluster(operation: Operation[Any, Any]) -> bool:
+    """Whether an operation involves nothing that a restore replaces."""
+    service = operation.name.partition("/")[0]
+    return service == "ClusterService" or (operation.administers and service != "PolicyService")
 
 
 def _refuse_as_witness(node_id: str) -> QkmsError:

@@ -17,6 +17,7 @@ from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
 from qkms_node.api.handlers.members import MemberHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
+from qkms_node.api.handlers.restore import RestoreHandlers
 from qkms_node.api.handlers.roots import RecoveryHandlers, RootHandlers, SealHandlers
 from qkms_node.api.handlers.sae import SaeHandlers
 from qkms_node.api.handlers.sessions import SessionHandlers
@@ -39,7 +40,6 @@ from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.certificates.administrator import AdministratorRecovery
 from qkms_node.service.certificates.use_cases import Revocations
 from qkms_node.service.cluster.endpoints import Endpoints
-from qkms_node.service.cluster.restore import Restore
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.service.cluster.status import Diagnostics, StatusReporter
@@ -57,6 +57,9 @@ from qkms_node.service.keys.staging import Staging
 from qkms_node.service.keys.voters import Voters
 from qkms_node.service.keys.watch import Watch
 from qkms_node.service.qkd.status import LinkReporter
+from qkms_node.service.restore.commit import Restore
+from qkms_node.service.restore.gate import RestoreGate
+from qkms_node.service.restore.preparation import Preparation
 from qkms_node.service.root_epochs.node_seal import NodeSeal
 from qkms_node.service.root_epochs.rotation import RootRotation
 from qkms_node.service.sae_keys import SaeKeyLimits, SaeKeys
@@ -71,8 +74,16 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     endpoints = Endpoints(guard, base.members, store)
     headers, materials = Headers(config.node.id, replica, store, endpoints), background.materials
     limiter = Limiter(config.limits.max_concurrent_calls, config.limits.max_buffered_mib)
+    gate = RestoreGate(config, store)
     pipeline = Pipeline(
-        limiter, base.refusals, base.calls, Reporter(base.metrics), base.spans, base.leader_hint, base.revocations
+        limiter,
+        base.refusals,
+        base.calls,
+        Reporter(base.metrics),
+        base.spans,
+        base.leader_hint,
+        base.revocations,
+        gate,
     )
 
     uses = guard, background.versions, base.work
@@ -87,7 +98,8 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     import_handlers = ImportExportHandlers(import_export, keys, headers)
     audit = Audit(config, guard, store, freshness, base.calls, background.anchorer, base.work)
     sealing = NodeSeal(config, guard, replica, store, roots, background.voter, background.successors)
-    restore = Restore(config, guard, store, roots, proposer)
+    preparation = Preparation(config, guard, store, roots, freshness, base.versions, now_ms)
+    restore = Restore(config, guard, store, roots, proposer, preparation, now_ms)
 
     vault = config.integrations.vault
     client_cas = TrustedCas(vault.client_ca) if vault and vault.client_ca else frozenset[str]()
@@ -118,7 +130,8 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         roots=RootHandlers(RootRotation(background.attachment.get_settings, guard, store, proposer), headers),
         seal=SealHandlers(sealing, headers),
         recovery=RecoveryHandlers(config.cluster.id, background.recovery, headers),
-        backup=BackupHandlers(background.backup, restore, headers),
+        backup=BackupHandlers(background.backup, headers),
+        restore=RestoreHandlers(preparation, restore, headers),
         links=LinkHandlers(LinkReporter(config.node.id, guard, store, base.members, base.links), headers),
         enrolment=EnrolHandlers(
             background.enrolment,
@@ -130,7 +143,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         certificates=CertificateHandlers(revocations, recovery, headers),
         transit=TransitHandlers(encryption, macs, signing, exportable),
         kmip=KmipHandlers(key_handlers, import_handlers, keys, ObjectNames(guard, store, freshness), exportable),
-        logins=LoginHandlers(tokens),
+        logins=LoginHandlers(tokens, gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), roster.list_local),
         metrics=MetricsHandlers(guard),
         sae=_build_sae_handlers(base),
@@ -141,8 +154,11 @@ def _build_status(base: Foundation, background: Background, archiving: Archiver)
     config = base.config
     rules = RuleWarnings(config.access.rules, config.access.admin, base.store.view)
 
+    gate = RestoreGate(config, base.store)
+
     def list_warnings() -> list[str]:
         return [
+            *gate.list_warnings(),
             *base.capacity.warnings,
             *base.versions.warnings(),
             *background.seeder.warnings,

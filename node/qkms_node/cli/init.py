@@ -32,6 +32,7 @@ class InitOptions:
     ca_passphrase_file: Path | None
     dir: Path | None
     backup_dir: Path | None = None
+    for_restore: bool = False
 
 
 @click.command("init", cls=NodeCommand)
@@ -69,6 +70,11 @@ class InitOptions:
     metavar="DIR",
     help="A folder on the nodes' machines for scheduled backups, best on another machine's disk.",
 )
+@click.option(
+    "--for-restore",
+    is_flag=True,
+    help="The cluster replaces a lost one: services wait until a backup is restored.",
+)
 def command(**options: Any) -> None:
     """Create a cluster: its CA, a folder for each node, and the first operator's profile.
 
@@ -97,7 +103,7 @@ def init(options: InitOptions) -> str:
         raise BootstrapFailed(f"--cluster: the CA in {options.ca} does not tell the cluster's name; give it")
     spec = ClusterSpec(cluster, nodes, options.trust_domain or (ca and ca.trust_domain) or cluster, kmes)
     folder, ca_folder, notes = _bootstrap(spec, options, ca)
-    return "\n".join([*notes, *_list_next_steps(folder, spec, ca_folder)])
+    return "\n".join([*notes, *_list_next_steps(folder, spec, ca_folder, _list_restore(options))])
 
 
 def _open_ca(options: InitOptions) -> ExistingCa | None:
@@ -124,6 +130,13 @@ def _bootstrap(
         notes.append(
             f"Backups go to {backups} once the cluster has a recovery key; create that folder for each node."
         )
+    if options.for_restore:
+        spec = _await_restore(spec)
+        notes.append(
+            "Add your own sections, such as listeners and the seal, to each node.toml: no backup has them."
+        )
+        if ca is None and not options.company_ca:
+            notes.append("Without --ca, this cluster has a new CA, and every service needs a new certificate.")
     if ca is None:
         bootstrap_cluster(folder, spec, company_ca=options.company_ca)
         return folder, None if options.company_ca else folder / "ca", notes
@@ -149,6 +162,19 @@ def _add_backups(spec: ClusterSpec, folder: Path) -> ClusterSpec:
     return replace(spec, settings={**spec.settings, **holders})
 
 
+def _await_restore(spec: ClusterSpec) -> ClusterSpec:
+    settings = {node.id: dict(spec.settings.get(node.id, {})) for node in spec.nodes}
+    for sections in settings.values():
+        sections["cluster"] = {**sections.get("cluster", {}), "await_restore": True}
+    return replace(spec, settings=settings)
+
+
+def _list_restore(options: InitOptions) -> list[str]:
+    """The arguments of the commands that restore the backup; none for a new cluster."""
+    backup = "BACKUP" if options.backup_dir is None else quote(str(options.backup_dir))
+    return [f"backup restore {backup} --dry-run", f"backup restore {backup}"] if options.for_restore else []
+
+
 def _init_from_file(path: Path, options: InitOptions, ca: ExistingCa | None) -> str:
     for option, given, section in (("--node", options.node, "nodes"), ("--kme", options.kme, "kmes")):
         if given:
@@ -165,7 +191,7 @@ def _init_from_file(path: Path, options: InitOptions, ca: ExistingCa | None) -> 
                 f"{option}: {path} has {stated}; leave the option out, or set cluster.{field} there"
             )
     folder, ca_folder, notes = _bootstrap(spec, options, ca)
-    return "\n".join([*notes, *list_steps(path, topology, folder, spec, ca_folder)])
+    return "\n".join([*notes, *list_steps(path, topology, folder, spec, ca_folder, _list_restore(options))])
 
 
 def _prompt_for_nodes() -> Iterator[str]:
@@ -178,7 +204,7 @@ def _prompt_for_nodes() -> Iterator[str]:
         number += 1
 
 
-def _list_next_steps(folder: Path, spec: ClusterSpec, ca: Path | None) -> Iterator[str]:
+def _list_next_steps(folder: Path, spec: ClusterSpec, ca: Path | None, restore: Sequence[str]) -> Iterator[str]:
     yield f"{folder} has a folder for each of the {len(spec.nodes)} nodes."
     if spec.kmes:
         yield from _explain_kmes(folder, spec, ca)
@@ -195,7 +221,7 @@ def _list_next_steps(folder: Path, spec: ClusterSpec, ca: Path | None) -> Iterat
     yield "     qkms-node check --config NODE/node.toml"
     yield "     qkms-node serve --config NODE/node.toml"
     yield "4. Here, once the nodes run:"
-    yield f"     {_format_qkms(folder)} status"
+    yield from (f"     {_format_qkms(folder)} {arguments}" for arguments in restore or ["status"])
 
 
 def _explain_kmes(folder: Path, spec: ClusterSpec, ca: Path | None) -> Iterator[str]:

@@ -1,6 +1,6 @@
 """What `qkms-node init --topology` prints: the analysis of the layout, and the commands up to the first key."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from shlex import quote
 
@@ -16,9 +16,17 @@ _Step = tuple[str, list[str]]
 
 
 def list_steps(
-    path: Path, topology: TopologyFile, folder: Path, spec: ClusterSpec, ca: Path | None
+    path: Path,
+    topology: TopologyFile,
+    folder: Path,
+    spec: ClusterSpec,
+    ca: Path | None,
+    restore: Sequence[str] = (),
 ) -> Iterator[str]:
-    """Yields the lines. Commands are indented. `ca`: the CA's folder; None for a company's."""
+    """Yields the lines. Commands are indented. `ca`: the CA's folder; None for a company's.
+
+    `restore`: the arguments of the commands that restore a backup, in place of the first key.
+    """
     analysis = analyse_topology(topology)
     yield f"{folder} has a folder for each of the {len(spec.nodes)} nodes."
     yield format_analysis(analysis)
@@ -29,7 +37,9 @@ def list_steps(
         *([_sign_requests(folder, spec)] if ca is None else []),
         *_start_kmes(path, topology, folder),
         *_start_nodes(folder, spec),
-        _create_key(folder, " --required-grade qkd+pqc" if required else ""),
+        _restore(folder, restore)
+        if restore
+        else _create_key(folder, " --required-grade qkd+pqc" if required else ""),
     ]
     if ca is not None:
         steps.append((f"Move {ca} to a safe place: whoever has it can make certificates for anyone.", []))
@@ -96,6 +106,11 @@ def _start_nodes(folder: Path, spec: ClusterSpec) -> Iterator[_Step]:
         "Check and start each node on its machine:",
         [f"qkms-node check --config {n}/node.toml && qkms-node serve --config {n}/node.toml" for n in targets],
     )
+
+
+def _restore(folder: Path, commands: Sequence[str]) -> _Step:
+    profile = quote(str(folder / OPERATOR / "profile.toml"))
+    return "Restore the backup:", [f"qkms --profile {profile} {arguments}" for arguments in commands]
 
 
 def _create_key(folder: Path, options: str) -> _Step:

@@ -55,6 +55,8 @@ class ClusterSection(Section, frozen=True):
     """Members that bootstrap the cluster. Afterwards, the records in the ledger decide."""
     joining: bool = False
     """Whether the node joins an existing cluster: it waits at its address until one of `members` admits it."""
+    await_restore: bool = False
+    """Whether services get a retryable error until a backup is restored. Has no effect once there are keys."""
     links: tuple[SiteLink, ...] | None = None
     """The QKD links; every member then needs a `site`. Default: nodes ask their KMEs about every other site. Like
     `site` and `preferred_site`, it is recorded once; afterwards, use `qkms sites`."""

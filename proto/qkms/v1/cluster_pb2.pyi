@@ -1481,6 +1481,7 @@ class RestoreBackupRequest(_message.Message):
     OFFSET_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     LAST_FIELD_NUMBER: _builtins.int
+    PREPARED_FIELD_NUMBER: _builtins.int
     restore_id: _builtins.str
     """A UUID, the same for all parts of one restore."""
     sealed_file_key: _builtins.bytes
@@ -1491,6 +1492,8 @@ class RestoreBackupRequest(_message.Message):
     """The next bytes of the file, up to 256 KiB; the first part must contain the whole header."""
     last: _builtins.bool
     """Whether `data` is the end of the file; the backup then takes effect."""
+    prepared: _builtins.bool
+    """Commits the prepared restore `restore_id`; no other field is set. Repeat the call while `parts_left` is not 0."""
     def __init__(
         self,
         *,
@@ -1499,10 +1502,11 @@ class RestoreBackupRequest(_message.Message):
         offset: _builtins.int = ...,
         data: _builtins.bytes = ...,
         last: _builtins.bool = ...,
+        prepared: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "last", b"last", "offset", b"offset", "restore_id", b"restore_id", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "last", b"last", "offset", b"offset", "prepared", b"prepared", "restore_id", b"restore_id", "sealed_file_key", b"sealed_file_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1516,9 +1520,12 @@ class RestoreBackupResponse(_message.Message):
     NEXT_OFFSET_FIELD_NUMBER: _builtins.int
     KEY_COUNT_FIELD_NUMBER: _builtins.int
     EPOCHS_FIELD_NUMBER: _builtins.int
+    PARTS_LEFT_FIELD_NUMBER: _builtins.int
     next_offset: _builtins.int
     """The position where the next part must begin."""
     key_count: _builtins.int
+    parts_left: _builtins.int
+    """With `prepared`: the log entries that are not committed yet."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property
@@ -1532,14 +1539,324 @@ class RestoreBackupResponse(_message.Message):
         next_offset: _builtins.int = ...,
         key_count: _builtins.int = ...,
         epochs: _abc.Iterable[_builtins.int] | None = ...,
+        parts_left: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "header", b"header", "key_count", b"key_count", "next_offset", b"next_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "header", b"header", "key_count", b"key_count", "next_offset", b"next_offset", "parts_left", b"parts_left"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RestoreBackupResponse: _TypeAlias = RestoreBackupResponse  # noqa: Y015
+
+@_typing.final
+class PrepareRestoreRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PART_FIELD_NUMBER: _builtins.int
+    AUDIT_RECORDS_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    dry_run: _builtins.bool
+    """The same in all requests. A dry run cannot be committed, and does not disturb a restore."""
+    @_builtins.property
+    def part(self) -> Global___RestoreBackupRequest:
+        """The next part of the backup. After the last one, only its `restore_id`."""
+
+    @_builtins.property
+    def audit_records(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The next lines of the chain of mutations, from `PrepareRestoreResponse.audit_length` on."""
+
+    @_builtins.property
+    def options(self) -> Global___RestoreOptions:
+        """In the last request, which is answered with the report."""
+
+    def __init__(
+        self,
+        *,
+        part: Global___RestoreBackupRequest | None = ...,
+        audit_records: _abc.Iterable[_builtins.bytes] | None = ...,
+        options: Global___RestoreOptions | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options", "part", b"part"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_records", b"audit_records", "dry_run", b"dry_run", "options", b"options", "part", b"part"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PrepareRestoreRequest: _TypeAlias = PrepareRestoreRequest  # noqa: Y015
+
+@_typing.final
+class RestoreOptions(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HAS_AUDIT_FIELD_NUMBER: _builtins.int
+    RENEW_TOKENS_FIELD_NUMBER: _builtins.int
+    has_audit: _builtins.bool
+    """Whether the audit records are to be replayed; there may be none. Needs cluster version 8."""
+    renew_tokens: _builtins.bool
+    """Gives issued tokens that have expired since the backup their TTL again. Needs cluster version 8."""
+    def __init__(
+        self,
+        *,
+        has_audit: _builtins.bool = ...,
+        renew_tokens: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_audit", b"has_audit", "renew_tokens", b"renew_tokens"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreOptions: _TypeAlias = RestoreOptions  # noqa: Y015
+
+@_typing.final
+class PrepareRestoreResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    AUDIT_LENGTH_FIELD_NUMBER: _builtins.int
+    AUDIT_HEAD_FIELD_NUMBER: _builtins.int
+    REPORT_FIELD_NUMBER: _builtins.int
+    audit_length: _builtins.int
+    """Once the backup is complete: the length of its chain of mutations."""
+    audit_head: _builtins.bytes
+    """The head of that chain."""
+    @_builtins.property
+    def header(self) -> _common_pb2.ResponseHeader: ...
+    @_builtins.property
+    def report(self) -> Global___RestoreReport: ...
+    def __init__(
+        self,
+        *,
+        header: _common_pb2.ResponseHeader | None = ...,
+        audit_length: _builtins.int = ...,
+        audit_head: _builtins.bytes = ...,
+        report: Global___RestoreReport | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "report", b"report"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_head", b"audit_head", "audit_length", b"audit_length", "header", b"header", "report", b"report"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PrepareRestoreResponse: _TypeAlias = PrepareRestoreResponse  # noqa: Y015
+
+@_typing.final
+class RestoreReport(_message.Message):
+    """What a restore brings back, and what it does not."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class RestoredEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class VersionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class RotationsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    BACKUP_TIME_FIELD_NUMBER: _builtins.int
+    AGE_FIELD_NUMBER: _builtins.int
+    RESTORED_FIELD_NUMBER: _builtins.int
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    RECOVERY_SET_ID_FIELD_NUMBER: _builtins.int
+    NEVER_RESTORED_FIELD_NUMBER: _builtins.int
+    AUDIT_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
+    UNAPPLIED_FIELD_NUMBER: _builtins.int
+    ROTATIONS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    REFUSAL_FIELD_NUMBER: _builtins.int
+    REFUSAL_CODE_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Of the backup."""
+    revision: _builtins.int
+    """Of the backup."""
+    recovery_set_id: _builtins.str
+    """The recovery key afterwards; empty if there is none."""
+    refusal: _builtins.str
+    """Why this cluster would refuse the restore; empty if it would accept it."""
+    refusal_code: _builtins.str
+    """The error code of `refusal`."""
+    @_builtins.property
+    def backup_time(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def age(self) -> _duration_pb2.Duration: ...
+    @_builtins.property
+    def restored(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The number of keys, policies, roles, tenants, grants, tokens and revocations that come back."""
+
+    @_builtins.property
+    def versions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The number of key versions by state."""
+
+    @_builtins.property
+    def never_restored(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What no backup brings back."""
+
+    @_builtins.property
+    def audit(self) -> Global___ReplayedAudit:
+        """Absent without an audit log."""
+
+    @_builtins.property
+    def applied(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoreFinding]:
+        """Changes since the backup that take effect with the restore."""
+
+    @_builtins.property
+    def lost(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoreFinding]:
+        """What was added or allowed since the backup, or has expired."""
+
+    @_builtins.property
+    def unapplied(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoreFinding]:
+        """What the operator has to repeat or check."""
+
+    @_builtins.property
+    def rotations(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Keys whose primary version is lost, with the version that is primary in its place. The caller rotates them."""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        revision: _builtins.int = ...,
+        backup_time: _timestamp_pb2.Timestamp | None = ...,
+        age: _duration_pb2.Duration | None = ...,
+        restored: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        versions: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        recovery_set_id: _builtins.str = ...,
+        never_restored: _abc.Iterable[_builtins.str] | None = ...,
+        audit: Global___ReplayedAudit | None = ...,
+        applied: _abc.Iterable[Global___RestoreFinding] | None = ...,
+        lost: _abc.Iterable[Global___RestoreFinding] | None = ...,
+        unapplied: _abc.Iterable[Global___RestoreFinding] | None = ...,
+        rotations: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        refusal: _builtins.str = ...,
+        refusal_code: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["age", b"age", "audit", b"audit", "backup_time", b"backup_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age", b"age", "applied", b"applied", "audit", b"audit", "backup_time", b"backup_time", "cluster_id", b"cluster_id", "lost", b"lost", "never_restored", b"never_restored", "recovery_set_id", b"recovery_set_id", "refusal", b"refusal", "refusal_code", b"refusal_code", "restored", b"restored", "revision", b"revision", "rotations", b"rotations", "unapplied", b"unapplied", "versions", b"versions", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreReport: _TypeAlias = RestoreReport  # noqa: Y015
+
+@_typing.final
+class ReplayedAudit(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RECORDS_FIELD_NUMBER: _builtins.int
+    END_TIME_FIELD_NUMBER: _builtins.int
+    HEAD_FIELD_NUMBER: _builtins.int
+    records: _builtins.int
+    """The number of records after the backup."""
+    head: _builtins.bytes
+    """The head of the chain after it."""
+    @_builtins.property
+    def end_time(self) -> _timestamp_pb2.Timestamp:
+        """The time of the last one."""
+
+    def __init__(
+        self,
+        *,
+        records: _builtins.int = ...,
+        end_time: _timestamp_pb2.Timestamp | None = ...,
+        head: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time", "head", b"head", "records", b"records"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplayedAudit: _TypeAlias = ReplayedAudit  # noqa: Y015
+
+@_typing.final
+class RestoreFinding(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """A resource, such as keys/payments/versions/2."""
+    text: _builtins.str
+    @_builtins.property
+    def time(self) -> _timestamp_pb2.Timestamp: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        text: _builtins.str = ...,
+        time: _timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "text", b"text", "time", b"time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreFinding: _TypeAlias = RestoreFinding  # noqa: Y015
 
 @_typing.final
 class ListMembersRequest(_message.Message):

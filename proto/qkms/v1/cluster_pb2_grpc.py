@@ -79,6 +79,11 @@ class ClusterServiceStub:
                 request_serializer=qkms_dot_v1_dot_cluster__pb2.RestoreBackupRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_cluster__pb2.RestoreBackupResponse.FromString,
                 _registered_method=True)
+        self.PrepareRestore = channel.unary_unary(
+                '/qkms.v1.ClusterService/PrepareRestore',
+                request_serializer=qkms_dot_v1_dot_cluster__pb2.PrepareRestoreRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_cluster__pb2.PrepareRestoreResponse.FromString,
+                _registered_method=True)
         self.ListMembers = channel.unary_unary(
                 '/qkms.v1.ClusterService/ListMembers',
                 request_serializer=qkms_dot_v1_dot_cluster__pb2.ListMembersRequest.SerializeToString,
@@ -227,11 +232,25 @@ class ClusterServiceServicer:
     def RestoreBackup(self, request, context):
         """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
         order. The backup takes effect with the last one. Retrying a part changes nothing.
+        With `prepared`, commits what PrepareRestore has left at this node instead.
 
         Action: `backup.restore`.
         Idempotency: `restore_id` with the offset of the part.
         Consistency: a committed write.
         Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PrepareRestore(self, request, context):
+        """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
+        reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
+
+        Action: `backup.restore`.
+        Idempotency: read; a step that is sent again changes nothing.
+        Consistency: LINEARIZABLE for the report.
+        Errors: RESTORE_CONFLICT, BACKUP_REJECTED, AUDIT_BROKEN.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -383,6 +402,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RestoreBackup,
                     request_deserializer=qkms_dot_v1_dot_cluster__pb2.RestoreBackupRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_cluster__pb2.RestoreBackupResponse.SerializeToString,
+            ),
+            'PrepareRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.PrepareRestore,
+                    request_deserializer=qkms_dot_v1_dot_cluster__pb2.PrepareRestoreRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_cluster__pb2.PrepareRestoreResponse.SerializeToString,
             ),
             'ListMembers': grpc.unary_unary_rpc_method_handler(
                     servicer.ListMembers,
@@ -668,6 +692,33 @@ class ClusterService:
             '/qkms.v1.ClusterService/RestoreBackup',
             qkms_dot_v1_dot_cluster__pb2.RestoreBackupRequest.SerializeToString,
             qkms_dot_v1_dot_cluster__pb2.RestoreBackupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PrepareRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.ClusterService/PrepareRestore',
+            qkms_dot_v1_dot_cluster__pb2.PrepareRestoreRequest.SerializeToString,
+            qkms_dot_v1_dot_cluster__pb2.PrepareRestoreResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -102,11 +102,21 @@ class ClusterServiceStub:
     RestoreBackup: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RestoreBackupRequest, _cluster_pb2.RestoreBackupResponse]
     """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
     order. The backup takes effect with the last one. Retrying a part changes nothing.
+    With `prepared`, commits what PrepareRestore has left at this node instead.
 
     Action: `backup.restore`.
     Idempotency: `restore_id` with the offset of the part.
     Consistency: a committed write.
     Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
+    """
+    PrepareRestore: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PrepareRestoreRequest, _cluster_pb2.PrepareRestoreResponse]
+    """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
+    reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
+
+    Action: `backup.restore`.
+    Idempotency: read; a step that is sent again changes nothing.
+    Consistency: LINEARIZABLE for the report.
+    Errors: RESTORE_CONFLICT, BACKUP_REJECTED, AUDIT_BROKEN.
     """
     ListMembers: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]
     """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
@@ -250,11 +260,21 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     RestoreBackup: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RestoreBackupRequest, _cluster_pb2.RestoreBackupResponse]  # type: ignore[assignment]
     """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
     order. The backup takes effect with the last one. Retrying a part changes nothing.
+    With `prepared`, commits what PrepareRestore has left at this node instead.
 
     Action: `backup.restore`.
     Idempotency: `restore_id` with the offset of the part.
     Consistency: a committed write.
     Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
+    """
+    PrepareRestore: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PrepareRestoreRequest, _cluster_pb2.PrepareRestoreResponse]  # type: ignore[assignment]
+    """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
+    reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
+
+    Action: `backup.restore`.
+    Idempotency: read; a step that is sent again changes nothing.
+    Consistency: LINEARIZABLE for the report.
+    Errors: RESTORE_CONFLICT, BACKUP_REJECTED, AUDIT_BROKEN.
     """
     ListMembers: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]  # type: ignore[assignment]
     """Lists the members, with the state of each as seen by the responding node. A leader also reports how far
@@ -449,11 +469,27 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.RestoreBackupResponse, _abc.Awaitable[_cluster_pb2.RestoreBackupResponse]]:
         """Uploads one part of a backup to a cluster without keys. All parts go to the same node, in
         order. The backup takes effect with the last one. Retrying a part changes nothing.
+        With `prepared`, commits what PrepareRestore has left at this node instead.
 
         Action: `backup.restore`.
         Idempotency: `restore_id` with the offset of the part.
         Consistency: a committed write.
         Errors: CLUSTER_NOT_EMPTY, RESTORE_CONFLICT, BACKUP_REJECTED.
+        """
+
+    @_abc_1.abstractmethod
+    def PrepareRestore(
+        self,
+        request: _cluster_pb2.PrepareRestoreRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.PrepareRestoreResponse, _abc.Awaitable[_cluster_pb2.PrepareRestoreResponse]]:
+        """Gives one node, in this order, the parts of a backup, the later audit records, and the options; it then
+        reports what a restore would do. The node holds the result in memory for ten minutes, for RestoreBackup.
+
+        Action: `backup.restore`.
+        Idempotency: read; a step that is sent again changes nothing.
+        Consistency: LINEARIZABLE for the report.
+        Errors: RESTORE_CONFLICT, BACKUP_REJECTED, AUDIT_BROKEN.
         """
 
     @_abc_1.abstractmethod

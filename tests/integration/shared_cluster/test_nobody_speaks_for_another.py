@@ -110,6 +110,7 @@ def acceptable_request(method: Any) -> Message:
         "set_id": "00112233445566aa",
         "recovery_set_id": "00112233445566aa",
         "restore_id": str(uuid.uuid4()),
+        "part": {"restore_id": str(uuid.uuid4())},
     }
     fields = method.input_type.fields_by_name
     if method.containing_service.name == "CryptoService" and {"call", "calls"} & set(fields):

@@ -32,9 +32,9 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys import errors, importing, local, root_envelope, secret
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.pki import csr
-from qkms_node.service.cluster import restore as restoring
 from qkms_node.service.keys import watch as watching
 from qkms_node.service.qkd.monitoring import history_file
+from qkms_node.service.restore import upload as restoring
 from qkms_node.service.root_store.seals import passphrase as passphrase_seal
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
 from qkms_node.telemetry import traces
@@ -283,14 +283,14 @@ DECODERS = (
     ),
     Decoder(
         "header of a backup at a node",
-        ("qkms_node.service.cluster.restore",),
+        ("qkms_node.service.restore.upload",),
         restoring.read_header,
         cluster_pb2.BackupHeader(cluster_id="c").SerializeToString(),
         (BackupRejected,),
     ),
     Decoder(
         "roots of a backup",
-        ("qkms_node.service.cluster.restore",),
+        ("qkms_node.service.restore.upload",),
         lambda raw: restoring.read_roots(raw, "c"),
         msgspec.msgpack.encode({1: KEY}),
         (BackupRejected,),

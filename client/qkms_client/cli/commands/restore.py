@@ -1,35 +1,151 @@
-"""`qkms backup restore`: restores a backup into a new cluster."""
+"""`qkms backup restore`: restores a backup into a new cluster, or says what that would do."""
+
+import time
+from collections.abc import Callable
+from datetime import datetime
+from pathlib import Path
 
 import click
 
+from qkms.cli.parameters import STREAM, DiskPath
 from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret
+from qkms_client.cli.commands.audit import TimeType
+from qkms_client.cli.commands.restore_report import describe_report
+from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.holders import list_holders
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json
+from qkms_client.cli.output import print_json, print_lines, warn
+from qkms_client.errors import BackupInvalid
+from qkms_client.formats.backup_file import read_info
+from qkms_client.types.restore import RestoreReport
+from qkms_client.types.roots import RestoreResult
+
+STEP_S = 60.0
+"""Default time limit of each step: the nodes may have only just started."""
+PROGRESS_S = 2.0
+AUDIT_FOLDER = "audit"
+"""Beside scheduled backups."""
+OLDER_NODE = (
+    "runs an older release: tokens are not restored, services must be restarted, the numbers of lost versions "
+    "will be used again, and whatever was destroyed, compromised or banned since the backup works again"
+)
 
 
 @click.command(cls=secrets.SecretCommand)
 @click.argument("file", type=options.FileName())
+@click.option("--dry-run", is_flag=True, help="Report what would come back and what would not; change nothing.")
+@click.option(
+    "--audit",
+    multiple=True,
+    type=DiskPath(exists=True),
+    metavar="PATH",
+    help="The audit log after the backup: an export, an archive, or a file of records; may be repeated. "
+    "Default: the folder `audit` beside FILE.",
+)
+@click.option("--audit-until", type=TimeType(), help="Replay only the records before this time.")
+@click.option("--no-audit", is_flag=True, help="Replay nothing, although there is a folder `audit` beside FILE.")
+@click.option(
+    "--renew-tokens", is_flag=True, help="Give issued tokens that have expired since the backup their TTL again."
+)
 @click.option("--node", help="Restore through this node. Default: the profile's first that is no witness.")
 @secrets.passphrase_file
 @secrets.share_files
 @options.common
 def restore(
-    settings: Settings, file: str, node: str | None, passphrase_file: str | None, share_files: tuple[str, ...]
+    settings: Settings,
+    file: str,
+    dry_run: bool,
+    audit: tuple[Path, ...],
+    audit_until: datetime | None,
+    no_audit: bool,
+    renew_tokens: bool,
+    node: str | None,
+    passphrase_file: str | None,
+    share_files: tuple[str, ...],
 ) -> None:
-    """Restore the keys of FILE (- for stdin) into a new cluster.
+    """Restore FILE (- for stdin), or a folder's newest backup, into a new cluster.
 
-    A cluster that already has keys refuses. The restore takes effect only when the last part has arrived;
-    a new root epoch then follows automatically.
+    Reports the backup's age, what comes back and what is lost. With the audit log after the backup, whatever was
+    destroyed, compromised, disabled, revoked or banned since then stays so. Everything takes effect at once, and
+    running services continue. A cluster that has keys refuses; its dry run still reports, with exit code 3.
+
+    \b
+    Examples:
+      qkms backup restore backups --dry-run
+      qkms backup restore keys.backup --audit audit-2026-01
     """
+    file = _choose_backup(Path(file)) if file != STREAM and Path(file).is_dir() else file
+    if no_audit and audit:
+        raise click.UsageError("--no-audit cannot be combined with --audit")
+    if not audit and not no_audit and file != STREAM and _has_records(beside := Path(file).parent / AUDIT_FOLDER):
+        print_lines(f"using the audit log in {beside}", err=True)
+        audit = (beside,)
+    if audit_until and not audit:
+        raise click.UsageError("--audit-until needs an audit log; give --audit")
     with open_seekable(file) as source, settings.client() as client:
         passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
         node = node or list_holders(client, settings.timeout)[0]
-        result = client.restore_backup(
-            source, node, passphrase=passphrase, shares=shares, timeout=settings.timeout
+        outcome = (client.plan_restore if dry_run else client.restore_backup)(
+            source,
+            node,
+            passphrase=passphrase,
+            shares=shares,
+            audit=audit,
+            audit_until=audit_until,
+            renew_tokens=renew_tokens,
+            progress=_build_progress(),
+            timeout=settings.timeout or STEP_S,
         )
+    _show(settings, outcome)
+    if isinstance(outcome, RestoreReport) and outcome.refusal:
+        raise click.exceptions.Exit(REFUSED)
+
+
+def _choose_backup(folder: Path) -> str:
+    """The newest backup by its header. Passing over a damaged one could restore an older state unnoticed."""
+    times: dict[Path, float] = {}
+    for path in sorted(folder.glob("*.backup")):
+        try:
+            with path.open("rb") as file:
+                created = read_info(file).create_time
+        except (OSError, BackupInvalid) as error:
+            raise click.UsageError(f"{path} cannot be read: {error}; name the backup to restore") from None
+        times[path] = created.timestamp() if created else 0
+    if not times:
+        raise click.UsageError(f"{folder} has no file *.backup; name the backup to restore")
+    newest = max(times, key=times.__getitem__)
+    print_lines(f"using the newest backup, {newest}", err=True)
+    return str(newest)
+
+
+def _has_records(folder: Path) -> bool:
+    return any(folder.glob("*.jsonl"))
+
+
+def _build_progress() -> Callable[[str, int, int], None]:
+    shown_s = time.monotonic()
+
+    def show(stage: str, done: int, total: int) -> None:
+        nonlocal shown_s
+        if time.monotonic() - shown_s >= PROGRESS_S:
+            shown_s = time.monotonic()
+            print_lines(f"{stage}: {100 * done // total}%", err=True)
+
+    return show
+
+
+def _show(settings: Settings, outcome: RestoreReport | RestoreResult) -> None:
+    report = outcome if isinstance(outcome, RestoreReport) else outcome.report
     if settings.json:
-        print_json(result)
+        print_json(outcome)
     else:
-        click.echo(f"{result.key_count} keys restored through {result.node_id}; see qkms status for the root")
+        if isinstance(outcome, RestoreResult):
+            verdict = f"{outcome.key_count} keys restored through {outcome.node_id}; see qkms status for the root"
+        elif outcome.refusal:
+            verdict = f"dry run: this cluster would refuse the restore: {outcome.refusal_code}: {outcome.refusal}"
+        else:
+            verdict = "dry run: this cluster would accept the restore; nothing has changed"
+        print_lines(verdict, *(describe_report(report) if report else ()))
+    for warning in report.warnings if report else (f"the node {OLDER_NODE}",):
+        warn(warning)

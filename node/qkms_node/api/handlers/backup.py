@@ -8,25 +8,21 @@ from qkms.errors import CryptoError
 from qkms.v1 import cluster_pb2 as pb
 from qkms.v1.common_pb2 import ResponseHeader
 from qkms_node.api.caller import Caller
-from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.handlers.roots import parse_set_id
-from qkms_node.api.operations import Handlers, read, write
+from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
 from qkms_node.service.cluster.backup import MESSAGE_BYTES, Backup, BackupKey
-from qkms_node.service.cluster.restore import Restore
 from qkms_node.service.ledger.freshness import LINEARIZABLE
-from qkms_node.service.ledger.proposer import make_request
 
 
 class BackupHandlers(Handlers):
-    """Saves and restores backups."""
+    """Saves backups."""
 
     SERVICE = "ClusterService"
 
-    def __init__(self, backup: Backup, restore: Restore, headers: Headers) -> None:
+    def __init__(self, backup: Backup, headers: Headers) -> None:
         self._backup = backup
-        self._restore = restore
         self._headers = headers
 
     @read("backup.save", cost=lambda _: MESSAGE_BYTES)
@@ -41,21 +37,6 @@ class BackupHandlers(Handlers):
             first = header is None
             header = header or self._headers.make(LINEARIZABLE)
             yield pb.BackupResponse(header=header if first else None, data=data, last=last)
-
-    @write("backup.restore")
-    async def RestoreBackup(self, caller: Caller, request: pb.RestoreBackupRequest) -> pb.RestoreBackupResponse:
-        restore_id = fields.restore_id(request.restore_id)
-        # Only the last part changes keys, so the restore_id identifies the request.
-        identity = make_request(restore_id, caller.principal, "RestoreBackup", restore_id.encode())
-        restored = await self._restore.process_part(
-            identity, restore_id, request.sealed_file_key, request.offset, request.data, request.last
-        )
-        return pb.RestoreBackupResponse(
-            header=self._headers.make(),
-            next_offset=restored.next_offset,
-            key_count=restored.key_count,
-            epochs=restored.epochs,
-        )
 
 
 def _passphrase_key(message: pb.PassphraseBackupKey) -> BackupKey:

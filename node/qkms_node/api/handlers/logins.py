@@ -13,6 +13,7 @@ from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger import commands as c
 from qkms_node.service.access.tokens import Tokens, generate_token, hash_token, token_id
+from qkms_node.service.restore.gate import RestoreGate
 
 LOGIN_TTL_MS = 3_600_000
 
@@ -22,14 +23,16 @@ class LoginHandlers(Handlers):
 
     ADMINISTERS = True
 
-    def __init__(self, tokens: Tokens) -> None:
+    def __init__(self, tokens: Tokens, restore: RestoreGate) -> None:
         self._tokens = tokens
+        self._restore = restore
 
     async def authenticate(self, peer: Caller, secret: str) -> Caller | None:
         """The caller that a token stands for on the connection of `peer`; None if the token is not valid.
 
-        Raises QkmsError TOO_STALE.
+        Raises QkmsError TOO_STALE; ROOT_NOT_READY while the token may still be restored.
         """
+        self._restore.require_open()
         token = self._tokens.find_valid(secret) or await self._tokens.find_recent(secret)
         if token is None:
             return None

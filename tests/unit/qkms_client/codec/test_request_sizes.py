@@ -10,7 +10,7 @@ from qkms.v1 import crypto_pb2 as pb
 from qkms_client import errors as e
 from qkms_client.batch import encrypt
 from qkms_client.codec.validation import MAX_DATA_BYTES, MAX_REQUEST_BYTES, check_size
-from qkms_client.flows.roots import PART_BYTES
+from qkms_client.flows.restore import PART_BYTES
 from qkms_client.testing import MemoryServer
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Event, Pause

@@ -157,7 +157,9 @@ async def sealed(node, subject):
 async def witness(node, subject):
     node.api.pipeline.serve_as_witness("node-1")
     refused = ("KeyService/", "CryptoService/", "SessionService/", "northbound/")
-    refused += tuple(f"ClusterService/{m}" for m in ("Backup", "RestoreBackup", "GetRecovery", "OpenRecovery"))
+    refused += tuple(
+        f"ClusterService/{m}" for m in ("Backup", "PrepareRestore", "RestoreBackup", "GetRecovery", "OpenRecovery")
+    )
     served = ("GetStatus", "GetTopology", "GetAuditHead", "ListLinks", "ListMembers", "ListPolicies", "scrape")
     return lambda row: "ROOT_NOT_READY" if row.method.startswith(refused) else row.label in served and "OK"
 

@@ -1,0 +1,100 @@
+"""Restores of backups, and their dry runs."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from datetime import datetime
+from pathlib import Path
+from typing import BinaryIO
+
+from qkms.audit import Head
+from qkms_client.aio.runner import AsyncRunner
+from qkms_client.errors import UpgradeRequired
+from qkms_client.flows.restore import Restoring
+from qkms_client.formats.audit_tail import read_tail
+from qkms_client.formats.backup_file import OpenedBackup, open_backup
+from qkms_client.types.arguments import Octets
+from qkms_client.types.restore import RestoreReport
+from qkms_client.types.roots import RestoreResult
+
+
+class AsyncRestoreCalls(AsyncRunner):
+    """Restores of backups. `node`: a node id of the profile."""
+
+    async def restore_backup(
+        self,
+        file: BinaryIO,
+        node: str,
+        *,
+        passphrase: Octets | None = None,
+        shares: Sequence[str] = (),
+        audit: Sequence[str | Path] = (),
+        audit_until: datetime | None = None,
+        renew_tokens: bool = False,
+        progress: Callable[[str, int, int], object] | None = None,
+        timeout: float | None = None,
+    ) -> RestoreResult:
+        """Restores a backup into a new cluster through one node. `timeout` applies to each part.
+
+        `audit`: files or folders with the audit log after the backup. What it withdrew before `audit_until` stays
+        withdrawn. `renew_tokens`: gives issued tokens that have expired since the backup their TTL again.
+        `progress` gets a stage, how much of it is done, and its total.
+        Raises ClusterNotEmpty, BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
+        """
+        restoring = Restoring(self._rules, self._check_node(node) or node, timeout, progress, dry_run=False)
+        backup = await self._open_backup(file, passphrase, shares, audit, audit_until)
+        head = await self._run(restoring.upload(backup, file))
+        if head is None and not audit and not renew_tokens:
+            return await self._run(restoring.commit_unprepared(backup, file))
+        report = await self._report(restoring, head, audit, audit_until, renew_tokens)
+        return await self._run(restoring.commit(report))
+
+    async def plan_restore(
+        self,
+        file: BinaryIO,
+        node: str,
+        *,
+        passphrase: Octets | None = None,
+        shares: Sequence[str] = (),
+        audit: Sequence[str | Path] = (),
+        audit_until: datetime | None = None,
+        renew_tokens: bool = False,
+        progress: Callable[[str, int, int], object] | None = None,
+        timeout: float | None = None,
+    ) -> RestoreReport:
+        """Reports what `restore_backup` would do with these arguments, and changes nothing.
+
+        Works on any cluster; the report says whether this one would refuse.
+        Raises BackupInvalid, BackupNotAccepted, RecoveryFailed, ExportInvalid, UpgradeRequired.
+        """
+        restoring = Restoring(self._rules, self._check_node(node) or node, timeout, progress, dry_run=True)
+        backup = await self._open_backup(file, passphrase, shares, audit, audit_until)
+        head = await self._run(restoring.upload(backup, file))
+        return await self._report(restoring, head, audit, audit_until, renew_tokens)
+
+    async def _open_backup(
+        self,
+        file: BinaryIO,
+        passphrase: Octets | None,
+        shares: Sequence[str],
+        audit: Sequence[str | Path],
+        until: datetime | None,
+    ) -> OpenedBackup:
+        if until is not None and (not audit or until.tzinfo is None):
+            raise ValueError("audit_until needs audit, and a time zone")
+        return await self._compute(open_backup, file, None if passphrase is None else bytes(passphrase), shares)
+
+    async def _report(
+        self,
+        restoring: Restoring,
+        head: Head | None,
+        audit: Sequence[str | Path],
+        until: datetime | None,
+        renew_tokens: bool,
+    ) -> RestoreReport:
+        if head is None:
+            raise UpgradeRequired("this node's release has no dry run, replays no audit log and renews no tokens")
+        if not audit:
+            return await self._run(restoring.plan(None, renew_tokens=renew_tokens))
+        tail = await self._compute(read_tail, [Path(source) for source in audit], head, until)
+        report = await self._run(restoring.plan(tail.lines, renew_tokens=renew_tokens))
+        return replace(report, warnings=(*report.warnings, *tail.warnings))

@@ -1,0 +1,50 @@
+"""Formats the report of a restore."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+
+from qkms.durations import describe_duration
+from qkms_client.cli.output import table
+from qkms_client.types.restore import RestoreFinding, RestoreReport
+
+_ORDER = ("keys", "policies", "roles", "tenants", "grants", "tokens", "revocations")
+_STATES = ("PRE_ACTIVATION", "ACTIVE", "DEACTIVATED", "SUSPENDED", "COMPROMISED", "DESTROY_SCHEDULED", "DESTROYED")
+
+
+def describe_report(report: RestoreReport) -> Iterator[str]:
+    """Yields the lines of a report, without its warnings and its refusal."""
+    age, made = describe_duration(int(report.age.total_seconds())), _format_time(report.backup_time)
+    audit = report.audit
+    end = _format_time(audit.end_time) if audit else made
+    fields = {
+        "backup": f"{age} old; cluster {report.cluster_id} at revision {report.revision}, {made}",
+        "audit log": f"{audit.records} later records, up to {end}, head {audit.head.hex()[:12]}"
+        if audit
+        else "none",
+        "comes back": _format_counts(report.restored, _ORDER),
+        "key versions": _format_counts(report.versions, _STATES) or "none",
+        "recovery set": report.recovery_set_id or "none",
+        "unknown": f"every change after {end}",
+        "not restored": ", ".join(report.never_restored),
+    }
+    yield from (f"{name + ':':14}{text}" for name, text in fields.items())
+    rotations = [RestoreFinding(name, "rotated: its primary version is lost", None) for name in report.rotations]
+    yield from _describe_findings("Applied with the restore", [*report.applied, *sorted(rotations, key=str)])
+    yield from _describe_findings("Lost", report.lost)
+    yield from _describe_findings("To do by hand", report.unapplied)
+
+
+def _describe_findings(heading: str, findings: Sequence[RestoreFinding]) -> Iterator[str]:
+    if findings:
+        yield from ("", f"{heading}:")
+        rows = table(("time", "name", "what"), [(each.time, each.name, each.text) for each in findings])
+        yield from (f"  {line}" for line in rows.split("\n")[1:])
+
+
+def _format_counts(counts: Mapping[str, int], order: Sequence[str]) -> str:
+    names = [*(name for name in order if name in counts), *sorted(counts.keys() - set(order))]
+    return ", ".join(f"{name} {counts[name]}" for name in names)
+
+
+def _format_time(time: datetime | None) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC") if time else "an unknown time"

@@ -1,0 +1,133 @@
+"""Restores a backup through one node: uploads it with the later audit records, gets the report, and commits."""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from os import SEEK_END
+from typing import BinaryIO
+from uuid import uuid4
+
+from qkms.audit import Head
+from qkms.crypto.backup import handover
+from qkms.crypto.hybrid_encryption import encrypt_to
+from qkms.crypto.kem import HybridPublicKey
+from qkms.v1 import cluster_pb2 as pb
+from qkms_client.codec import mapping
+from qkms_client.errors import BY_REASON, QkmsError, Retryable, Sealed, VersionConflict
+from qkms_client.flows.keys import rotate_key
+from qkms_client.formats.backup_file import OpenedBackup
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow
+from qkms_client.types.restore import RestoreFinding, RestoreReport
+from qkms_client.types.roots import RestoreResult
+
+PART_BYTES = 192 * 1024
+
+Progress = Callable[[str, int, int], object]
+"""Gets the name of a stage, how much of it is done, and its total."""
+
+
+class Restoring:
+    """One restore or dry run: `upload`, `plan`, then `commit`. `timeout` applies to each call."""
+
+    def __init__(
+        self, rules: Rules, node: str, timeout: float | None, progress: Progress | None, *, dry_run: bool
+    ) -> None:
+        self._rules = rules
+        self._node = node
+        self._timeout = timeout
+        self._progress = progress or (lambda *_: None)
+        self._dry_run = dry_run
+        self._id = str(uuid4())
+
+    def upload(self, opened: OpenedBackup, file: BinaryIO) -> Flow[Head | None]:
+        """Sends the backup, and returns the head of its audit log; None if the node is too old to prepare one."""
+        response = pb.PrepareRestoreResponse()
+        for part in self._split(file, (yield from self._wrap_file_key(opened))):
+            try:
+                response = yield from self._prepare(pb.PrepareRestoreRequest(part=part))
+            except QkmsError as error:
+                if error.reason == "UNIMPLEMENTED":
+                    return None
+                raise
+        return Head(response.audit_length, response.audit_head)
+
+    def plan(self, lines: Sequence[bytes] | None, *, renew_tokens: bool) -> Flow[RestoreReport]:
+        """Sends the audit records after the backup, if there is a log, and returns the report."""
+        request, size = pb.PrepareRestoreRequest(), 0
+        for count, line in enumerate(lines or ()):
+            if size > PART_BYTES:
+                yield from self._prepare(request)
+                self._progress("sending the audit log", count, len(lines or ()))
+                request, size = pb.PrepareRestoreRequest(), 0
+            request.audit_records.append(line)
+            size += len(line)
+        request.options.CopyFrom(pb.RestoreOptions(has_audit=lines is not None, renew_tokens=renew_tokens))
+        return mapping.record(RestoreReport, (yield from self._prepare(request)).report)
+
+    def commit(self, report: RestoreReport) -> Flow[RestoreResult]:
+        """Makes the prepared restore take effect, and rotates the keys that have lost their primary version."""
+        if report.refusal:
+            raise BY_REASON.get(report.refusal_code, QkmsError)(report.refusal, reason=report.refusal_code)
+        request, total = pb.RestoreBackupRequest(restore_id=self._id, prepared=True), 0
+        while (response := (yield from self._commit(request))).parts_left:
+            total = total or response.parts_left
+            self._progress("committing", total - response.parts_left, total)
+        return self._build_result(response, (yield from self._rotate(report)))
+
+    def commit_unprepared(self, opened: OpenedBackup, file: BinaryIO) -> Flow[RestoreResult]:
+        """For a node of an older release, which commits the parts as they arrive."""
+        response = pb.RestoreBackupResponse()
+        for part in self._split(file, (yield from self._wrap_file_key(opened))):
+            response = yield from self._commit(part)
+        return self._build_result(response, None)
+
+    def _rotate(self, report: RestoreReport) -> Flow[RestoreReport]:
+        """The restore has taken effect, so a failure is reported and not raised."""
+        failed: dict[str, RestoreFinding] = {}
+        outage: QkmsError | None = None
+        for count, (name, primary) in enumerate(sorted(report.rotations.items())):
+            self._progress("rotating keys", count, len(report.rotations))
+            try:
+                if outage is not None:
+                    raise outage
+                yield from rotate_key(self._rules, name, str(uuid4()), primary, self._timeout)
+            except VersionConflict:
+                pass  # its rotation period was faster
+            except QkmsError as error:
+                outage = error if isinstance(error, Retryable) else None
+                failed[name] = RestoreFinding(name, f"rotate it: its primary version is lost ({error})", None)
+        rotations = {name: primary for name, primary in report.rotations.items() if name not in failed}
+        return replace(report, rotations=rotations, unapplied=(*report.unapplied, *failed.values()))
+
+    def _wrap_file_key(self, opened: OpenedBackup) -> Flow[bytes]:
+        known = yield from call(
+            self._rules, pb.GetRecoveryRequest(), pb.GetRecoveryResponse, timeout=self._timeout, only=self._node
+        )
+        if not known.HasField("node_key"):
+            raise Sealed(f"{self._node} is sealed; unseal it first")
+        node_key = HybridPublicKey(known.node_key.mlkem, known.node_key.x25519)
+        return encrypt_to(node_key, opened.file_key, handover(known.cluster_id, known.header.node_id, self._id))
+
+    def _split(self, file: BinaryIO, wrapped_key: bytes) -> Iterator[pb.RestoreBackupRequest]:
+        file.seek(0, SEEK_END)
+        size = file.tell()
+        file.seek(0)
+        for offset in range(0, size, PART_BYTES):
+            self._progress("sending the backup", offset, size)
+            yield pb.RestoreBackupRequest(
+                restore_id=self._id,
+                sealed_file_key=b"" if offset else wrapped_key,
+                offset=offset,
+                data=file.read(PART_BYTES),
+                last=offset + PART_BYTES >= size,
+            )
+
+    def _prepare(self, request: pb.PrepareRestoreRequest) -> Flow[pb.PrepareRestoreResponse]:
+        request.part.restore_id, request.dry_run = self._id, self._dry_run
+        return call(self._rules, request, pb.PrepareRestoreResponse, timeout=self._timeout, only=self._node)
+
+    def _commit(self, request: pb.RestoreBackupRequest) -> Flow[pb.RestoreBackupResponse]:
+        return call(self._rules, request, pb.RestoreBackupResponse, timeout=self._timeout, only=self._node)
+
+    def _build_result(self, response: pb.RestoreBackupResponse, report: RestoreReport | None) -> RestoreResult:
+        return RestoreResult(self._id, self._node, response.key_count, tuple(response.epochs), report)

@@ -1,0 +1,156 @@
+"""Finds, in files of audit records, the mutations that continue a backup's chain.
+
+A source is a file, an export, or a folder that nodes have written: their own audit folder, an archive, or the
+copies beside scheduled backups. Such files overlap, may end in a torn line, and may belong to other chains. After
+`continue-alone`, two branches continue one head; the one that ends later counts.
+"""
+
+import gzip
+import zlib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from itertools import takewhile
+from pathlib import Path
+
+from qkms.audit import AuditBroken, Head, fields_of, follow, head_of, number_of
+from qkms_client.errors import ExportInvalid
+from qkms_client.formats.audit_export import ANCHORS_FILE, CALLS, MUTATIONS, read_anchors
+
+MAX_LINE_BYTES = 64 * 1024
+_LAST_MS = 2**45
+
+
+@dataclass(frozen=True)
+class AuditTail:
+    """The lines after the backup's head."""
+
+    lines: list[bytes]
+    warnings: list[str]
+
+
+@dataclass
+class _File:
+    """`lines`: from the backup's last record on. `ends`: the heads that the file is known to reach."""
+
+    path: Path
+    is_required: bool
+    ends: Sequence[Head] = ()
+    lines: list[bytes] = field(default_factory=list)
+
+
+def read_tail(sources: Sequence[Path], start: Head, until: datetime | None = None) -> AuditTail:
+    """Returns the verified records after `start`, and before `until`.
+
+    Raises ExportInvalid if a source cannot be read, or a record of the chain is missing or altered.
+    """
+    files = [file for source in sources for file in _list_files(source)]
+    distinct: dict[bytes, bytes] = {}
+    for file in files:
+        file.lines = [distinct.setdefault(line, line) for line in _read_lines(file.path, start.length)]
+    chain, linked = _follow_branches(start, list(distinct))
+    if until is not None:
+        limit_ms = until.timestamp() * 1000
+        cut = next((place for place, line in enumerate(chain) if _read_time(line) >= limit_ms), None)
+        if cut is not None:
+            return AuditTail(chain[:cut], [])
+    warnings = [warning for file in files for warning in _check_file(file, start, chain, linked)]
+    if not linked:
+        raise ExportInvalid(
+            f"nothing in {', '.join(map(str, sources))} continues the backup's audit log, which ends with record "
+            f"{start.length}; give another log, or restore without one (--no-audit)"
+        )
+    return AuditTail(chain, warnings)
+
+
+def _list_files(source: Path) -> list[_File]:
+    if not source.is_dir():
+        return [_File(source, is_required=True)]
+    if (source / ANCHORS_FILE).exists():
+        return [_File(source / f"{MUTATIONS}.jsonl", is_required=True, ends=read_anchors(source).ends)]
+    found = (path for suffix in ("jsonl", "jsonl.gz") for path in source.rglob(f"*.{suffix}"))
+    return [_File(path, is_required=False) for path in sorted(found) if not path.name.startswith(f"{CALLS}-")]
+
+
+def _read_lines(path: Path, first: int) -> Iterator[bytes]:
+    """Yields the lines from the first one with the number `first` or higher, without a torn last one."""
+    has_begun = False
+    try:
+        with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as file:
+            while line := file.readline(MAX_LINE_BYTES):
+                has_begun = has_begun or number_of(line) >= max(first, 1)
+                if has_begun and line.strip() and line.endswith((b"\n", b'"}')):
+                    yield line.rstrip(b"\r\n")
+    except (OSError, EOFError, zlib.error) as error:
+        raise ExportInvalid(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
+
+
+def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[bytes]]:
+    """Returns the branch that ends last, and the lines of all branches, with that of `start`."""
+    by_number: dict[int, list[bytes]] = {}
+    for line in lines:
+        by_number.setdefault(number_of(line), []).append(line)
+    linked = {line for line in by_number.get(start.length, ()) if _read_head(line) == start}
+    parents: dict[bytes, bytes] = {}
+    frontier, leaves = [(start, b"")], []
+    while frontier:
+        head, parent = frontier.pop()
+        children = [(after, line) for line in by_number.get(head.length + 1, ()) if (after := _link(head, line))]
+        parents |= {line: parent for _, line in children}
+        frontier += children
+        if not children:
+            leaves.append(parent)
+    chain, line = [], max(leaves, key=_read_time)
+    while line:
+        chain.append(line)
+        line = parents[line]
+    return chain[::-1], linked | parents.keys()
+
+
+def _check_file(file: _File, start: Head, chain: list[bytes], linked: set[bytes]) -> Iterator[str]:
+    """Raises ExportInvalid if the file shows that the chain goes on; yields a warning if it only may."""
+    length, end_ms = start.length + len(chain), _read_time(chain[-1]) if chain else 0
+    is_ours = any(line in linked for line in file.lines)
+    rest = takewhile(lambda line: line not in linked, reversed(file.lines))
+    beyond = [line for line in rest if not 0 < number_of(line) <= length]
+    if file.is_required and not is_ours and not (linked and (beyond or not file.lines)):
+        why = "does not continue the backup's audit log" if file.lines else "has no record as new as the backup"
+        raise ExportInvalid(
+            f"{file.path} {why}, which ends with record {start.length}: it is older, is of another cluster, or "
+            "lacks records; nothing has changed"
+        )
+    is_cut = any(end.length > length for end in file.ends)
+    if is_cut or (beyond and (is_ours or file.is_required)):
+        intact = f"up to {_format_time(end_ms)}; --audit-until that time restores without the rest"
+        raise ExportInvalid(
+            f"{file.path}: record {length + 1} is missing or altered. The log is intact "
+            f"{intact if chain else 'only up to the backup'}. Nothing has changed"
+        )
+    if any(_read_time(line) > end_ms for line in beyond):
+        yield f"{file.path} has later records that were not replayed: of another cluster, or after a gap"
+
+
+def _link(head: Head, line: bytes) -> Head | None:
+    try:
+        return follow(head, line)
+    except AuditBroken:
+        return None
+
+
+def _read_head(line: bytes) -> Head | None:
+    try:
+        return head_of(line)
+    except AuditBroken:
+        return None
+
+
+def _read_time(line: bytes) -> int:
+    try:
+        time_ms = fields_of(line).get("time_ms")
+    except ValueError:
+        return 0
+    return time_ms if isinstance(time_ms, int) and 0 <= time_ms <= _LAST_MS else 0
+
+
+def _format_time(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")

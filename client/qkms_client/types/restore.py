@@ -1,0 +1,51 @@
+"""The report of a restore or of its dry run."""
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+
+@dataclass(frozen=True)
+class RestoreFinding:
+    """What happened to a resource, such as `keys/payments/versions/2`, after the backup."""
+
+    name: str
+    text: str
+    time: datetime | None
+
+
+@dataclass(frozen=True)
+class ReplayedAudit:
+    """The audit records after the backup: their number, the time of the last, and the chain's head after it."""
+
+    records: int
+    end_time: datetime | None
+    head: bytes
+
+
+@dataclass(frozen=True)
+class RestoreReport:
+    """What a restore brings back, and what it does not. The first four fields describe the backup.
+
+    `restored` counts keys, policies, roles, tenants, grants, tokens and revocations; `versions` counts by state.
+    `applied`: later changes that take effect with the restore. `lost`: what was added or allowed later, or has
+    expired. `unapplied`: what you have to repeat or check. `rotations`: the keys that the restore rotates because
+    their primary version is lost, each with its version from the backup. `refusal`: why the cluster would refuse
+    the restore; empty if it would accept it.
+    """
+
+    cluster_id: str
+    revision: int
+    backup_time: datetime | None
+    age: timedelta
+    restored: dict[str, int]
+    versions: dict[str, int]
+    recovery_set_id: str
+    never_restored: tuple[str, ...]
+    audit: ReplayedAudit | None
+    applied: tuple[RestoreFinding, ...]
+    lost: tuple[RestoreFinding, ...]
+    unapplied: tuple[RestoreFinding, ...]
+    rotations: dict[str, int]
+    warnings: tuple[str, ...]
+    refusal: str
+    refusal_code: str

@@ -1,0 +1,178 @@
+"""Commits a backup, part by part, into a cluster without keys: one that `preparation` holds, or one as it arrives.
+
+The order is fixed. The ledger records which roots will come, so that nothing erases them; the roots are stored
+durably here; the ledger collects the rows; the last log entry makes everything take effect. A restore that was
+interrupted starts over under another id.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import msgspec
+import structlog
+
+from qkms.v1 import cluster_pb2 as pb
+from qkms_node.access.guard import Guard
+from qkms_node.config.node import Config
+from qkms_node.ledger.commands import FinishRestore, Request, RestorePart
+from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
+from qkms_node.ledger.roots.restore import assemble_backup, require_empty
+from qkms_node.ledger.store.references import missing_record
+from qkms_node.ledger.store.snapshot import SnapshotRejected, split
+from qkms_node.service.cluster.members import Members
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.restore.preparation import Preparation
+from qkms_node.service.restore.upload import Upload, rejected
+from qkms_node.service.root_store.roots import RootStore
+
+log = structlog.get_logger(__name__)
+
+PART_BYTES = 128 * 1024
+"""Size of the rows in one log entry, which can hold twice as much. A larger row gets its own entry."""
+PARTS_AT_ONCE = 8
+"""How many log entries of a prepared restore one call proposes."""
+
+
+@dataclass
+class _Progress:
+    """The log entries of one restore. `parts` counts them; `pending` are not committed yet."""
+
+    upload: Upload
+    parts: int = 0
+    pending: deque[RestorePart] = field(default_factory=deque)
+
+    def take_rows(self) -> None:
+        """Turns what has arrived into parts."""
+        upload = self.upload
+        if upload.roots is not None and not self.parts:
+            self._add((), dict(upload.roots.keys()))
+        rows: list[bytes] = []
+        size = 0
+        for piece in (piece for row in upload.rows for piece in split(row, PART_BYTES)):
+            if rows and size + len(piece) > PART_BYTES:
+                self._add(tuple(rows), {})
+                rows, size = [], 0
+            rows.append(piece)
+            size += len(piece)
+        if rows:
+            self._add(tuple(rows), {})
+        upload.rows = []
+
+    def _add(self, rows: tuple[bytes, ...], commitments: dict[int, bytes]) -> None:
+        self.pending.append(RestorePart(self.upload.restore_id, self.parts, rows, commitments))
+        self.parts += 1
+
+
+@dataclass(frozen=True)
+class Restored:
+    """Offset of the next part, or the log entries that are left; at the end, the cluster's new contents."""
+
+    next_offset: int
+    parts_left: int = 0
+    key_count: int = 0
+    epochs: tuple[int, ...] = ()
+
+
+class Restore:
+    """Commits one restore at a time."""
+
+    def __init__(
+        self,
+        config: Config,
+        guard: Guard,
+        store: LedgerStore,
+        roots: RootStore,
+        proposer: Proposer,
+        preparation: Preparation,
+        now_ms: Callable[[], int],
+    ) -> None:
+        self._config = config
+        self._members = Members(config)
+        self._guard = guard
+        self._store = store
+        self._roots = roots
+        self._proposer = proposer
+        self._preparation = preparation
+        self._now_ms = now_ms
+        self._progress: _Progress | None = None
+        self._one_at_a_time = asyncio.Lock()
+
+    async def process_part(self, request: Request, part: pb.RestoreBackupRequest) -> Restored:
+        """Takes one step. Raises QkmsError, such as CLUSTER_NOT_EMPTY, RESTORE_CONFLICT or BACKUP_REJECTED."""
+        self._guard.require(request.principal, "backup.restore")
+        restore_id = request.request_id
+        async with self._one_at_a_time:
+            if self._is_finished(restore_id):
+                return self._result(part.offset + len(part.data))
+            if self._progress is None or self._progress.upload.restore_id != restore_id:
+                self._progress = _Progress(
+                    self._preparation.take(restore_id)
+                    if part.prepared
+                    else Upload(self._config, self._roots, part, restore_id)
+                )
+            progress, upload = self._progress, self._progress.upload
+            upload.feed(part)
+            progress.take_rows()
+            await self._propose_parts(progress, PARTS_AT_ONCE if part.prepared else len(progress.pending))
+            if progress.pending or not (upload.is_complete and (part.last or part.prepared)):
+                return Restored(upload.offset, len(progress.pending))
+            if not upload.is_checked:
+                await self._check_references()
+            await self._finish(request, progress)
+            return self._result(upload.offset)
+
+    def _is_finished(self, restore_id: str) -> bool:
+        with self._store.view() as state:
+            record = state.restores.get(restore_id)
+            if record is not None and record.finished:
+                return True
+            require_empty(state)
+        return False
+
+    async def _propose_parts(self, progress: _Progress, limit: int) -> None:
+        for part in list(progress.pending)[:limit]:
+            await self._proposer.execute(part)
+            if part.part == 0:
+                await self._roots.store_all(progress.upload.roots or {})
+                progress.upload.roots = {}
+            progress.pending.popleft()
+
+    async def _check_references(self) -> None:
+        with self._store.view() as state:
+            parts = [state.restore_parts[part] for part in sorted(state.restore_parts)]
+        if missing := await asyncio.to_thread(_find_missing, parts):
+            raise rejected(f"the backup lacks {missing}")
+
+    async def _finish(self, request: Request, progress: _Progress) -> None:
+        source = progress.upload.header.cluster_id
+        with self._store.view() as state:
+            voters = self._members.custodians(state)
+            has_histories = cluster_version(state) >= RECOVERY
+        await self._proposer.execute(
+            FinishRestore(
+                request=request,
+                restore_id=request.request_id,
+                parts=progress.parts,
+                node_id=self._config.node.id,
+                voters=voters,
+                same_cluster=source == self._config.cluster.id,
+                now_ms=self._now_ms() if has_histories else msgspec.UNSET,
+            )
+        )
+        self._progress = None
+        log.warning("backup.restored", principal=request.principal, cluster=source)
+
+    def _result(self, next_offset: int) -> Restored:
+        with self._store.view() as state:
+            return Restored(next_offset, 0, len(state.keys), tuple(sorted(state.roots)))
+
+
+def _find_missing(parts: list[bytes]) -> str:
+    """Names a record that the backup refers to but lacks. Unreadable records are left for the ledger to refuse."""
+    try:
+        return missing_record(assemble_backup(parts))
+    except SnapshotRejected:
+        return ""

@@ -1,0 +1,151 @@
+"""Computes the ledger that a restore will commit, and the report on it. Slow for a large backup; no IO."""
+
+from collections.abc import Iterator
+from contextlib import nullcontext
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from qkms.durations import describe_duration
+from qkms.v1 import cluster_pb2 as pb
+from qkms_node.access.guard import Guard
+from qkms_node.config.node import Config
+from qkms_node.ledger.access.tokens import expiry_after
+from qkms_node.ledger.certificates.matching import find_revocation, format_name
+from qkms_node.ledger.certificates.records import CertificateId
+from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.members.cluster_version import RECOVERY
+from qkms_node.ledger.roots.recovery import present_set
+from qkms_node.ledger.state import Refusal, State
+from qkms_node.service.restore.replay.findings import Finding, Findings
+from qkms_node.service.restore.replay.records import Tail
+from qkms_node.service.restore.replay.run import replay
+
+MAX_LISTED = 10_000
+"""Findings in each list of a report."""
+MAX_LISTED_BYTES = 4 * 1024 * 1024
+
+_COUNTED = ("keys", "policies", "roles", "tenants", "grants", "tokens", "revocations")
+NEVER_RESTORED = ("members", "sites and links", "node.toml", "audit logs", "keys for encryptors")
+
+
+@dataclass(frozen=True)
+class Target:
+    """The cluster that is restored into, and who does it. `access_records`: its policies, roles and tenants.
+
+    `certificates`: those of the caller and the members.
+    """
+
+    config: Config
+    principal: str
+    now_ms: int
+    version: int
+    recovery_set: str
+    access_records: int
+    certificates: tuple[CertificateId, ...]
+
+
+def plan_restore(
+    backup: State, header: pb.BackupHeader, target: Target, tail: Tail | None, *, renew_tokens: bool
+) -> pb.RestoreReport:
+    """Changes `backup` into what will be restored. Raises AuditBroken."""
+    findings = Findings() if tail is None else replay(backup, tail.kept, target.now_ms)
+    if target.version >= RECOVERY:
+        _settle_tokens(backup, target.now_ms, findings, renews=renew_tokens)
+    _note_erasures(backup, target.now_ms, findings)
+    report = pb.RestoreReport(
+        cluster_id=header.cluster_id,
+        revision=backup.revision,
+        backup_time=header.create_time,
+        restored={name: len(getattr(backup, name)) for name in _COUNTED},
+        versions={state.name: count for state, count in backup.versions.counts["state"].items()},
+        recovery_set_id=present_set(backup),
+        never_restored=NEVER_RESTORED,
+        rotations={f"keys/{key_id}": primary for key_id, primary in findings.rotations.items()},
+        warnings=_list_warnings(backup, header, target, tail),
+    )
+    if target.version < RECOVERY:
+        report.restored["tokens"] = 0
+    report.age.FromMilliseconds(max(0, target.now_ms - header.create_time.ToMilliseconds()))
+    if tail is not None:
+        report.audit.records, report.audit.head = tail.head.length - tail.start.length, tail.head.digest
+        report.audit.end_time.FromMilliseconds(tail.end_ms or header.create_time.ToMilliseconds())
+    for name in ("applied", "lost", "unapplied"):
+        _fill(report, name, getattr(findings, name))
+    return report
+
+
+def require_no_lockout(backup: State, target: Target) -> None:
+    """Refuses a backup that revokes the caller or a member: no revocation can be undone."""
+    for certificate in target.certificates:
+        if (revocation := find_revocation(backup, certificate)) is not None:
+            raise Refusal(
+                "BACKUP_REJECTED",
+                f"the restore would lock {certificate.principal} out by {format_name(revocation.selector)}; "
+                "give it a new certificate, or create the cluster with another CA if this one is revoked",
+            )
+
+
+def _settle_tokens(backup: State, now_ms: int, findings: Findings, *, renews: bool) -> None:
+    """Drops the tokens that have expired since. A client repeats a login; an issued token may be renewed."""
+    for token in [token for token in backup.tokens.values() if token.expire_ms <= now_ms]:
+        name, expire_ms = f"tokens/{token.token_id}", expiry_after(token, now_ms, token.ttl_ms)
+        is_renewable = not token.is_login and token.expire_ms > backup.time_ms and expire_ms > now_ms
+        if is_renewable and renews:
+            backup.tokens[token.token_id] = replace(token, expire_ms=expire_ms)
+            findings.applied.append(Finding(name, f"renewed for {token.principal}", now_ms))
+            continue
+        del backup.tokens[token.token_id]
+        if not token.is_login:
+            hint = "; --renew-tokens keeps it" if is_renewable else ""
+            findings.lost.append(Finding(name, f"expired, was for {token.principal}{hint}", token.expire_ms))
+
+
+def _note_erasures(backup: State, now_ms: int, findings: Findings) -> None:
+    for (key_id, number), version in backup.versions.items():
+        if version.state is VersionState.DESTROY_SCHEDULED and version.destroy_ms <= now_ms:
+            text = "erased right after the restore: its grace period has ended"
+            findings.applied.append(Finding(f"keys/{key_id}/versions/{number}", text, version.destroy_ms))
+
+
+def _list_warnings(backup: State, header: pb.BackupHeader, target: Target, tail: Tail | None) -> Iterator[str]:
+    config, recovery_set = target.config, present_set(backup)
+    if tail is None:
+        age = describe_duration(max(0, target.now_ms - header.create_time.ToMilliseconds()) // 1000)
+        yield (
+            f"no audit log was given: whatever was destroyed, compromised, disabled, revoked or banned in the "
+            f"{age} since the backup works again, until you repeat that"
+        )
+    if target.version < RECOVERY:
+        yield (
+            f"this cluster has version {target.version}, not {RECOVERY}: tokens are not restored, services must "
+            "be restarted, and the numbers of lost versions will be used again; upgrade its members first"
+        )
+    if header.cluster_id != config.cluster.id:
+        yield f"the backup is of cluster {header.cluster_id}, and this one is {config.cluster.id}"
+    named = {name.split("/")[2] for role in backup.roles.values() for name in role.principals if _is_spiffe(name)}
+    if named and not any("*" in domain or domain == config.tls.trust_domain for domain in named):
+        yield f"the roles name trust domain {min(named)}, and this cluster has {config.tls.trust_domain}"
+    if target.recovery_set not in ("", recovery_set):
+        yield f"the shares of this cluster's recovery set {target.recovery_set} stop working"
+    if not recovery_set:
+        yield "the cluster will have no recovery key; run `qkms recovery init`"
+    if target.access_records:
+        yield f"the backup replaces this cluster's {target.access_records} policies, roles and tenants"
+    guard = Guard(config.access.rules, config.access.admin, lambda: nullcontext(backup))
+    if not guard.allows(target.principal, "backup.restore"):
+        yield f"the restored roles take permissions from {target.principal}; see `qkms policy explain` afterwards"
+
+
+def _is_spiffe(principal: str) -> bool:
+    return principal.startswith("spiffe://")
+
+
+def _fill(report: pb.RestoreReport, name: str, findings: list[Finding]) -> None:
+    size = 0
+    for position, finding in enumerate(sorted(findings, key=lambda each: each.time_ms)):
+        size += len(finding.name) + len(finding.text)
+        if position == MAX_LISTED or size > MAX_LISTED_BYTES:
+            report.warnings.append(f"{len(findings) - position} later entries of `{name}` are not listed")
+            return
+        getattr(report, name).add(name=finding.name, text=finding.text).time.FromMilliseconds(finding.time_ms)

@@ -1,0 +1,247 @@
+"""Replays the life cycle of keys and versions, with the ledger's own rules.
+
+A rotation cannot be replayed, because its material is lost. It still ends the old primary version, which later
+records rely on: a version is destroyed only after it was replaced. So a lost rotation deactivates the old version.
+If the key was still encrypting at the end, the restore rotates it again, and a healthy old version serves
+until then.
+"""
+
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from qkms.audit import AuditBroken
+from qkms_node.keys.grade import Grade
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.keys import rules, staging, versions
+from qkms_node.ledger.keys.numbers import next_number
+from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.keys.transitions import Step
+from qkms_node.ledger.state import State
+from qkms_node.service.restore.replay.findings import Finding, Findings
+from qkms_node.service.restore.replay.records import MAX_TIME_MS, Mutation, Number
+
+UNKNOWN_GRACE_MS = 30 * 86_400_000
+"""From the restore on, for a destruction whose record does not state its grace period."""
+
+_NOBODY = c.Request("", b"", "")
+_ADDS_VERSION = frozenset({"rotate_key", "stage_version", "import_version"})
+_OF_VERSIONS = frozenset(
+    {f"{verb}_version" for verb in ("activate", "abort", "reject", "deactivate", "disable", "enable")}
+    | {"compromise_version", "destroy_version", "restore_version", versions.DESTROY}
+)
+_SETTINGS = [name for name in c.KeyChanges.__struct_fields__ if name != "labels"]
+_MINIMUMS = ("min_decrypt", "min_encrypt")
+
+
+class _Detail(msgspec.Struct):
+    version: Number = 0
+    grace_ms: Number | None = None
+    reason: str = ""
+    changes: c.KeyChanges = c.KeyChanges()
+
+
+@dataclass
+class _Trace:
+    """A key of the backup as it was, and what has happened to it since."""
+
+    key: KeyRecord
+    highest: int
+    time_ms: int = 0
+    changed: dict[int, tuple[VersionRecord, int]] = field(default_factory=dict)
+    """By number: the version in the backup, and the time of its last record."""
+    lost: dict[int, int] = field(default_factory=dict)
+    """By number: when the version was created."""
+    lost_primary: int = 0
+    was_rotated: bool = False
+    """Whether the lost primary version came from a plain rotation, which the restore can repeat."""
+    stops: set[str] = field(default_factory=set)
+    """Why the lost primary version did not encrypt."""
+    unknown_update_ms: int = 0
+
+
+class KeyReplay:
+    """Changes the keys of `state`."""
+
+    METHODS = frozenset(
+        {"create_key", "update_key", "disable_key", "enable_key", "delete_key", *_ADDS_VERSION, *_OF_VERSIONS}
+    )
+
+    def __init__(self, state: State, now_ms: int) -> None:
+        self._state = state
+        self._now_ms = now_ms
+        self._traces: dict[str, _Trace] = {}
+        self._created: dict[str, int] = {}
+
+    def apply(self, record: Mutation) -> None:
+        """Raises Refusal if the record does not fit the key's state; AuditBroken."""
+        state, key_id = self._state, record.resource_id
+        if record.method == "create_key":
+            self._created[key_id] = record.time_ms
+        elif record.method == "delete_key":
+            self._created.pop(key_id, None)
+        if key_id not in state.keys:
+            return
+        if key_id not in self._traces:
+            self._traces[key_id] = _Trace(state.keys[key_id], next_number(state, key_id) - 1)
+        trace, detail = self._traces[key_id], record.read_detail(_Detail)
+        if record.method in _ADDS_VERSION:
+            self._add_lost_version(trace, record, detail or _Detail())
+        elif record.method not in _OF_VERSIONS:
+            self._change_key(trace, record, detail)
+        elif (key_id, record.version) in state.versions:
+            self._note(trace, record.version)
+            self._change_version(key_id, record.version, record.method, detail or _Detail())
+        else:
+            self._change_lost_version(trace, record)
+
+    def finish(self, findings: Findings) -> None:
+        """Reports the difference from the backup, so a change that was reversed is not among it."""
+        for key_id, time_ms in self._created.items():
+            findings.lost.append(Finding(f"keys/{key_id}", "created, with all that it encrypted", time_ms))
+        for key_id, trace in self._traces.items():
+            name = f"keys/{key_id}"
+            if key_id not in self._state.keys:
+                findings.applied.append(Finding(name, "deleted", trace.time_ms))
+                continue
+            if trace.lost_primary and not trace.stops:
+                self._resume(trace, findings)
+            for number, time_ms in trace.lost.items():
+                findings.lost.append(
+                    Finding(f"{name}/versions/{number}", "created, with all that it encrypted", time_ms)
+                )
+            for number, (old, time_ms) in trace.changed.items():
+                if text := _describe_version(old, self._state.versions[key_id, number]):
+                    findings.applied.append(Finding(f"{name}/versions/{number}", text, time_ms))
+            if text := _describe_key(trace.key, self._state.keys[key_id]):
+                findings.applied.append(Finding(name, text, trace.time_ms))
+            if trace.unknown_update_ms:
+                text = "updated, but the log does not say how; check its minimum versions and other settings"
+                findings.unapplied.append(Finding(name, text, trace.unknown_update_ms))
+
+    def _note(self, trace: _Trace, number: int) -> None:
+        """Remembers a version before it changes."""
+        old = trace.changed.get(number, (self._state.versions[trace.key.key_id, number],))[0]
+        trace.changed[number] = old, self._state.time_ms
+
+    def _change_key(self, trace: _Trace, record: Mutation, detail: _Detail | None) -> None:
+        state, key_id = self._state, trace.key.key_id
+        trace.time_ms = record.time_ms
+        match record.method:
+            case "disable_key":
+                rules.disable_key(state, c.DisableKey(_NOBODY, key_id))
+            case "enable_key":
+                rules.enable_key(state, c.EnableKey(_NOBODY, key_id))
+            case "delete_key":
+                self._unprotect(key_id)
+                rules.delete_key(state, c.DeleteKey(_NOBODY, key_id))
+            case "update_key" if detail is None:
+                trace.unknown_update_ms = record.time_ms
+            case "update_key" if detail is not None:
+                self._update(state.keys[key_id], record, detail.changes)
+
+    def _update(self, key: KeyRecord, record: Mutation, changes: c.KeyChanges) -> None:
+        """Not by the rule, which compares the settings with a primary version that may be lost."""
+        given: dict[str, Any] = {n: value for n in _SETTINGS if (value := getattr(changes, n)) is not None}
+        numbers = [value for value in given.values() if isinstance(value, int | float)]
+        if not all(0 <= value <= MAX_TIME_MS for value in numbers) or changes.required_grade not in (
+            None,
+            0,
+            *Grade,
+        ):
+            raise AuditBroken(record.n, "has an invalid detail: a setting is out of range")
+        given |= {name: given[name] or UNSET for name in ("required_context", "allow_leases") if name in given}
+        rules.touch(self._state, rules.with_next_rotation(self._state, replace(key, **given)))
+
+    def _change_version(self, key_id: str, number: int, method: str, detail: _Detail) -> None:
+        state, target = self._state, (_NOBODY, key_id, number)
+        key, version = state.keys[key_id], state.versions[key_id, number]
+        match method:
+            case "activate_version":
+                active = versions.require_transition(key, version, Step.ACTIVATE)
+                rules.make_primary(state, key, replace(version, state=active, activate_ms=state.time_ms))
+            case "abort_version" | "reject_version" if version.state is VersionState.PRE_ACTIVATION:
+                staging.abort_version(state, c.AbortVersion(*target, "aborted after the backup"))
+            case "deactivate_version":
+                versions.deactivate_version(state, c.DeactivateVersion(*target))
+            case "disable_version":
+                versions.disable_version(state, c.DisableVersion(*target))
+            case "enable_version":
+                versions.enable_version(state, c.EnableVersion(*target))
+            case "compromise_version":
+                reason = detail.reason or "compromised after the backup"
+                versions.compromise_version(state, c.CompromiseVersion(*target, reason))
+            case "restore_version":
+                versions.restore_version(state, c.RestoreVersion(*target))
+            case "destroy_version":
+                self._unprotect(key_id)
+                unknown_ms = self._now_ms - state.time_ms + UNKNOWN_GRACE_MS
+                grace_ms = unknown_ms if detail.grace_ms is None else detail.grace_ms
+                versions.destroy_version(state, c.DestroyVersion(*target, grace_ms))
+            case versions.DESTROY:
+                versions.require_transition(key, version, Step.ERASE)
+                versions.erase(state, key, replace(version, destroy_ms=state.time_ms), Step.ERASE)
+
+    def _unprotect(self, key_id: str) -> None:
+        """A destruction proves that the protection was off, even if no record says so."""
+        self._state.keys[key_id] = replace(self._state.keys[key_id], deletion_protection=False)
+
+    def _add_lost_version(self, trace: _Trace, record: Mutation, detail: _Detail) -> None:
+        trace.highest = detail.version or trace.highest + 1
+        trace.lost[trace.highest] = record.time_ms
+        if record.method == "import_version":  # its wrapping key works only once
+            rules.drop_wrapping(self._state, trace.key.key_id)
+        elif record.method == "rotate_key":
+            self._lose_primary(trace, trace.highest, was_rotated=True)
+
+    def _change_lost_version(self, trace: _Trace, record: Mutation) -> None:
+        if record.method == "activate_version":
+            self._lose_primary(trace, record.version, was_rotated=False)
+        elif record.method in ("abort_version", versions.DESTROY):
+            trace.lost.pop(record.version, None)
+        elif record.version != trace.lost_primary or record.method == "reject_version":
+            return
+        elif record.method == "enable_version":
+            trace.stops -= {"disable_version", "destroy_version", "restore_version"}
+        else:
+            trace.stops.add(record.method)
+
+    def _lose_primary(self, trace: _Trace, number: int, *, was_rotated: bool) -> None:
+        key = self._state.keys[trace.key.key_id]
+        trace.lost_primary, trace.was_rotated, trace.stops = number, was_rotated, set()
+        if key.primary and self._state.versions[key.key_id, key.primary].state is not VersionState.DESTROYED:
+            self._note(trace, key.primary)
+            versions.deactivate_version(self._state, c.DeactivateVersion(_NOBODY, key.key_id, key.primary))
+
+    def _resume(self, trace: _Trace, findings: Findings) -> None:
+        """For a key that was encrypting with a lost version."""
+        state, key = self._state, self._state.keys[trace.key.key_id]
+        primary = state.versions.get((key.key_id, key.primary))
+        was_deactivated = trace.key.deactivate_ms and trace.key.primary == key.primary
+        if primary is not None and primary.state is VersionState.DEACTIVATED and not was_deactivated:
+            key = rules.with_next_rotation(state, replace(key, deactivate_ms=UNSET))
+            versions.store(state, key, replace(primary, state=VersionState.ACTIVE))
+        if trace.was_rotated and not key.disabled:
+            findings.rotations[key.key_id] = key.primary
+        else:
+            text = "its primary version is lost; give it a new one with `qkms keys rotate`, or import one"
+            findings.unapplied.append(Finding(f"keys/{key.key_id}", text, trace.lost.get(trace.lost_primary, 0)))
+
+
+def _describe_version(old: VersionRecord, new: VersionRecord) -> str:
+    is_compromised = new.compromise_ms and not old.compromise_ms and new.state is not VersionState.COMPROMISED
+    if old.state is new.state and not is_compromised:
+        return ""
+    return f"{new.state.name}{' and compromised' if is_compromised else ''}, was {old.state.name}"
+
+
+def _describe_key(old: KeyRecord, new: KeyRecord) -> str:
+    parts = [("enabled", "disabled")[new.disabled]] if old.disabled != new.disabled else []
+    for name in _SETTINGS:
+        if (value := getattr(new, name)) != getattr(old, name):
+            label = f"{name}_version" if name in _MINIMUMS else name
+            parts.append(f"{label} = {msgspec.json.encode(False if value is UNSET else value).decode()}")
+    return ", ".join(parts)

@@ -1,0 +1,77 @@
+"""Verifies that audit records continue a backup's chain of mutations, and decodes them."""
+
+from collections.abc import Callable, Iterable
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+
+from qkms.audit import AuditBroken, Head, follow, head_of, number_of
+from qkms_qkd.unreadable import UNREADABLE
+
+T = TypeVar("T")
+
+MAX_TIME_MS = 2**45
+Number = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME_MS)]
+"""A time, a duration or a version number that is safe to add up and to print."""
+
+
+class Mutation(msgspec.Struct, frozen=True):
+    """One audit record. `detail` is None before cluster version 8, and if it was too large."""
+
+    n: int
+    time_ms: Number
+    principal: str
+    method: str
+    resource: str
+    detail: dict[str, Any] | None = None
+
+    @property
+    def resource_id(self) -> str:
+        """The id in `collection/id`; of the key, for a version."""
+        return self.resource.partition("/")[2].partition("/versions/")[0]
+
+    @property
+    def version(self) -> int:
+        """The number in `keys/id/versions/number`; 0 if there is none."""
+        digits = self.resource.partition("/versions/")[2]
+        return int(digits) if digits.isascii() and digits.isdigit() and len(digits) <= 10 else 0
+
+    def read_detail(self, kind: type[T]) -> T | None:
+        """Returns the detail, if there is one. Raises AuditBroken if no node can have written it."""
+        try:
+            return None if self.detail is None else msgspec.convert(self.detail, kind)
+        except msgspec.ValidationError as error:
+            raise AuditBroken(self.n, f"has an invalid detail: {error}") from None
+
+
+_decoder = msgspec.json.Decoder(Mutation)
+
+
+class Tail:
+    """The records after `start`, the head of a backup. Keeps those whose method `is_kept`."""
+
+    def __init__(self, start: Head, is_kept: Callable[[str], bool]) -> None:
+        self.start = self.head = start
+        self.end_ms = 0
+        """The time of the last record."""
+        self.kept: list[Mutation] = []
+        self._is_kept = is_kept
+
+    def extend(self, lines: Iterable[bytes]) -> None:
+        """Adds the next records; skips those that it has. Raises AuditBroken."""
+        for line in lines:
+            number = number_of(line)
+            if 0 < number < self.head.length:
+                continue
+            if number == self.head.length:
+                if head_of(line) != self.head:
+                    raise AuditBroken(number, "is not the backup's: this is the log of another cluster or history")
+                continue
+            head = follow(self.head, line)
+            try:
+                record = _decoder.decode(line)
+            except UNREADABLE:
+                raise AuditBroken(number, "is not a record of a mutation") from None
+            self.head, self.end_ms = head, record.time_ms
+            if self._is_kept(record.method):
+                self.kept.append(record)

@@ -1,0 +1,59 @@
+"""Replays audit records on a backup's ledger, in order."""
+
+from collections.abc import Iterable
+
+from qkms_node.ledger.state import Refusal, State
+from qkms_node.service.restore.replay.access import AccessReplay
+from qkms_node.service.restore.replay.credentials import CredentialReplay
+from qkms_node.service.restore.replay.findings import Finding, Findings
+from qkms_node.service.restore.replay.keys import KeyReplay
+from qkms_node.service.restore.replay.records import Mutation
+
+WITHOUT_EFFECT = frozenset(
+    {
+        # The new cluster has its own members, sites, links and audit keys.
+        *("add_member", "promote_member", "remove_member", "found_members", "redeem_token", "forget_token"),
+        *("transfer_leadership", "settle_handover", "raise_version", "register_node", "start_history"),
+        *("declare_topology", "bootstrap_topology", "report_attachment", "report_link_alarm", "report_settings"),
+        *("register_audit_key", "anchor_audit", "report_backup", "record_certificates", "restore_part"),
+        # It seeds a new root.
+        *("request_root", "stage_root", "confirm_root", "record_direct_hop", "reject_share", "replace_share"),
+        *("activate_root", "refuse_root", "forget_epochs", "abort_root", "rewrap_versions", "destroy_root"),
+        *("seal_to_recovery", "qkd_fell_back", "qkd_resumed", "root_relayed", "root_qber_raised"),
+        # These end by themselves, or lead to a step that is replayed.
+        *("open_session", "answer_session", "confirm_session", "expire_session", "forget_session"),
+        *("draw_sae_keys", "collect_sae_keys", "expire_sae_key", "forget_sae_key", "advance_time"),
+        *("open_import", "expire_import", "confirm_version", "settle_version", "validate_version", "rotate"),
+    }
+)
+"""The methods that mean nothing for a restored cluster. One that is neither here nor replayed is reported."""
+TENANT_METHODS = frozenset({"create_tenant", "update_tenant", "delete_tenant"})
+SUBJECTS = (KeyReplay, AccessReplay, CredentialReplay)
+
+
+def is_relevant(method: str) -> bool:
+    """Whether a replay needs the records of this method."""
+    return method not in WITHOUT_EFFECT
+
+
+def replay(state: State, records: Iterable[Mutation], now_ms: int) -> Findings:
+    """Changes `state`, but not its revision and time, which say where the backup ends. Raises AuditBroken."""
+    subjects = (KeyReplay(state, now_ms), AccessReplay(state), CredentialReplay(state, now_ms))
+    by_method = {method: subject for subject in subjects for method in subject.METHODS}
+    findings, backup_ms = Findings(), state.time_ms
+    for record in records:
+        state.time_ms = record.time_ms
+        try:
+            if record.method in by_method:
+                by_method[record.method].apply(record)
+            elif record.method in TENANT_METHODS:
+                findings.lost.append(Finding(record.resource, record.method[:6] + "d", record.time_ms))
+            else:
+                raise Refusal("UNKNOWN_COMMAND", "this release cannot replay it")
+        except Refusal as refusal:
+            text = f"{record.method} by {record.principal}: {refusal.message}"
+            findings.unapplied.append(Finding(record.resource, text, record.time_ms))
+    for subject in subjects:
+        subject.finish(findings)
+    state.time_ms = backup_ms
+    return findings

@@ -1,0 +1,88 @@
+"""The records that continue a backup are found in exports, archives and overlapping copies."""
+
+import gzip
+import json
+from datetime import UTC, datetime
+
+import pytest
+
+from qkms.audit import MUTATIONS_GENESIS, Head, append, head_of
+from qkms_client.errors import ExportInvalid
+from qkms_client.formats.audit_tail import read_tail
+
+
+def extend(lines, count, first_s):
+    lines = list(lines)
+    for second in range(first_s, first_s + count):
+        head = head_of(lines[-1]) if lines else Head(0, MUTATIONS_GENESIS)
+        lines.append(append(head, {"time_ms": second * 1000, "method": "disable_key"})[0])
+    return lines
+
+
+LINES = extend([], 10, 1)
+START = head_of(LINES[3])
+
+
+def write(path, lines, end=b""):
+    data = b"".join(line + b"\n" for line in lines) + end
+    path.parent.mkdir(exist_ok=True)
+    path.write_bytes(gzip.compress(data) if path.suffix == ".gz" else data)
+    return path
+
+
+def test_overlapping_torn_and_foreign_files(tmp_path):
+    write(tmp_path / "node-1/mutations-1.jsonl.gz", LINES[:6])
+    write(tmp_path / "b.jsonl", LINES[5:8], end=LINES[8][:40])
+    write(tmp_path / "a.jsonl", LINES[7:])
+    write(tmp_path / "earlier-cluster.jsonl", extend([], 9, 0))
+    write(tmp_path / "calls-node-1.jsonl", extend([], 30, 50))
+    tail = read_tail([tmp_path], START)
+    assert (tail.lines, tail.warnings) == (LINES[4:], [])
+
+
+def test_branch_that_ends_later_counts(tmp_path):
+    survivor = extend(LINES[:6], 1, 100)
+    write(tmp_path / "lost.jsonl", LINES)
+    write(tmp_path / "survivor.jsonl", survivor)
+    assert read_tail([tmp_path], START).lines == survivor[4:]
+
+
+@pytest.mark.parametrize(
+    "damaged", [[LINES[6].replace(b"disable", b"enable")], [], [b"garbage"], [LINES[7], LINES[7]]]
+)
+def test_damage_stops_the_restore_unless_a_copy_is_intact(tmp_path, damaged):
+    write(tmp_path / "a.jsonl", [*LINES[:6], *damaged, *LINES[7:]])
+    with pytest.raises(ExportInvalid, match=r"record 7 is missing or altered.* up to 1970-01-01T00:00:06"):
+        read_tail([tmp_path], START)
+    assert read_tail([tmp_path], START, datetime.fromtimestamp(6, UTC)).lines == LINES[4:5]
+    write(tmp_path / "b.jsonl", LINES)
+    assert read_tail([tmp_path], START).lines == LINES[4:]
+
+
+def test_gap_between_files_is_reported(tmp_path):
+    files = write(tmp_path / "a.jsonl", LINES[:6]), write(tmp_path / "b.jsonl", LINES[7:])
+    assert "b.jsonl has later records" in read_tail([tmp_path], START).warnings[0]
+    with pytest.raises(ExportInvalid, match="record 7 is missing"):
+        read_tail(files, START)
+
+
+def test_named_files_may_begin_before_the_backup(tmp_path):
+    files = write(tmp_path / "a.jsonl", LINES[:2]), write(tmp_path / "b.jsonl", LINES[2:])
+    assert read_tail(files, START).lines == LINES[4:]
+
+
+@pytest.mark.parametrize("lines", [LINES[:3], LINES[5:], extend([], 10, 2), [b"no audit log"], []])
+def test_file_of_another_time_or_cluster_is_refused(tmp_path, lines):
+    with pytest.raises(ExportInvalid, match="ends with record 4"):
+        read_tail([write(tmp_path / "a.jsonl", lines)], START)
+
+
+def test_truncated_export_is_refused(tmp_path):
+    end = {"length": 10, "head": head_of(LINES[-1]).digest.hex()}
+    anchors = {"cluster_id": "c", "keys": [], "anchors": [], "heads": [], "ends": [end]}
+    (tmp_path / "anchors.json").write_text(json.dumps(anchors))
+    write(tmp_path / "mutations.jsonl", LINES[:8])
+    with pytest.raises(ExportInvalid, match="record 9 is missing"):
+        read_tail([tmp_path], START)
+    write(tmp_path / "mutations.jsonl", LINES)
+    assert read_tail([tmp_path], START).lines == LINES[4:]

@@ -1,0 +1,131 @@
+"""`qkms backup restore` and its SDK calls, from one node in this process to another."""
+
+import asyncio
+import io
+import json
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+import tomli_w
+
+from eventually import eventually
+from local_node import local_node
+from qkms_client import AsyncClient
+from qkms_client import errors as e
+from qkms_node.service.restore import commit, preparation
+
+SECRET = b"a long passphrase for backups"
+
+
+@asynccontextmanager
+async def open_cluster(folder, **settings):
+    async with local_node(folder, **settings) as node, AsyncClient(node.profile()) as kms:
+        await eventually(lambda: is_ready(node))
+        known = node.profile()
+        fields = {name: str(getattr(known, name)) for name in ("ca", "certificate", "private_key")}
+        (folder / "profile.toml").write_text(tomli_w.dumps(fields | {"endpoints": dict(known.endpoints)}))
+        yield node, kms
+
+
+async def is_ready(node):
+    with node.node.base.store.view() as state:
+        return bool(state.active_epoch and state.cluster_versions)
+
+
+async def save(kms):
+    file = io.BytesIO()
+    await kms.save_backup(file.write, passphrase=SECRET, argon2_memory_kib=8192)
+    return file
+
+
+async def run(folder, *words):
+    """In a process of its own, because the node logs to this one's stdout."""
+    command = [Path(sys.executable).with_name("qkms"), "--profile", folder / "profile.toml", *map(str, words)]
+    return await asyncio.to_thread(subprocess.run, command, input=SECRET.decode(), capture_output=True, text=True)
+
+
+async def test_dry_run_reports_and_restore_applies_an_export(tmp_path, monkeypatch):
+    monkeypatch.setattr(commit, "PART_BYTES", 2_000)  # several calls for the commit
+    source, target, file, export = (tmp_path / name for name in ("source", "target", "keys.backup", "export"))
+    restore = ("backup", "restore", file, "--passphrase-file", "-")
+    async with open_cluster(source) as (node, kms):
+        await kms.create_key("payments")
+        for number in range(30):
+            await kms.create_key(f"key-{number}")
+        old = await kms.encrypt("payments", b"x")
+        with node.node.base.store.view() as state:
+            material = state.versions["payments", 1].wrapped
+        file.write_bytes((await save(kms)).getvalue())
+        await kms.rotate_key("payments")
+        before_destruction = datetime.now(UTC)
+        await kms.destroy_version("payments", 1, grace=timedelta(0))
+        await kms.create_key("later")
+        assert (await run(source, "audit", "export", export)).returncode == 0
+        refused = await run(source, *restore, "--dry-run")
+        assert refused.returncode == 3, refused.stderr
+        assert "would refuse the restore: CLUSTER_NOT_EMPTY" in refused.stdout
+        assert "no audit log was given" in refused.stderr
+
+    async with open_cluster(target) as (node, kms):
+        with node.node.base.store.view() as state:
+            roots = set(state.roots)
+        cut = await run(target, *restore, "--dry-run", "--audit", export, "--audit-until", before_destruction)
+        assert "DESTROYED" not in cut.stdout
+        assert "keys/payments/versions/2" in cut.stdout
+        planned = json.loads((await run(target, *restore, "--dry-run", "--audit", export, "--json")).stdout)
+        assert (planned["restored"]["keys"], planned["versions"]) == (31, {"ACTIVE": 30, "DESTROYED": 1})
+        assert [each["name"] for each in planned["lost"]] == ["keys/payments/versions/2", "keys/later"]
+        with node.node.base.store.view() as state:
+            assert (set(state.roots), len(state.restores), len(state.keys)) == (roots, 0, 0)
+
+        proposed, propose = [], node.replica.propose
+        monkeypatch.setattr(
+            node.replica, "propose", lambda data, *rest: proposed.append(data) or propose(data, *rest)
+        )
+        done = await run(target, *restore, "--audit", export)
+        assert done.stdout.startswith("31 keys restored through node-1"), done.stderr
+        assert "keys/payments/versions/1  DESTROYED, was ACTIVE" in done.stdout
+        assert sum(b"restore_part" in entry for entry in proposed) > commit.PARTS_AT_ONCE
+        assert not any(material in entry for entry in proposed)
+        with pytest.raises(e.VersionDestroyed):
+            await kms.decrypt("payments", old)
+        assert (await kms.encrypt("payments", b"x")).version > 1_000
+
+
+async def test_log_of_another_cluster_changes_nothing(tmp_path):
+    async with open_cluster(tmp_path / "source") as (_, kms):
+        await kms.create_key("payments")
+        file = await save(kms)
+    async with open_cluster(tmp_path / "target") as (_, kms):
+        await run(tmp_path / "target", "audit", "export", tmp_path / "export")
+        with pytest.raises(e.ExportInvalid):
+            await kms.restore_backup(file, "node-1", passphrase=SECRET, audit=[tmp_path / "export"])
+        assert (await kms.restore_backup(file, "node-1", passphrase=SECRET)).key_count == 1
+
+
+async def test_expired_token_is_renewed_only_on_request(tmp_path, monkeypatch):
+    async with open_cluster(tmp_path / "source") as (_, kms):
+        await kms.create_token("vault", ttl=timedelta(hours=1))
+        await kms.create_token("limited", ttl=timedelta(hours=1), max_ttl=timedelta(hours=1))
+        await kms.create_token("lasting", ttl=timedelta(days=1))
+        file = await save(kms)
+    plan = preparation.plan_restore
+
+    def plan_later(backup, header, target, *rest, **options):
+        return plan(backup, header, replace(target, now_ms=target.now_ms + 7_200_000), *rest, **options)
+
+    monkeypatch.setattr(preparation, "plan_restore", plan_later)
+    async with open_cluster(tmp_path / "target") as (_, kms):
+        report = await kms.plan_restore(file, "node-1", passphrase=SECRET)
+        assert report.age > timedelta(hours=2)
+        assert [each.text for each in report.lost] == [
+            "expired, was for vault; --renew-tokens keeps it",
+            "expired, was for limited",
+        ]
+        await kms.restore_backup(file, "node-1", passphrase=SECRET, renew_tokens=True)
+        assert {token.principal async for token in kms.list_tokens()} == {"vault", "lasting"}
