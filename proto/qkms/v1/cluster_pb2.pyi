@@ -165,6 +165,10 @@ class Member(_message.Message):
     QKD_SEALED_FIELD_NUMBER: _builtins.int
     SITE_FIELD_NUMBER: _builtins.int
     WITNESS_FIELD_NUMBER: _builtins.int
+    REPLACES_FIELD_NUMBER: _builtins.int
+    DUTIES_FIELD_NUMBER: _builtins.int
+    SEAL_MODE_FIELD_NUMBER: _builtins.int
+    EPOCHS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     rpc_address: _builtins.str
     """host:port of the member's gRPC listener."""
@@ -195,8 +199,21 @@ class Member(_message.Message):
     """Its site; empty before cluster version 7."""
     witness: _builtins.bool
     """Whether it only votes: it never holds a root and serves no keys."""
+    replaces: _builtins.str
+    """The member whose successor it is; empty if it was simply added."""
+    seal_mode: _builtins.str
     @_builtins.property
     def add_time(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def duties(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What it does besides Raft and gRPC, such as signing, enrolment, metrics or vault. Empty, like `seal_mode`, until
+        it has reported it, which needs cluster version 8.
+        """
+
+    @_builtins.property
+    def epochs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The root epochs in use that it has confirmed, ascending."""
+
     def __init__(
         self,
         *,
@@ -216,10 +233,14 @@ class Member(_message.Message):
         qkd_sealed: _builtins.bool | None = ...,
         site: _builtins.str = ...,
         witness: _builtins.bool = ...,
+        replaces: _builtins.str = ...,
+        duties: _abc.Iterable[_builtins.str] | None = ...,
+        seal_mode: _builtins.str = ...,
+        epochs: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "add_time", b"add_time", "behind", b"behind", "qkd_sealed", b"qkd_sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "acting_role", b"acting_role", "add_time", b"add_time", "added_by", b"added_by", "behind", b"behind", "connected", b"connected", "holds_root", b"holds_root", "id", b"id", "joined", b"joined", "qkd_sealed", b"qkd_sealed", "raft_address", b"raft_address", "role", b"role", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "site", b"site", "trouble", b"trouble", "witness", b"witness"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "acting_role", b"acting_role", "add_time", b"add_time", "added_by", b"added_by", "behind", b"behind", "connected", b"connected", "duties", b"duties", "epochs", b"epochs", "holds_root", b"holds_root", "id", b"id", "joined", b"joined", "qkd_sealed", b"qkd_sealed", "raft_address", b"raft_address", "replaces", b"replaces", "role", b"role", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "seal_mode", b"seal_mode", "site", b"site", "trouble", b"trouble", "witness", b"witness"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__behind: _TypeAlias = _typing.Literal["behind"]  # noqa: Y015
     _WhichOneofArgType__behind: _TypeAlias = _typing.Literal["_behind", b"_behind"]  # noqa: Y015
@@ -1884,19 +1905,29 @@ class ListMembersResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
+    FORMER_MEMBERS_FIELD_NUMBER: _builtins.int
+    RECORDS_REPLACEMENTS_FIELD_NUMBER: _builtins.int
+    records_replacements: _builtins.bool
+    """Whether the cluster records former members and replacements: from cluster version 8."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
+    @_builtins.property
+    def former_members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
+        """The last 32 removed members, as they were; `site` only if it was declared. An id may be in use again."""
+
     def __init__(
         self,
         *,
         header: _common_pb2.ResponseHeader | None = ...,
         members: _abc.Iterable[Global___Member] | None = ...,
+        former_members: _abc.Iterable[Global___Member] | None = ...,
+        records_replacements: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "members", b"members"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["former_members", b"former_members", "header", b"header", "members", b"members", "records_replacements", b"records_replacements"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1994,6 +2025,7 @@ class AddMemberRequest(_message.Message):
     TOKEN_TTL_FIELD_NUMBER: _builtins.int
     SITE_FIELD_NUMBER: _builtins.int
     WITNESS_FIELD_NUMBER: _builtins.int
+    REPLACES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     node_id: _builtins.str
     raft_address: _builtins.str
@@ -2010,6 +2042,8 @@ class AddMemberRequest(_message.Message):
     """Its site, which is created if it is new. Required once links are declared, except for a witness."""
     witness: _builtins.bool
     """Whether it only votes. This cannot change later."""
+    replaces: _builtins.str
+    """The member or former member whose seal mode, listeners and duties it inherits. Needs cluster version 8."""
     @_builtins.property
     def token_ttl(self) -> _duration_pb2.Duration:
         """The default is one hour."""
@@ -2026,10 +2060,11 @@ class AddMemberRequest(_message.Message):
         token_ttl: _duration_pb2.Duration | None = ...,
         site: _builtins.str = ...,
         witness: _builtins.bool = ...,
+        replaces: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["token_ttl", b"token_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "raft_address", b"raft_address", "request_id", b"request_id", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "site", b"site", "token_hash", b"token_hash", "token_ttl", b"token_ttl", "witness", b"witness"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "raft_address", b"raft_address", "replaces", b"replaces", "request_id", b"request_id", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "site", b"site", "token_hash", b"token_hash", "token_ttl", b"token_ttl", "witness", b"witness"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
