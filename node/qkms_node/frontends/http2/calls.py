@@ -4,6 +4,8 @@ import asyncio
 from functools import partial
 from typing import Any
 
+import grpc
+
 from qkms.batchable import BY_PATH, SERVICE
 from qkms.v1.crypto_pb2 import BatchRequest
 from qkms_node.api.catalog import Api
@@ -20,6 +22,7 @@ class CryptoCalls:
 
     def __init__(self, api: Api) -> None:
         self._pipeline = api.pipeline
+        self._screen = api.screen
         self.budget = api.pipeline.limiter.bytes
         self._methods: dict[str, tuple[Operation[Any, Any], Any]] = {
             path: (getattr(api.crypto, batched.method), batched.request) for path, batched in BY_PATH.items()
@@ -63,6 +66,9 @@ class CryptoCalls:
     def _respond(self, connection: Connection, stream: Stream, call: AnyCall) -> None:
         if call.error is None:
             frames = connection.respond(stream, call.response.SerializeToString())
+        elif self._screen.is_revoked(call.caller):
+            # This sends the SDK to the main listener. Earlier releases look for a new certificate only there.
+            frames = connection.refuse(stream, grpc.StatusCode.UNAVAILABLE, call.error.message)
         else:
             frames = connection.fail(stream, call.error)
         if not self._unsent:

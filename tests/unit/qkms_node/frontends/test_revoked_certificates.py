@@ -3,12 +3,15 @@
 import asyncio
 import ssl
 from datetime import timedelta
+from functools import partial
 
 import grpc.aio
+import httpx
 import pytest
 from tests.unit.qkms_node.frontends.test_every_frontend import create_subject, node  # noqa: F401
 from tests.unit.qkms_node.frontends.vault.test_tokens import LOGIN, USE, vault_node
 
+import frontend_node
 from eventually import eventually
 from frontend_rows import DATA, UNTOLD, list_rows
 from local_node import ALICE, BOB
@@ -17,6 +20,7 @@ from qkms.pki.identifiers import read_identifiers, split_certificates
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2, key_pb2_grpc
 from qkms_client import CertificateSelector
 from qkms_dev.cluster.waits import patient
+from qkms_node.config.tls import XksSection
 from qkms_node.frontends import listener
 
 BY_PRINCIPAL = CertificateSelector(principal=BOB.uri)
@@ -36,8 +40,11 @@ async def test_every_operation_is_refused(node, monkeypatch, is_open):  # noqa: 
     await node.admin.revoke_certificates(BY_PRINCIPAL)
     revision = node.node.node.base.store.revision
     for row in rows:
-        if row.frontend not in ("xks", "vault token"):  # these call without the certificate
+        if row.listener != "crypto" and row.frontend not in ("xks", "vault token"):  # those have no certificate
             assert await row.send(node, subject) in ("PERMISSION_DENIED", UNTOLD), row
+    with pytest.raises(grpc.aio.AioRpcError, match="was revoked") as refusal:
+        await crypto_pb2_grpc.CryptoServiceStub(node.crypto).RandomBytes(crypto_pb2.RandomBytesRequest(length=1))
+    assert refusal.value.code() is grpc.StatusCode.UNAVAILABLE
     assert node.node.node.base.store.revision == revision
     assert (await node.vault("transit/random", by_token=True)).status_code == 200
 
@@ -47,6 +54,22 @@ async def test_another_credential_does_not_help_a_revoked_certificate(node):  # 
     node.plain = node.http
     response = await node.vault("transit/random", by_token=True)
     assert (response.status_code, "was revoked" in response.text) == (403, True)
+
+
+async def test_xks_refuses_a_revoked_client_certificate(tmp_path, monkeypatch):
+    aws = DevelopmentPki(tmp_path / "aws", "AWS")
+    monkeypatch.setattr(frontend_node, "XksSection", partial(XksSection, client_ca=aws.certificate_path))
+    async with frontend_node.frontend_node(tmp_path) as started:
+        material = aws.issue(BOB)
+        context = ssl.create_default_context(cafile=started.node.authority.certificate_path)
+        context.load_cert_chain(material.certificate, material.private_key)
+        async with httpx.AsyncClient(verify=context, trust_env=False) as started.plain:
+            await started.admin.create_key("cards")
+            assert (await started.xks("keys/cards/metadata")).status_code == 200
+            await started.admin.revoke_certificates(
+                CertificateSelector(serial=identify(material.certificate).serial)
+            )
+            assert (await started.xks("keys/cards/metadata")).status_code in (401, 403)
 
 
 async def test_idle_connections_and_streams_end(node):  # noqa: F811

@@ -6,6 +6,7 @@ from shlex import split
 import pytest
 from click.testing import CliRunner
 from cryptography import x509
+from tests.integration.test_bootstrap import first_port
 
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
@@ -107,7 +108,7 @@ def test_nothing_stays_after_a_failure(tmp_path: Path, monkeypatch: pytest.Monke
 def test_printed_commands_issue_the_kme_certificates_that_nodes_expect(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     kmes = {"node-1": "127.0.0.1", "shares-it": "127.0.0.1", "paris": "[::1]:9301", "n" * 63: "localhost"}
-    options = [f"--node={node}=127.0.0.{n}" for n, node in enumerate(kmes, 1)]
+    options = [f"--node={node}=127.0.0.1:{first_port()}" for node in kmes]
     steps = init(*options, *(f"--kme={n}=https://{at}" for n, at in kmes.items())).stdout
     results = [CliRunner().invoke(main, split(line)[1:]) for line in steps.splitlines() if "cert issue" in line]
     assert [result.exit_code for result in results] == [0, 0, 0]

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from tests.integration.test_bootstrap import first_port
 
 from qkms_client.cli.main import main
 from qkms_client.profile import load_profile
@@ -19,7 +20,8 @@ def qkms(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     """Runs `qkms cert ...` beside the folder `example` of a new cluster."""
     monkeypatch.chdir(tmp_path)
     bootstrap_cluster(
-        Path("example"), ClusterSpec("example", [InitialNode("kms1.example.org", "127.0.0.1", 1)], "example")
+        Path("example"),
+        ClusterSpec("example", [InitialNode("kms1.example.org", "127.0.0.1", first_port())], "example"),
     )
 
     def run(*arguments: str) -> None:
@@ -32,7 +34,7 @@ def qkms(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
 
 def test_the_profile_of_a_service_names_nodes_with_dots(qkms: Run) -> None:
     qkms("issue", "service", "billing")
-    assert load_profile("billing/profile.toml").endpoints == {"kms1.example.org": "127.0.0.1:101"}
+    assert load_profile("billing/profile.toml").endpoints.keys() == {"kms1.example.org"}
 
 
 def test_a_renewed_certificate_keeps_its_owner(qkms: Run, monkeypatch: pytest.MonkeyPatch) -> None:

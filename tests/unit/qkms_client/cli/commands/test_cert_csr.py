@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from cryptography import x509
+from tests.integration.test_bootstrap import first_port
 
 from qkms.tls.pair_files import check_handshake
 from qkms_client.cli.main import main
@@ -21,7 +22,12 @@ P256 = "ec -pkeyopt ec_paramgen_curve:P-256"
 @pytest.fixture(autouse=True)
 def cluster(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    assert CliRunner().invoke(qkms_node, ["init", "--cluster=example", "--node=node-1=127.0.0.1"]).exit_code == 0
+    assert (
+        CliRunner()
+        .invoke(qkms_node, ["init", "--cluster=example", f"--node=node-1=127.0.0.1:{first_port()}"])
+        .exit_code
+        == 0
+    )
     monkeypatch.setenv("QKMS_PROFILE", "example/operator/profile.toml")
 
 
