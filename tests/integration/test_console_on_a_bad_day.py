@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 
 import unhurried
 from console_browser import at, open_browser, open_console, picture
-from qkms_client import Client, Rule
+from qkms_client import Client, Rule, load_profile
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 FILLED = {
@@ -53,7 +53,11 @@ def test_every_page_works_while_nodes_fail(make_world):
         cluster.kme_admin.cut("kme-1", "kme-2")
         cluster.member("node-1").kill()
 
-        with open_console(browser, cluster.layout.profile) as page:
+        # The console must find the other members by itself.
+        profile = cluster.layout.profile.with_name("one-node.toml")
+        profile.write_text(re.sub(r"(?m)^(node-[12]|pin_endpoints) = .*$", "", cluster.layout.profile.read_text()))
+        assert list(load_profile(profile).endpoints) == ["node-3"]
+        with open_console(browser, profile) as page:
             visit_all(
                 page, "down", ("writes work; the cluster can take 0", "node-1 is down", "link node-1 - node-2")
             )
@@ -69,7 +73,6 @@ def test_every_page_works_while_nodes_fail(make_world):
             visit_all(page, "no-quorum", ("writes have stopped", "Start the voters", "link node-1 - node-2"))
             at(page, "/")
             expect(page.locator("svg text", has_text="state unknown, last down")).to_be_visible()
-            picture(page, "console-no-quorum")
             at(page, "/keys/payments")
             page.get_by_role("button", name="Rotate payments").click()
             expect(page.get_by_role("dialog").get_by_text("Writes have stopped")).to_be_visible()
@@ -79,8 +82,13 @@ def test_every_page_works_while_nodes_fail(make_world):
             page.get_by_role("dialog").get_by_role("button", name="Rotate").click()
             expect(page.get_by_text("Version 2: active")).to_be_visible()
 
-        for node in ("node-2", "node-3"):
-            cluster.member(node).kill()
+            at(page, "/")
+            cluster.member("node-2").kill()
+            expect(page.get_by_text("1 of 3 voters can vote")).to_be_visible()
+            expect(page.locator("svg text", has_text="state unknown, last down")).to_be_visible()
+            picture(page, "console-no-quorum")
+
+        cluster.member("node-3").kill()
         with open_console(browser, cluster.layout.profile) as page:
             waiting = re.compile("Waiting for the cluster|Unknown until|UNAVAILABLE")
             visit_all(page, "nobody", ("no node responds",), dict.fromkeys(FILLED, waiting))

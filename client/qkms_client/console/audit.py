@@ -85,7 +85,7 @@ class _AuditPage:
         chain, self._verified = self._chain.value, {}
         try:
             start, end = self._read_times()
-        except ValueError as error:
+        except (ValueError, OverflowError) as error:
             self._search, self._notes = AuditSearch({}, hides_routine=False), [str(error)]
             return
         nodes, self._notes = self._choose_nodes()
