@@ -81,7 +81,8 @@ class EnrolServiceServicer:
 
         Action: none, for the caller's own identity; a rule can deny clients `certificates.renew`.
         Idempotency: read; a new certificate each time.
-        Consistency: BOUNDED by `limits.default_max_staleness_ms`.
+        Consistency: BOUNDED by `limits.default_max_staleness_ms`; a committed write if the certificate leaves an
+        intermediate or its root.
         Errors: NOT_A_MEMBER, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE, PERMISSION_DENIED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -49,7 +49,8 @@ class EnrolServiceStub:
 
     Action: none, for the caller's own identity; a rule can deny clients `certificates.renew`.
     Idempotency: read; a new certificate each time.
-    Consistency: BOUNDED by `limits.default_max_staleness_ms`.
+    Consistency: BOUNDED by `limits.default_max_staleness_ms`; a committed write if the certificate leaves an
+      intermediate or its root.
     Errors: NOT_A_MEMBER, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE, PERMISSION_DENIED.
     """
     RequestIntermediate: _grpc.UnaryUnaryMultiCallable[_enrol_pb2.RequestIntermediateRequest, _enrol_pb2.RequestIntermediateResponse]
@@ -92,7 +93,8 @@ class EnrolServiceAsyncStub(EnrolServiceStub):
 
     Action: none, for the caller's own identity; a rule can deny clients `certificates.renew`.
     Idempotency: read; a new certificate each time.
-    Consistency: BOUNDED by `limits.default_max_staleness_ms`.
+    Consistency: BOUNDED by `limits.default_max_staleness_ms`; a committed write if the certificate leaves an
+      intermediate or its root.
     Errors: NOT_A_MEMBER, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE, PERMISSION_DENIED.
     """
     RequestIntermediate: _aio.UnaryUnaryMultiCallable[_enrol_pb2.RequestIntermediateRequest, _enrol_pb2.RequestIntermediateResponse]  # type: ignore[assignment]
@@ -144,7 +146,8 @@ class EnrolServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Action: none, for the caller's own identity; a rule can deny clients `certificates.renew`.
         Idempotency: read; a new certificate each time.
-        Consistency: BOUNDED by `limits.default_max_staleness_ms`.
+        Consistency: BOUNDED by `limits.default_max_staleness_ms`; a committed write if the certificate leaves an
+          intermediate or its root.
         Errors: NOT_A_MEMBER, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE, PERMISSION_DENIED.
         """
 

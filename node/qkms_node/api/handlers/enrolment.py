@@ -72,7 +72,9 @@ class EnrolHandlers(Handlers):
         issued = await self._enrolment.renew(
             caller.principal, caller.certificate, request.csr, accepts_chain=request.accepts_chain
         )
-        self._inventory.note_issue([issued.certificate, *issued.chain], caller.certificate_id)
+        await self._inventory.note_renewal(
+            [issued.certificate, *issued.chain], caller.certificate_id, caller.expires_s
+        )
         return pb.RenewCertificateResponse(
             header=self._headers.make(STALE_OK),
             certificate=issued.certificate,

@@ -1,7 +1,7 @@
 """Reports the certificates that this node issues, meets and uses itself to the ledger's inventory.
 
 Reports wait in memory and go out together, so that neither a handshake nor a renewal waits for a quorum. One that
-is lost with the process is made up for at the certificate's next use.
+is lost with the process is made up for at the certificate's next use. Only a renewal under another CA waits.
 """
 
 import asyncio
@@ -74,11 +74,30 @@ class Inventory:
         if not is_known and certificate.fingerprint not in self._pending:
             self._note(ReportedCertificate(certificate, int(expires_s * 1000), Source.FIRST_USE))
 
-    def note_issue(self, certificates: Sequence[bytes], renews: CertificateId | None = None) -> None:
-        """Notes a certificate (DER, then its intermediates) that was issued for a join token, or renewed."""
-        reported = self.describe(certificates, Source.RENEWED if renews else Source.ENROLLED)
-        if reported is not None:
-            self._note(replace(reported, renews=renews.fingerprint if renews else ""))
+    def note_issue(self, certificates: Sequence[bytes]) -> None:
+        """Notes a certificate (DER, then its intermediates) that was issued for a join token."""
+        if (reported := self.describe(certificates, Source.ENROLLED)) is not None:
+            self._note(reported)
+
+    async def note_renewal(
+        self, certificates: Sequence[bytes], old: CertificateId | None, expires_s: float
+    ) -> None:
+        """Notes a certificate that renews `old`, which expires at `expires_s`. Raises QkmsError.
+
+        One that leaves the old CA is recorded at once. A revocation of that CA then either finds it in the
+        inventory, or came earlier and refuses the caller here.
+        """
+        reported = self.describe(certificates, Source.RENEWED)
+        if reported is None or old is None:
+            return
+        reported = replace(reported, renews=old.fingerprint)
+        with self._store.view() as state:
+            can_record = cluster_version(state) >= RECOVERY
+        if not can_record or set(old.issuers) <= set(reported.id.issuers):
+            self._note(reported)
+            return
+        await self.record(ReportedCertificate(old, int(expires_s * 1000), Source.FIRST_USE), reported)
+        self._revocations.require_valid(old)
 
     async def record(self, *reports: ReportedCertificate) -> None:
         """Writes to the inventory now. Raises QkmsError."""

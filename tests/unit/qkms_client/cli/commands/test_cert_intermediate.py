@@ -8,6 +8,7 @@ import shutil
 import subprocess
 from datetime import timedelta
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import grpc
 import pytest
@@ -24,11 +25,14 @@ from qkms.pki.leaf import generate_key
 from qkms.pki.renewal import create_renewal_request
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
-from qkms_client import AsyncClient
+from qkms_client import AsyncClient, errors
 from qkms_client.cli.main import main
 from qkms_client.transport import renewal
 from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import EnrolSection, Rule
+from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
+from qkms_node.service.certificates.inventory import Inventory
 
 BOB = Identity("service", "bob")
 RULES = (
@@ -196,3 +200,21 @@ async def test_it_needs_a_permission_and_a_certificate(node):
         with pytest.raises(grpc.aio.AioRpcError, match="requires a certificate"):
             await stub.InstallIntermediate(pb.InstallIntermediateRequest(node_id="node-1"))
     assert not list(Path("pki/node").glob("*-ca*"))
+
+
+async def test_a_forged_certificate_does_not_escape_by_a_renewal_just_before_the_revocation(node, monkeypatch):
+    monkeypatch.setattr(Inventory, "flush", AsyncMock())
+    await qkms(node, "intermediate node-1 --ca ca")
+    await qkms(node, "intermediate node-2 --ca ca --dir stolen")
+    stolen = Authority.load(Path("ca/ca.pem"), Path("stolen/node-ca.key"), Path("stolen/node-ca.passphrase"))
+    forged = node.profile(BOB)
+    for file, content in zip(
+        (forged.certificate, forged.private_key), stolen.issue(Subject(BOB.uri, "forged")), strict=True
+    ):
+        file.write_bytes(content)
+    assert await node.node.base.store.wait_for(lambda state: cluster_version(state) >= RECOVERY, patient(5))
+    await asyncio.to_thread(renewal.renew, forged)
+    await qkms(node, "revoke --issuer ca/intermediates/node-2.pem --keep-known-before 2020-01-01")
+    async with AsyncClient(forged) as thief:
+        with pytest.raises(errors.PermissionDenied, match="revoked"):
+            await thief.status()
