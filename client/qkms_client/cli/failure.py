@@ -28,6 +28,8 @@ NOT_WRITTEN = 8
 """The result could not be written; the cluster has not changed."""
 DONE_UNSEEN = 9
 """The change took effect, but the command was interrupted or its result could not be written."""
+WARNED = 10
+"""`status --check`: the cluster works, but there are warnings."""
 
 _UNTRUSTED = (e.CiphertextMalformed, e.CiphertextRejected, e.SessionRejected, e.BackupInvalid)
 RETRY_FIELDS = ("expected_primary_version", "expected_epoch")
@@ -47,6 +49,7 @@ Exit codes:
   7  some items of a --batch failed, their output lines say why; the others succeeded
   8  the result could not be written; nothing changed, fix the output and run the command again
   9  the change took effect, but its result was not shown; run the command again with the --request-id shown
+  10  status --check: the cluster works, but there are warnings
   130  interrupted; nothing changed"""
 
 

@@ -11,7 +11,7 @@ from qkms_client.cli.failure import EXIT_CODES, exit_code, explanation
 from qkms_client.errors import QkmsError
 
 COMMANDS = {
-    "status": LazyCommand("status", "status", "Show the state of every node."),
+    "status": LazyCommand("status", "status", "Show whether the cluster works, and what to fix."),
     "keys": LazyCommand("keys", "keys", "Create, show, rotate and watch keys."),
     "encrypt": LazyCommand("crypto", "encrypt", "Encrypt up to 64 KiB with a key's primary version."),
     "decrypt": LazyCommand("crypto", "decrypt", "Decrypt the output of encrypt or datakey."),

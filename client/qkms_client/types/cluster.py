@@ -21,7 +21,8 @@ class Member:
     `joined`: its public keys are known. `behind`: the number of log entries that it lacks. `trouble`: why its
     change is pending. Only the leader knows the last two. `qkd_sealed`: whether all Raft traffic between the two
     nodes is encrypted with QKD keys inside TLS; None for the responding node itself. `site`: empty
-    before cluster version 7. `witness`: it only votes; it never holds a root and serves no keys.
+    before cluster version 7. `witness`: it only votes; it never holds a root and serves no keys. `silent`: it is
+    connected, but has not answered for seconds.
     """
 
     id: str
@@ -40,6 +41,7 @@ class Member:
     qkd_sealed: bool | None = None
     site: str = ""
     witness: bool = False
+    silent: bool = False
 
 
 @dataclass(frozen=True)
@@ -137,7 +139,8 @@ class NodeStatus:
     `version`: the node's release. `cluster_version`: the version of commands and records that all members can
     read; 0 if the node runs release 0.1.0-preview. `root`: the active epoch or, while there is none, the last
     attempt; see `active_root`. `history`: None unless the ledger was restored or a node continued alone.
-    `settings`: its values of the settings that should be equal on all nodes. `call_counts`: the calls that it
+    `settings`: its values of the settings that should be equal on all nodes. `audit_refuses`: it refuses calls
+    because it cannot write its audit log. `call_counts`: the calls that it
     has finished since `start_time`, by result (OK or an error code); empty before release 0.2.0.
     """
 
@@ -170,6 +173,7 @@ class NodeStatus:
     history: History | None = None
     backup: BackupStatus | None = None
     settings: dict[str, str] = field(default_factory=dict, hash=False)
+    audit_refuses: bool = False
     call_counts: dict[str, int] = field(default_factory=dict, compare=False)
 
     @property

@@ -30,7 +30,7 @@ def check_members(found: Survey, responses: Responses, caller: Caller) -> Iterat
             yield Finding("node-down", f"{node} is down or cut off", advice, (node,))
         elif member.condition is Condition.LAGGING:
             advice = "If it does not catch up, check its network, disk and log"
-            yield Finding("node-lagging", f"{node} does not keep up with the leader", advice, (node,))
+            yield Finding("node-lagging", f"{node} does not keep up with the quorum", advice, (node,))
         elif member.condition is Condition.NOT_JOINED:
             advice = f"Start it, or run qkms cluster remove {node}"
             yield Finding("member-pending", f"{node} was added, but has not joined", advice, (node,))
@@ -96,7 +96,7 @@ def check_signers(found: Survey, caller: Caller) -> Iterator[Finding]:
         yield Finding(
             "no-signing-node",
             "no running node can sign certificates, so none is renewed and no node can join",
-            "Start a node that has a [ca] section, or give one to a node (docs/operate/certificates.md)",
+            "Start a signing node, or make a node one (docs/operate/certificates.md)",
         )
 
 

@@ -6,7 +6,7 @@ from datetime import datetime
 from cryptography import x509
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki.authority import is_issued_by
+from qkms.pki.chains import find_issuers
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
 
@@ -37,10 +37,8 @@ def read_caller(profile: Profile) -> Caller:
         trusted = x509.load_pem_x509_certificates(ca_pem)
         chain = x509.load_pem_x509_certificates(certificate_pem)
         # A bundle may hold CAs that nobody here uses. The first one issues the cluster's next certificates.
-        issuers = [ca for ca in trusted if any(is_issued_by(each, ca) for each in chain)]
-        cas = tuple(
-            _describe(ca.subject.rfc4514_string(), ca) for ca in dict.fromkeys([trusted[0], *issuers, *chain[1:]])
-        )
+        used = dict.fromkeys([trusted[0], *find_issuers(chain[0], [*trusted, *chain[1:]])])
+        cas = tuple(_describe(ca.subject.rfc4514_string(), ca) for ca in used)
     except UNREADABLE:
         raise ProfileInvalid(f"{profile.ca} or {profile.certificate} is not a PEM certificate") from None
     return Caller(tuple(profile.endpoints), _describe(str(profile.certificate), chain[0]), profile.renew, cas)

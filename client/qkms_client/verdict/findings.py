@@ -11,6 +11,9 @@ CRITICAL = ("no-response", "two-histories", "no-quorum", "no-keys")
 _OF_NODES = {
     "root-below-policy": r"below policy|passed without QKD",
     "certificate-expiring": r"^the certificate ",
+    "ca-expiring": r"^the CA of \S+ expires",
+    "cannot-sign": r"^\S+ cannot sign: ",
+    "certificate-revoked": r" was revoked on ",
     "may-not-vote": MAY_NOT_VOTE,
     "clock": r"this node's clock",
     "disk-space": r"data disk has only",
@@ -24,7 +27,7 @@ _OF_NODES = {
 WARNINGS = (
     *("node-down", "node-lagging", "node-unreachable", "node-sealed", "node-without-root"),
     *("member-pending", "not-a-member", "no-signing-node", "no-recovery-key"),
-    *("no-backup", "old-backup", "backup-failing", "caller-certificate-expiring", "ca-expiring"),
+    *("no-backup", "old-backup", "backup-failing", "caller-certificate-expiring"),
     *("settings-differ", "audit-failing", *_OF_NODES, "node-warning"),
 )
 """Names of the other findings. Monitoring relies on them: add, never rename."""

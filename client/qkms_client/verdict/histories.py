@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from datetime import timedelta
 
-from qkms_client.types import NodeStatus
+from qkms_client.types import History, HistoryCause, NodeStatus
 from qkms_client.verdict.findings import Finding
 from qkms_client.verdict.members import Responses, Survey, get_history, has_other_history
 
@@ -36,6 +36,16 @@ def describe_rivals(leaders: list[str]) -> Finding:
     """The finding for the result of `find_rival_leaders`."""
     message = f"these nodes form separate clusters, led by {' and '.join(leaders)}"
     return Finding("two-histories", message, f"Stop the clients of the wrong one, {_REBUILD}", tuple(leaders))
+
+
+def describe_history(history: History) -> str:
+    """Says how and when a history began, and what was lost."""
+    cause = "a backup was restored" if history.cause is HistoryCause.BACKUP_RESTORED else "a node continued alone"
+    start, base = (
+        f"{time:%Y-%m-%d %H:%M:%S} UTC" if time else "an unknown time"
+        for time in (history.start_time, history.base_time)
+    )
+    return f"{cause} at {start}; changes between {base} (revision {history.base_revision}) and then may be lost"
 
 
 def check_histories(found: Survey) -> Iterator[Finding]:

@@ -8,10 +8,16 @@ from enum import Enum
 from qkms.sites import count_tolerated
 from qkms_client.errors import QkmsError
 from qkms_client.root_path import describe_attempt
+from qkms_client.types import History
 from qkms_client.verdict import checks
 from qkms_client.verdict.credentials import Caller
 from qkms_client.verdict.findings import Finding
-from qkms_client.verdict.histories import check_histories, describe_rivals, find_rival_leaders
+from qkms_client.verdict.histories import (
+    check_histories,
+    describe_rivals,
+    find_rival_leaders,
+    list_confirmed_leaders,
+)
 from qkms_client.verdict.members import (
     MemberState,
     Responses,
@@ -19,6 +25,7 @@ from qkms_client.verdict.members import (
     compute_time_left,
     get_staleness_bound,
     has_quorum,
+    holds_root,
     survey,
 )
 
@@ -39,7 +46,7 @@ class Verdict:
     `writes`, `keys`: whether they work now; None if no node has responded. `keys_left`: without a quorum, how long
     keys with the default `max_staleness` are still served; None if unknown. `node_failures`, `site_failures`: how
     many more nodes, or sites, may fail while both go on, whichever they are; None if unknown. `findings`: the
-    critical ones first.
+    critical ones first. `history`: the current one, after a restore or `continue-alone`.
     """
 
     level: Level
@@ -52,6 +59,7 @@ class Verdict:
     findings: tuple[Finding, ...] = ()
     ignored: tuple[Finding, ...] = ()
     members: tuple[MemberState, ...] = ()
+    history: History | None = None
 
 
 def judge(
@@ -88,11 +96,21 @@ def judge(
     ignored = tuple(warning for warning in warnings if _is_ignored(warning, ignore))
     findings = (*split, *verdict.findings, *(warning for warning in warnings if warning not in ignored))
     level = Level.CRITICAL if split or verdict.findings else Level.WARNING if findings else Level.OK
-    verdict = replace(verdict, level=level, findings=findings, ignored=ignored)
+    verdict = replace(verdict, level=level, findings=findings, ignored=ignored, history=found.reference.history)
     if split:
         summary = "the nodes have two histories, so clients may get different keys from them"
         return replace(verdict, summary=summary, node_failures=None, site_failures=None)
     return verdict
+
+
+def is_unsettled(responses: Responses) -> bool:
+    """Whether the responses may straddle an election or a root rotation, so that it is worth asking again."""
+    found = survey(responses)
+    if found is None or not found.members:
+        return len(list_confirmed_leaders(responses)) > 1
+    could_write = 2 * sum(member.votes for member in found.members) > sum(member.voter for member in found.members)
+    awaits_root = any(status.open_epochs and not holds_root(status) for status in found.statuses.values())
+    return could_write != has_quorum(found.reference) or awaits_root or len(list_confirmed_leaders(responses)) > 1
 
 
 def _is_ignored(warning: Finding, ignore: Collection[str]) -> bool:
@@ -134,7 +152,7 @@ def _assess_service(found: Survey) -> Verdict:
 
 
 def _compute_keys_left(found: Survey, serving: set[str]) -> timedelta | None:
-    servers = [found.statuses[node] for node in serving]
+    servers = [found.statuses.get(node, found.reference) for node in serving]
     if any(get_staleness_bound(status) is None for status in servers):
         return None
     return max(map(compute_time_left, servers), default=timedelta())
@@ -154,7 +172,7 @@ def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator
         if len(voting) < needed:
             message = f"{len(voting)} of {len(voters)} voters can vote, but a quorum needs {needed}"
         else:
-            message = f"{len(voting)} of {len(voters)} voters run, but they have no leader"
+            message = f"{len(voting)} of {len(voters)} voters run, but no election has succeeded"
         yield Finding(
             "no-quorum",
             f"{message}. Linearizable reads fail too; stale reads work",
@@ -166,8 +184,8 @@ def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator
         if attempt := describe_attempt(found.reference):
             yield Finding("no-keys", attempt, "See the nodes' notes, and qkms links")
         else:
-            advice = "Unseal a node. If none has the root, run qkms recovery open (docs/operate/backup.md)"
-            yield Finding("no-keys", "no running node can use the active root", advice)
+            advice = "Unseal or repair a node. If none has the root, run qkms recovery open"
+            yield Finding("no-keys", "every node is down, sealed, without the root or unable to audit", advice)
 
 
 def _count(number: int, noun: str) -> str:

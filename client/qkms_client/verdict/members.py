@@ -114,6 +114,10 @@ def holds_root(status: NodeStatus) -> bool:
     return root is not None and root.epoch in status.open_epochs
 
 
+def _is_fresh(status: NodeStatus) -> bool:
+    return has_quorum(status) or compute_time_left(status) > timedelta()
+
+
 def _get_leader(status: NodeStatus) -> str:
     return status.header.leader_id if status.header else ""
 
@@ -128,13 +132,14 @@ def _rank(status: NodeStatus) -> tuple[int, bool, bool, bool, int, int]:
 def _assess(
     member: Member, reference: NodeStatus, statuses: Mapping[str, NodeStatus], others: Mapping[str, NodeStatus]
 ) -> MemberState:
-    voter = member.acting_role is MemberRole.VOTER
+    has_log = any(each.acting_role for each in reference.members)
+    voter = (member.acting_role if has_log else member.role) is MemberRole.VOTER
     votes = serves = False
     if (own := statuses.get(member.id)) is not None:
         lags = has_quorum(reference) and not has_quorum(own)
         condition = Condition.LAGGING if lags else Condition.UP
         votes = not lags and not any(MAY_NOT_VOTE in warning for warning in own.warnings)
-        serves = not lags and holds_root(own) and (has_quorum(own) or compute_time_left(own) > timedelta())
+        serves = not lags and _is_fresh(own) and holds_root(own) and not own.audit_refuses
     elif member.id in others:
         condition = Condition.SEPARATE
     elif not _is_connected(member.id, reference, statuses):
@@ -143,11 +148,12 @@ def _assess(
         condition = Condition.LAGGING
     else:
         condition = Condition.UNREACHED
-        votes, serves = True, member.holds_root and has_quorum(reference)
+        votes, serves = True, member.holds_root and _is_fresh(reference)
     return MemberState(member.id, member.site, voter, member.witness, condition, voter and votes, serves)
 
 
 def _is_connected(node: str, reference: NodeStatus, statuses: Mapping[str, NodeStatus]) -> bool:
     """What counts is the connection to the leader. If that did not respond, any peer's has to do."""
     views = [reference] if reference.role is Role.LEADER else statuses.values()
-    return any(member.id == node and member.connected for view in views for member in view.members)
+    seen = [member for view in views for member in view.members if member.id == node]
+    return any(member.connected for member in seen) and not any(member.silent for member in seen)

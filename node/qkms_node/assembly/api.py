@@ -171,7 +171,9 @@ def _build_status(base: Foundation, background: Background, archiving: Archiver)
     def describe_audit_failure() -> str:
         return "; ".join(filter(None, (background.anchorer.failure, archiving.failure)))
 
-    diagnostics = Diagnostics(background.describe_waiting, describe_audit_failure, list_warnings)
+    diagnostics = Diagnostics(
+        background.describe_waiting, describe_audit_failure, list_warnings, lambda: background.anchorer.refuses
+    )
     return StatusReporter(
         config, base.guard, base.replica, base.store, base.roots, background.certificates, diagnostics
     )

@@ -267,6 +267,7 @@ class SyncObjReplica:
             tls_groups=view.tls_groups,
             round_trips_s=view.round_trips_s,
             unfit=view.unfit,
+            silent=view.silent,
         )
         self._status = view, until, status
         return status

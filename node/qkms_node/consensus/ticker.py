@@ -72,6 +72,7 @@ class View(NamedTuple):
     tls_groups: Mapping[str, str] = {}
     round_trips_s: Mapping[str, float] = {}
     unfit: frozenset[str] = frozenset()
+    silent: frozenset[str] = frozenset()
 
 
 Ended = Callable[[list[Proposal | Waiter]], None]
@@ -207,4 +208,5 @@ class Ticker:
             self._routes.groups,
             raft.round_trips.seconds,
             core.connected & (raft.disk_space.short_peers | raft.clocks.wrong_peers),
+            raft.round_trips.silent,
         )

@@ -165,6 +165,7 @@ class Member(_message.Message):
     QKD_SEALED_FIELD_NUMBER: _builtins.int
     SITE_FIELD_NUMBER: _builtins.int
     WITNESS_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
     REPLACES_FIELD_NUMBER: _builtins.int
     DUTIES_FIELD_NUMBER: _builtins.int
     SEAL_MODE_FIELD_NUMBER: _builtins.int
@@ -199,6 +200,8 @@ class Member(_message.Message):
     """Its site; empty before cluster version 7."""
     witness: _builtins.bool
     """Whether it only votes: it never holds a root and serves no keys."""
+    silent: _builtins.bool
+    """Whether it is connected, but has not answered the responding node for seconds, as when its process is frozen."""
     replaces: _builtins.str
     """The member whose successor it is; empty if it was simply added."""
     seal_mode: _builtins.str
@@ -233,6 +236,7 @@ class Member(_message.Message):
         qkd_sealed: _builtins.bool | None = ...,
         site: _builtins.str = ...,
         witness: _builtins.bool = ...,
+        silent: _builtins.bool = ...,
         replaces: _builtins.str = ...,
         duties: _abc.Iterable[_builtins.str] | None = ...,
         seal_mode: _builtins.str = ...,
@@ -240,7 +244,7 @@ class Member(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "add_time", b"add_time", "behind", b"behind", "qkd_sealed", b"qkd_sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "acting_role", b"acting_role", "add_time", b"add_time", "added_by", b"added_by", "behind", b"behind", "connected", b"connected", "duties", b"duties", "epochs", b"epochs", "holds_root", b"holds_root", "id", b"id", "joined", b"joined", "qkd_sealed", b"qkd_sealed", "raft_address", b"raft_address", "replaces", b"replaces", "role", b"role", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "seal_mode", b"seal_mode", "site", b"site", "trouble", b"trouble", "witness", b"witness"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_behind", b"_behind", "_qkd_sealed", b"_qkd_sealed", "acting_role", b"acting_role", "add_time", b"add_time", "added_by", b"added_by", "behind", b"behind", "connected", b"connected", "duties", b"duties", "epochs", b"epochs", "holds_root", b"holds_root", "id", b"id", "joined", b"joined", "qkd_sealed", b"qkd_sealed", "raft_address", b"raft_address", "replaces", b"replaces", "role", b"role", "rpc_address", b"rpc_address", "sae_id", b"sae_id", "seal_mode", b"seal_mode", "silent", b"silent", "site", b"site", "trouble", b"trouble", "witness", b"witness"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__behind: _TypeAlias = _typing.Literal["behind"]  # noqa: Y015
     _WhichOneofArgType__behind: _TypeAlias = _typing.Literal["_behind", b"_behind"]  # noqa: Y015
@@ -694,6 +698,7 @@ class NodeStatus(_message.Message):
     CRYPTO_ADDRESS_FIELD_NUMBER: _builtins.int
     SIGNS_FIELD_NUMBER: _builtins.int
     AUDIT_FIELD_NUMBER: _builtins.int
+    AUDIT_REFUSES_FIELD_NUMBER: _builtins.int
     SEAL_FIELD_NUMBER: _builtins.int
     EPOCH_USES_FIELD_NUMBER: _builtins.int
     RECOVERY_SET_ID_FIELD_NUMBER: _builtins.int
@@ -729,6 +734,8 @@ class NodeStatus(_message.Message):
     """Whether this node can sign certificates. Nodes that do not send cluster_version do not say."""
     audit: _builtins.str
     """Why this node cannot write or anchor its audit log; empty if it can."""
+    audit_refuses: _builtins.bool
+    """Whether this node refuses calls because it cannot write its audit log."""
     recovery_set_id: _builtins.str
     """Set id of the recovery key; empty if there is none."""
     @_builtins.property
@@ -796,6 +803,7 @@ class NodeStatus(_message.Message):
         crypto_address: _builtins.str = ...,
         signs: _builtins.bool = ...,
         audit: _builtins.str = ...,
+        audit_refuses: _builtins.bool = ...,
         seal: Global___SealStatus | None = ...,
         epoch_uses: _abc.Iterable[Global___EpochUse] | None = ...,
         recovery_set_id: _builtins.str = ...,
@@ -806,7 +814,7 @@ class NodeStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "certificate_expire_time", b"certificate_expire_time", "history", b"history", "root", b"root", "seal", b"seal", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "backup", b"backup", "call_counts", b"call_counts", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "history", b"history", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "settings", b"settings", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "audit", b"audit", "audit_refuses", b"audit_refuses", "backup", b"backup", "call_counts", b"call_counts", "certificate_expire_time", b"certificate_expire_time", "cluster_id", b"cluster_id", "cluster_version", b"cluster_version", "commit_index", b"commit_index", "crypto_address", b"crypto_address", "enrol_address", b"enrol_address", "epoch_uses", b"epoch_uses", "history", b"history", "key_count", b"key_count", "members", b"members", "node_id", b"node_id", "open_epochs", b"open_epochs", "recovery_set_id", b"recovery_set_id", "revision", b"revision", "role", b"role", "root", b"root", "seal", b"seal", "seeding", b"seeding", "settings", b"settings", "signs", b"signs", "start_time", b"start_time", "state_digest", b"state_digest", "term", b"term", "version", b"version", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

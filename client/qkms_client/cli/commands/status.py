@@ -1,95 +1,150 @@
-"""`qkms status`: the state of the nodes."""
+"""`qkms status`: the verdict on the cluster, and the state of its nodes."""
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
 
 import click
 
+from qkms.cli.parameters import Duration
 from qkms_client.cli import options
-from qkms_client.cli.failure import FAILED, UNAVAILABLE
+from qkms_client.cli.failure import DONE, FAILED, UNAVAILABLE, WARNED
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import Json, plain_fields, print_json, table
+from qkms_client.cli.output import Json, plain_fields, print_json, print_lines, table
 from qkms_client.errors import QkmsError
-from qkms_client.profile import Profile
 from qkms_client.root_path import describe_attempt
 from qkms_client.types import NodeStatus
+from qkms_client.verdict.credentials import read_caller
+from qkms_client.verdict.findings import WARNINGS, Finding
+from qkms_client.verdict.histories import RECHECK, describe_history, describe_rivals, find_rival_leaders
+from qkms_client.verdict.judge import Level, Verdict, is_unsettled, judge
+from qkms_client.verdict.members import Condition, MemberState, Responses
 
-EXPIRY_WARNING = timedelta(days=14)
-
-RECHECK = timedelta(seconds=1)
-"""Time after which nodes that name different leaders are asked again."""
-
-Responses = Mapping[str, NodeStatus | QkmsError]
+if TYPE_CHECKING:
+    from qkms_client.sync.client import Client
 
 DIGEST_SHOWN = 12
 """Hexadecimal digits of a state digest to show: enough to compare two states at a glance."""
 
+_COLUMNS = ("node", "version", "role", "term", "revision", "digest", "root", "grade", "keys")
+_CONDITIONS = {
+    Condition.UP: "",
+    Condition.UNREACHED: "connected to its peers, not reached from here",
+    Condition.LAGGING: "lagging",
+    Condition.DOWN: "down",
+    Condition.NOT_JOINED: "has not joined",
+    Condition.SEPARATE: "another history",
+}
+
+
+def _check_names(ctx: click.Context, param: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
+    for value in values:
+        if value.partition(":")[0] not in WARNINGS:
+            raise click.BadParameter(f"{value!r} is not one of the warnings: {', '.join(WARNINGS)}", ctx, param)
+    return values
+
 
 @click.command()
+@click.option("--check", is_flag=True, help="Exit with 0 only if the verdict is OK.")
+@click.option("--verdict", "brief", is_flag=True, help="Show only the verdict and its findings, also with --json.")
+@click.option(
+    "--ignore",
+    multiple=True,
+    metavar="NAME[:SUBJECT]",
+    callback=_check_names,
+    help="Accept a warning, or accept it for one node or setting; may be repeated.",
+)
+@click.option(
+    "--max-backup-age",
+    type=Duration(0, options.MAX_UINT32, min_open=True),
+    help="Warn of an older backup. Default: two intervals of the nodes' schedule, or 48h without one.",
+)
 @options.common
-def status(settings: Settings) -> None:
-    """Show the state of every node.
+def status(
+    settings: Settings, check: bool, brief: bool, ignore: tuple[str, ...], max_backup_age: float | None
+) -> None:
+    """Show whether the cluster works, and what to fix.
 
-    Each row is a node's own view: Raft role and term, ledger revision, state digest, active root epoch, site.
-    Nodes at the same revision must show the same digest. A witness has no root. The exit code is 4 if no node
-    responds, and 1 if the nodes form separate clusters.
+    The first line is the verdict: whether keys are served and writes work, and how many more nodes or sites may
+    fail. Each row is a node's own view: Raft role and term, ledger revision, state digest, active root epoch,
+    site. A witness has no root. The findings follow, each with its name (docs/operate/monitoring.md).
 
-    With --json, `root` is the last attempt while no epoch is active: check its `state`.
+    The exit code is 4 if no node responds, and 1 if the nodes form separate clusters. With --check, it is also 1
+    for two histories, 4 if keys or writes have stopped, and 10 for a warning.
+
+    --json prints the nodes' responses by node id. There, `root` is the last attempt while no epoch is active:
+    check its `state`.
+
+    \b
+    Examples:
+      qkms status
+      qkms status --verdict --json --ignore no-backup
     """
     with settings.client() as client:
-        responses = client.status_of_all(timeout=settings.timeout)
-        leaders = find_rival_leaders(responses, lambda: client.status_of_all(timeout=settings.timeout))
-        _warn_about_expiry(client.profile)
-    if settings.json:
-        print_json({node: _status_json(response) for node, response in responses.items()})
+        earlier, responses = _poll(client, settings.timeout)
+        caller = read_caller(client.profile)
+    limit = None if max_backup_age is None else timedelta(seconds=max_backup_age)
+    verdict = judge(responses, datetime.now(UTC), caller, earlier=earlier, ignore=ignore, max_backup_age=limit)
+    if not settings.json:
+        _print_text(verdict, None if brief else responses)
+    elif brief:
+        print_json(verdict)
     else:
-        columns = ("node", "version", "role", "term", "revision", "digest", "root", "grade", "keys")
-        views = sorted(
-            (one for one in responses.values() if isinstance(one, NodeStatus)), key=lambda s: s.revision
-        )
-        sites = {member.id: member.site for view in views for member in view.members if member.site}
-        rows = [_status_row(node, response, sites) for node, response in responses.items()]
-        click.echo(table((*columns, *(["site"] if sites else []), "note"), rows))
-    if leaders:
-        click.echo(
-            f"qkms: these nodes form separate clusters, led by {' and '.join(leaders)}. Stop the clients of the "
-            "wrong one, back up its keys, and rebuild its nodes (docs/operate/troubleshooting.md)",
-            err=True,
-        )
-        raise click.exceptions.Exit(FAILED)
-    if all(isinstance(response, QkmsError) for response in responses.values()):
-        raise click.exceptions.Exit(UNAVAILABLE)
+        print_json({node: _status_json(response) for node, response in responses.items()})
+        for finding in verdict.findings:
+            if check or finding.name == "caller-certificate-expiring":
+                print_lines(f"qkms: {_describe(finding)}", err=True)
+    if leaders := find_rival_leaders(earlier, responses):
+        rivals = describe_rivals(leaders)
+        print_lines(f"qkms: {rivals.message}. {rivals.advice}", err=True)
+    if code := FAILED if leaders else _choose_exit_code(verdict, check):
+        raise click.exceptions.Exit(code)
 
 
-def find_rival_leaders(responses: Responses, poll_again: Callable[[], Responses]) -> list[str]:
-    """Returns the leaders if there are several that each have a quorum.
-
-    One round of responses may straddle an election. But in one cluster, no quorum confirms a leader after another
-    was seen in a later term.
-    """
-    first = _confirmed_leaders(responses, timedelta.max)
-    if len(first) < 2:
-        return []
+def _poll(client: "Client", timeout: float | None) -> tuple[Responses, Responses]:
+    """Returns the earlier round of responses, if one was not enough, and the last."""
+    first = client.status_of_all(timeout=timeout)
+    if not is_unsettled(first):
+        return {}, first
     time.sleep(RECHECK.total_seconds())
-    both = first & _confirmed_leaders(poll_again(), RECHECK)
-    return sorted(leader for leader, _ in both) if len(both) > 1 else []
+    second = dict(first)
+    for node, response in first.items():
+        if isinstance(response, NodeStatus):  # the others would only take their whole time limit again
+            try:
+                second[node] = client.status(node, timeout=timeout or client.profile.attempt_timeout_s)
+            except QkmsError as error:
+                second[node] = error
+    return first, second
 
 
-def _confirmed_leaders(responses: Responses, within: timedelta) -> set[tuple[str, int]]:
-    headers = [
-        response.header for response in responses.values() if isinstance(response, NodeStatus) and response.header
-    ]
-    return {
-        (h.leader_id, h.term) for h in headers if h.leader_id and h.staleness is not None and h.staleness < within
-    }
+def _choose_exit_code(verdict: Verdict, check: bool) -> int:
+    if verdict.level is Level.UNKNOWN:
+        return UNAVAILABLE
+    if not check or verdict.level is Level.OK:
+        return DONE
+    if verdict.level is Level.WARNING:
+        return WARNED
+    return FAILED if any(finding.name == "two-histories" for finding in verdict.findings) else UNAVAILABLE
 
 
-def _warn_about_expiry(profile: Profile) -> None:
-    """Warns on stderr if the caller's certificate expires soon, because the cluster does not renew it."""
-    left = profile.certificate_expires() - datetime.now(UTC)
-    if timedelta() < left < EXPIRY_WARNING:
-        click.echo(f"qkms: your certificate {profile.certificate} expires in {left.days} days; renew it", err=True)
+def _print_text(verdict: Verdict, responses: Responses | None) -> None:
+    rows = None if responses is None else _format_table(verdict, responses)
+    print_lines(f"{verdict.level.name}: {verdict.summary}")
+    if verdict.history is not None:
+        print_lines(f"history: {describe_history(verdict.history)}")
+    if rows is not None:
+        click.echo(f"\n{rows}")
+    if verdict.findings or verdict.ignored:
+        click.echo()
+    for finding in verdict.findings:
+        print_lines(_describe(finding), *([f"  what to do: {finding.advice}"] if finding.advice else []))
+    if verdict.ignored:
+        print_lines(f"ignored: {', '.join(dict.fromkeys(finding.name for finding in verdict.ignored))}")
+
+
+def _describe(finding: Finding) -> str:
+    return f"{'critical' if finding.critical else 'warning'} [{finding.name}] {finding.message}"
 
 
 def _status_json(response: NodeStatus | QkmsError) -> Json:
@@ -98,30 +153,52 @@ def _status_json(response: NodeStatus | QkmsError) -> Json:
     return {**plain_fields(response), "site": response.site, "witness": response.witness}
 
 
-def _status_row(node: str, response: NodeStatus | QkmsError, sites: Mapping[str, str]) -> tuple[object, ...]:
-    site = [sites.get(node)] if sites else []
-    if isinstance(response, QkmsError):
-        return (node, *[None] * 8, *site, response)
-    root = None if response.witness else response.active_root
+def _format_table(verdict: Verdict, responses: Responses) -> str:
+    members = {member.id: member for member in verdict.members}
+    responded = {each.node_id for each in responses.values() if isinstance(each, NodeStatus)}
+    has_sites = any(member.site for member in verdict.members)
+    rows = []
+    for node in dict.fromkeys([*responses, *(node for node in members if node not in responded)]):
+        response = responses.get(node)
+        member = members.get(response.node_id if isinstance(response, NodeStatus) else node)
+        notes = [
+            *(_list_member_notes(member) if member else ["not a member"] * bool(members)),
+            *_list_notes(response),
+        ]
+        site = [member and member.site] if has_sites else []
+        rows.append((node, *_list_cells(response), *site, "; ".join(filter(None, notes))))
+    return table((*_COLUMNS, *(["site"] if has_sites else []), "note"), rows)
+
+
+def _list_cells(status: NodeStatus | QkmsError | None) -> tuple[object, ...]:
+    if not isinstance(status, NodeStatus):
+        return (None,) * (len(_COLUMNS) - 1)
+    root = None if status.witness else status.active_root
     return (
-        node,
-        response.version,
-        response.role.name.lower(),
-        response.term,
-        response.revision,
-        response.state_digest.hex()[:DIGEST_SHOWN],
+        status.version,
+        status.role.name.lower(),
+        status.term,
+        status.revision,
+        status.state_digest.hex()[:DIGEST_SHOWN],
         root and root.epoch,
         root and root.grade,
-        response.key_count,
-        *site,
-        "; ".join(filter(None, _list_notes(response))),
+        status.key_count,
     )
 
 
-def _list_notes(status: NodeStatus) -> tuple[str, ...]:
+def _list_member_notes(member: MemberState) -> Iterator[str]:
+    yield _CONDITIONS[member.condition]
+    if not member.voter:
+        yield "learner"
+    if member.witness:
+        yield f"witness: {'votes, ' if member.voter else ''}holds no root"
+
+
+def _list_notes(status: NodeStatus | QkmsError | None) -> tuple[str, ...]:
+    if not isinstance(status, NodeStatus):
+        return (str(status or ""),)
     if status.witness:
-        return "witness: votes, holds no root", status.audit, status.seeding, *status.warnings
+        return (status.seeding,)
     root = status.active_root
     relays = f"the root's QKD keys were relayed by {', '.join(root.relays)}" if root and root.relays else ""
-    attempt = describe_attempt(status) if status.root else ""
-    return status.audit, attempt, status.seeding, relays, *status.warnings
+    return describe_attempt(status) if status.root else "", status.seeding, relays

@@ -166,6 +166,7 @@ def member(view: MemberView) -> cluster_pb2.Member:
     message.trouble = view.trouble
     message.site = view.site
     message.witness = view.witness
+    message.silent = view.silent
     if view.qkd_sealed is not None:
         message.qkd_sealed = view.qkd_sealed
     if view.behind is not None:

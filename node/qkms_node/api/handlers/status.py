@@ -11,6 +11,7 @@ from qkms_node.api.convert.mapping import timestamp
 from qkms_node.api.handlers.roots import seal_status
 from qkms_node.api.operations import Audited, Handlers, read
 from qkms_node.config.node import Config
+from qkms_node.config.shared import describe_shared
 from qkms_node.ledger.history.records import HistoryRecord
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.status import StatusReporter
@@ -62,6 +63,8 @@ class StatusHandlers(Handlers):
             version=view.version,
             start_time=timestamp(int(view.start_s * 1000)),
             audit=view.audit,
+            audit_refuses=view.audit_refuses,
+            settings=describe_shared(config),
             seal=seal_status(self._sealing.view()),
             epoch_uses=[messages.epoch_use(use) for use in view.epoch_uses],
             recovery_set_id=view.recovery_set,

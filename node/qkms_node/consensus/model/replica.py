@@ -37,6 +37,7 @@ class ReplicaStatus:
     while there is enough. `clock_error_ms`: how far this node's clock is ahead of the other voters', 0 while they
     agree. `tls_groups`: the key exchange with each connected peer. `round_trips_s`: the measured round trip to
     each connected peer of version 7 or later. `unfit`: connected peers with a short disk or a wrong clock.
+    `silent`: connected peers of version 7 or later that have not answered for seconds.
     """
 
     role: Role
@@ -58,6 +59,7 @@ class ReplicaStatus:
     tls_groups: Mapping[str, str] = field(default_factory=dict)
     round_trips_s: Mapping[str, float] = field(default_factory=dict)
     unfit: frozenset[str] = frozenset()
+    silent: frozenset[str] = frozenset()
 
 
 class ConsensusError(Exception):

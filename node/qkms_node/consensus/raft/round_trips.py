@@ -15,10 +15,14 @@ from qkms_node.consensus.raft.core import Core
 PING_EVERY_S = 0.5
 SAMPLES = 8
 LONGEST_S = 1.0  # a slower member stretches the timers no further
+SILENT_S = 2.0
 
 
 class RoundTrips:
-    """`seconds`: the estimate for each connected member that has answered; those before version 7 never do."""
+    """`seconds`: the estimate for each connected member that has answered; those before version 7 never do.
+
+    `silent`: those of them that have stopped answering. The kernel keeps the connections of a frozen process open.
+    """
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -27,6 +31,7 @@ class RoundTrips:
         self._pinged_at: dict[str, float] = {}  # unanswered pings, at most one per member
         self._due_at = float("-inf")
         self.seconds: Mapping[str, float] = {}
+        self.silent: frozenset[str] = frozenset()
 
     def step(self) -> None:
         """Pings the members when that is due."""
@@ -35,6 +40,8 @@ class RoundTrips:
             self._due_at = core.now() + PING_EVERY_S
             for peer in core.connected - self._pinged_at.keys():
                 self._ping(peer)
+            overdue = (peer for peer, pinged_at in self._pinged_at.items() if core.now() - pinged_at > SILENT_S)
+            self.silent = frozenset(peer for peer in overdue if peer in self.seconds)
 
     def peer_changed(self, peer: str) -> None:
         """Called when the connection to `peer` opens or is lost."""

@@ -55,6 +55,7 @@ class MemberView:
     qkd_sealed: bool | None
     site: str = ""
     witness: bool = False
+    silent: bool = False
 
 
 class Roster:
@@ -116,6 +117,7 @@ class Roster:
             qkd_sealed=None if node_id == self._node_id else node_id in status.encrypted,
             site=topology.site_of.get(node_id, "") if has_sites(state) else "",
             witness=node_id in topology.witnesses,
+            silent=node_id in status.silent,
         )
 
     async def add(self, command: AddMember) -> Outcome:

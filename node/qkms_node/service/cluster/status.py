@@ -52,6 +52,7 @@ class NodeView:
     signs: bool
     history: HistoryRecord | None
     audit: str = ""
+    audit_refuses: bool = False
 
 
 @dataclass(frozen=True)
@@ -61,6 +62,7 @@ class Diagnostics:
     waiting: Callable[[], str]
     audit_failure: Callable[[], str]
     warnings: Callable[[], Iterable[str]]
+    audit_refuses: Callable[[], bool]
 
 
 class StatusReporter:
@@ -122,6 +124,7 @@ class StatusReporter:
             enrol_address=_enrol_address(self._config),
             signs=self._certificates.signs,
             audit=self._diagnostics.audit_failure(),
+            audit_refuses=self._diagnostics.audit_refuses(),
         )
 
     def _epoch_uses(self) -> list[EpochUse]:

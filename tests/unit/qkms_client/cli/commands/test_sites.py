@@ -261,7 +261,7 @@ async def test_witness_is_shown_and_neither_sealed_nor_unsealed(qkms, cluster, c
     cluster.on_all("ClusterService/Unseal", pb.UnsealRequest, lambda *_: pb.UnsealResponse())
     for command in ("seal", "unseal"):
         assert list(json.loads((await qkms(f"{command} --all --json")).stdout)) == ["node-1", "node-2"]
-    assert squeeze((await qkms("status")).stdout)[3].endswith(" - - 0 b witness: votes, holds no root")
+    assert squeeze((await qkms("status")).stdout)[5].endswith(" - - 0 b witness: votes, holds no root")
     assert re.search(r"^node-3 .* witness .* b ", (await qkms("cluster members")).stdout, re.MULTILINE)
 
 

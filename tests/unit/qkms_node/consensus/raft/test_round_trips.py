@@ -75,6 +75,20 @@ def test_a_pause_never_stretches_the_timers():
             assert not run_until(world, lambda: timers(world) != {Timing()}, 0.3)
 
 
+def test_a_frozen_peer_is_silent_until_it_answers_again():
+    with running(3, evenly(0.0)) as world:
+        wait(world, 1)
+        leader, frozen = world.leader(), follower_of(world)
+        frozen.pause()
+        wait(world, 1.5)
+        assert not leader._raft.round_trips.silent
+        wait(world, 2)
+        assert leader._raft.round_trips.silent == {frozen.name}
+        frozen.resume()
+        wait(world, 1)
+        assert not leader._raft.round_trips.silent
+
+
 def test_a_slow_voter_stretches_the_timers_up_to_a_bound_and_only_while_connected():
     with running(3, evenly(0.0)) as world:
         slow = follower_of(world)
@@ -97,6 +111,7 @@ def test_peers_that_never_answer_a_ping_leave_the_configured_timers():
         assert run_until(world, lambda: is_led(world))
         wait(world, 3)
         assert timers(world) == {Timing()}
+        assert not world.leader()._raft.round_trips.silent
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -1,0 +1,208 @@
+"""The verdict: its counts against brute force, and each finding with the case that must not raise it."""
+
+from dataclasses import replace
+from datetime import timedelta
+from itertools import combinations
+
+import pytest
+from hypothesis import assume, given, settings
+from hypothesis import strategies as st
+
+from qkms_client import BackupStatus, MemberRole, errors
+from qkms_client.verdict.credentials import Caller, Certificate
+from qkms_client.verdict.findings import CRITICAL, WARNINGS
+from qkms_client.verdict.judge import Level, is_unsettled, judge
+from statuses import NOW, RESPONDING, STATES, Node, change, has_majority, respond
+
+DAY = timedelta(days=1)
+OWN_CA = Certificate("CN=example CA", NOW - DAY, NOW + 3_650 * DAY)
+CALLER = Caller(cas=(OWN_CA,))
+
+
+def three(*states):
+    return respond([Node(f"n{i}", "abc"[i - 1], state=state) for i, state in enumerate(states or ["up"] * 3, 1)])
+
+
+def everywhere(responses, **fields):
+    return {node: change(status, **fields) for node, status in responses.items()}
+
+
+def at(node, responses, **fields):
+    return responses | {node: change(responses[node], **fields)}
+
+
+def names(responses, caller=CALLER, **options):
+    found = [finding.name for finding in judge(responses, NOW, caller, **options).findings]
+    assert set(found) <= {*CRITICAL, *WARNINGS}
+    return found
+
+
+@st.composite
+def clusters(draw):
+    kinds = st.sampled_from(["voter"] * 4 + ["learner", "witness"])
+    states = st.sampled_from(["up"] * 20 + list(STATES))
+    drawn = draw(st.lists(st.tuples(st.sampled_from("abcde"), kinds, states), max_size=8))
+    # Only a leader that responds can report that a node behind NAT lags.
+    first = Node("n", draw(st.sampled_from("ab")), state=draw(st.sampled_from(RESPONDING[:4])))
+    return [first, *(Node(f"n{i}", *each) for i, each in enumerate(drawn))]
+
+
+def count_by_trying(nodes, groups):
+    def survives(lost):
+        failed = [node for group in lost for node in group]
+        return has_majority(nodes, failed) and any(node.serves and node not in failed for node in nodes)
+
+    return max((k for k in range(len(groups)) if all(map(survives, combinations(groups, k)))), default=0)
+
+
+@settings(max_examples=500, deadline=None)
+@given(clusters())
+def test_tolerated_failures_equal_brute_force(nodes):
+    verdict = judge(respond(nodes), NOW, CALLER)
+    sites = [[node for node in nodes if node.site == site] for site in {node.site for node in nodes}]
+    assert verdict.writes == has_majority(nodes)
+    assert verdict.node_failures == count_by_trying(nodes, [[node] for node in nodes])
+    assert verdict.site_failures == count_by_trying(nodes, sites)
+    assume(verdict.writes)
+    assert verdict.keys == any(node.serves for node in nodes)
+    assert (verdict.level is Level.CRITICAL) == (not verdict.keys)
+    if all(node.state in ("up", "behind nat") for node in nodes):
+        assert verdict.level is Level.OK
+    elif any(node.state not in ("up", "behind nat") and node.kind != "witness" for node in nodes):
+        assert verdict.level is not Level.OK
+
+
+def test_a_healthy_cluster():
+    verdict = judge(three(), NOW, CALLER)
+    assert (verdict.level, verdict.findings) == (Level.OK, ())
+    assert (
+        verdict.summary == "keys are served and writes work; the cluster can take 1 node failure or 1 site failure"
+    )
+    assert not is_unsettled(three())
+
+
+@pytest.mark.parametrize(
+    ("state", "name"),
+    [
+        ("down", "node-down"),
+        ("frozen", "node-down"),
+        ("sealed", "node-sealed"),
+        ("rootless", "node-without-root"),
+        ("no audit", "audit-failing"),
+        ("new disk", "may-not-vote"),
+        ("lagging", "node-lagging"),
+        ("behind nat, lagging", "node-lagging"),
+    ],
+)
+def test_a_node_in_trouble_is_named(state, name):
+    [finding] = judge(three("up", "up", state), NOW, CALLER).findings
+    assert (finding.name, finding.subjects) == (name, ("n3",))
+
+
+def test_an_unreached_member_is_a_warning_only_if_the_profile_lists_it():
+    responses = three("up", "up", "behind nat")
+    assert names(responses) == names({"n2": responses["n2"]}) == []
+    assert judge({"n2": responses["n2"]}, NOW, CALLER).node_failures == 1
+    assert names(responses, replace(CALLER, endpoints=("n1", "n3"))) == ["node-unreachable"]
+
+
+def test_without_a_quorum_keys_are_served_until_the_bound():
+    alone = three("up", "down", "down")
+    verdict = judge(alone, NOW, CALLER)
+    assert (verdict.level, verdict.writes, verdict.keys) == (Level.CRITICAL, False, True)
+    assert verdict.summary.startswith("writes have stopped: there is no quorum; keys are served for another 22 s")
+    assert "1 of 3 voters can vote, but a quorum needs 2" in verdict.findings[0].message
+    assert "keys are not served" in judge(at("n1", alone, staleness=timedelta(seconds=31)), NOW, CALLER).summary
+    assert "until their max_staleness" in judge(at("n1", alone, settings={}), NOW, CALLER).summary
+    assert not is_unsettled(alone)
+
+
+def test_an_election_is_worth_a_second_round():
+    electing = everywhere(three(), leader_id="")
+    assert is_unsettled(electing)
+    assert "3 of 3 voters run, but no election has succeeded" in judge(electing, NOW, CALLER).findings[0].message
+
+
+def test_no_response_is_unknown():
+    verdict = judge({"n1": errors.Unavailable("no response")}, NOW, CALLER)
+    assert (verdict.level, verdict.writes, verdict.keys, verdict.node_failures) == (
+        Level.UNKNOWN,
+        None,
+        None,
+        None,
+    )
+
+
+def test_a_member_that_has_not_joined_is_not_down():
+    responses = respond([Node("n1"), Node("n2", kind="learner", state="down")])
+    first, second = responses["n1"].members
+    invited = replace(second, joined=False, acting_role=MemberRole.UNSPECIFIED)
+    assert names(at("n1", responses, members=(first, invited))) == ["member-pending"]
+
+
+def test_a_removed_node_counts_for_nothing():
+    old = respond([Node("n1", state="down"), Node("old")])["old"]
+    assert names(three() | {"old": old}) == ["not-a-member"]
+    assert names(three() | {"old": errors.Unavailable("no response")}) == []
+
+
+def test_nodes_of_an_earlier_history_are_critical_unless_they_catch_up():
+    restored = everywhere(three(), history=10**15)
+    assert names(at("n3", restored, history=0, leader_id="")) == ["two-histories"]
+    assert names(at("n3", restored, history=0, revision=3)) == []
+    assert "two-histories" not in names(at("n3", restored, history=0, leader_id="", revision=0))
+
+
+def test_different_digests_count_only_at_one_revision():
+    assert names(at("n3", three(), state_digest=b"other")) == ["two-histories"]
+    assert names(at("n3", three(), state_digest=b"other", revision=6)) == []
+
+
+def test_rival_leaders_count_only_in_two_rounds():
+    rivals = at("n3", three(), leader_id="n3", revision=6)
+    assert is_unsettled(rivals)
+    assert names(rivals) == names(three(), earlier=rivals) == []
+    assert names(rivals, earlier=rivals) == ["two-histories"]
+
+
+def test_no_signing_node_is_fine_with_a_company_ca_or_if_one_may_sign():
+    unsigned = everywhere(three(), signs=False)
+    assert names(unsigned) == ["no-signing-node"]
+    assert names(unsigned, Caller(cas=(replace(OWN_CA, name="CN=Example Corp CA,O=Example"),))) == []
+    assert names(at("n2", unsigned, signs=True)) == names(at("n2", unsigned, cluster_version=0)) == []
+    assert names({"n1": unsigned["n1"]}) == []
+
+
+def test_recovery_key_and_backups():
+    def with_backup(*fields, **options):
+        return names(everywhere(three(), backup=BackupStatus(*fields)), **options)
+
+    assert names(everywhere(three(), recovery_set_id="")) == ["no-recovery-key"]
+    assert with_backup() == ["no-backup"]
+    assert (with_backup(NOW - DAY), with_backup(NOW - 3 * DAY)) == ([], ["old-backup"])
+    assert with_backup(NOW - DAY, DAY / 4) == with_backup(NOW - DAY, max_backup_age=DAY / 2) == ["old-backup"]
+    assert with_backup(NOW - 10 * DAY, 7 * DAY) == []
+    assert with_backup(NOW, DAY, "the folder is missing") == ["backup-failing"]
+
+
+def test_what_older_nodes_do_not_report_is_no_warning():
+    assert names(everywhere(three(), backup=None, settings={})) == names(at("n2", three(), settings={})) == []
+
+
+def test_expiring_certificates():
+    hourly = Certificate("me.pem", NOW - DAY / 48, NOW + DAY / 48)
+    assert names(three(), Caller(certificate=hourly)) == ["caller-certificate-expiring"]
+    assert names(three(), Caller(certificate=hourly, renews=True)) == []
+    assert names(three(), Caller(cas=(Certificate("CN=x", NOW - 3_500 * DAY, NOW + 150 * DAY),))) == [
+        "ca-expiring"
+    ]
+
+
+def test_a_warning_is_ignored_by_name_or_for_its_subjects():
+    differing = at("n3", everywhere(three(), settings={"a": "1", "b": "1"}), settings={"a": "2", "b": "2"})
+    verdict = judge(differing, NOW, CALLER, ignore=["settings-differ:a"])
+    assert [finding.message for finding in verdict.findings] == ["b differs: 1 on n1, n2; 2 on n3"]
+    assert judge(differing, NOW, CALLER, ignore=["settings-differ"]).level is Level.OK
+    both = everywhere(three(), warnings=("something new",))
+    assert names(both, ignore=["node-warning:n1"]) == ["node-warning"]
+    assert names(three("up", "down", "down"), ignore=["no-quorum", "node-down"]) == ["no-quorum"]
