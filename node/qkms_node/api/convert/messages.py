@@ -8,7 +8,7 @@ from qkms.v1 import cluster_pb2, common_pb2, key_pb2, session_pb2
 from qkms_node.api.convert.mapping import MessageOf, timestamp
 from qkms_node.api.convert.sites import hop_message
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, VersionRecord, WrappingRecord
-from qkms_node.ledger.members.records import MemberRecord
+from qkms_node.ledger.members.records import FormerMemberRecord, MemberRecord, SettingsRecord
 from qkms_node.ledger.records import EventRecord
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.sessions.records import SessionRecord
@@ -166,12 +166,28 @@ def member(view: MemberView) -> cluster_pb2.Member:
     message.trouble = view.trouble
     message.site = view.site
     message.witness = view.witness
+    message.epochs.extend(view.epochs)
+    _add_settings(message, view.settings)
     message.silent = view.silent
     if view.qkd_sealed is not None:
         message.qkd_sealed = view.qkd_sealed
     if view.behind is not None:
         message.behind = view.behind
     return message
+
+
+def former_member(record: FormerMemberRecord) -> cluster_pb2.Member:
+    """Converts a member as it was when it was removed."""
+    message = member_record(record.member)
+    message.site, message.witness = record.site, record.witness
+    _add_settings(message, record.settings)
+    return message
+
+
+def _add_settings(message: cluster_pb2.Member, settings: SettingsRecord | None) -> None:
+    if settings is not None:
+        message.duties.extend(settings.duties)
+        message.seal_mode = settings.seal_mode
 
 
 def member_record(record: MemberRecord | None) -> cluster_pb2.Member:
@@ -186,4 +202,5 @@ def member_record(record: MemberRecord | None) -> cluster_pb2.Member:
         role=int(record.role),  # type: ignore[arg-type]
         added_by=record.added_by,
         add_time=timestamp(record.add_ms),
+        replaces=record.replaces or "",
     )

@@ -38,8 +38,12 @@ class MemberHandlers(Handlers):
     async def ListMembers(self, caller: Caller, request: pb.ListMembersRequest) -> pb.ListMembersResponse:
         wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or MEMBERS_FRESH
         views = await self._roster.list(caller.principal, wanted)
+        former = self._roster.list_former()
         return pb.ListMembersResponse(
-            header=self._headers.make(wanted), members=[messages.member(view) for view in views]
+            header=self._headers.make(wanted),
+            members=[messages.member(view) for view in views],
+            former_members=[messages.former_member(each) for each in former or ()],
+            records_replacements=former is not None,
         )
 
     @read("cluster.endpoints", audited=Audited.REFUSALS)
@@ -66,6 +70,7 @@ class MemberHandlers(Handlers):
             token_ttl_ms=ttl_ms if request.token_hash else 0,
             site=site_id("site", request.site) if request.site else UNSET,
             witness=request.witness or UNSET,
+            replaces=fields.node_id("replaces", request.replaces) if request.replaces else UNSET,
         )
         outcome = await self._roster.add(command)
         member = messages.member_record(outcome.member)

@@ -20,8 +20,10 @@ from qkms_node.ledger.commands import (
     Request,
     TransferLeadership,
 )
-from qkms_node.ledger.members.records import MemberRecord, MemberRole
+from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
+from qkms_node.ledger.members.records import FormerMemberRecord, MemberRecord, MemberRole, SettingsRecord
 from qkms_node.ledger.members.rules import has_joined, lacks_root
+from qkms_node.ledger.roots.records import EpochState
 from qkms_node.ledger.sites.topology import has_sites
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
@@ -31,6 +33,7 @@ from qkms_node.service.ledger.freshness import Consistency, Freshness
 from qkms_node.service.ledger.proposer import RETRY_AFTER_S, Proposer
 from qkms_node.service.ledger.store import LedgerStore
 
+_IN_USE = (EpochState.ACTIVE, EpochState.RETIRED)
 ROOT_S = 1.5
 """Below the time that a client allows for one attempt."""
 
@@ -55,6 +58,8 @@ class MemberView:
     qkd_sealed: bool | None
     site: str = ""
     witness: bool = False
+    epochs: tuple[int, ...] = ()
+    settings: SettingsRecord | None = None
     silent: bool = False
 
 
@@ -94,6 +99,12 @@ class Roster:
             ids = sorted({*records, *status.configuration.members})
             return [self._view(node_id, records.get(node_id), state, status) for node_id in ids]
 
+    def list_former(self) -> Sequence[FormerMemberRecord] | None:
+        """Returns the removed members by id; None before the cluster version that records them."""
+        with self._store.view() as state:
+            former = [record for _, record in sorted(state.former_members.items())]
+            return former if cluster_version(state) >= RECOVERY else None
+
     def _view(self, node_id: str, record: MemberRecord | None, state: State, status: ReplicaStatus) -> MemberView:
         acting = None
         if node_id in status.configuration.members:
@@ -117,6 +128,10 @@ class Roster:
             qkd_sealed=None if node_id == self._node_id else node_id in status.encrypted,
             site=topology.site_of.get(node_id, "") if has_sites(state) else "",
             witness=node_id in topology.witnesses,
+            epochs=tuple(
+                sorted(e for e, r in state.roots.items() if r.state in _IN_USE and node_id in r.confirmed)
+            ),
+            settings=state.member_settings.get(node_id),
             silent=node_id in status.silent,
         )
 
