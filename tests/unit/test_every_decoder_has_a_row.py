@@ -75,6 +75,10 @@ ELSEWHERE = {
     "addresses in a topology file: test_reading": {"qkms_qkd.topology.addresses"},
     "tables of a topology file: test_topology": {"qkms_node.setup.topology"},
     "certificates that OpenSSL has verified: test_tls": {"qkms.tls"},
+    "the operator's files: test_cert_revoke": {
+        "qkms_client.cli.commands.revocation",
+        "qkms_node.cli.recover_admin",
+    },
     "the site file: test_site_file": {"qkms_node.service.cluster.site_file"},
     "the member file: test_member_file": {"qkms_node.service.cluster.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.roots.restore"},

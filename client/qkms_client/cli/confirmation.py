@@ -8,9 +8,14 @@ from qkms.printable import escape_controls
 from qkms_client.cli.output import warn
 
 
+def is_interactive() -> bool:
+    """Whether there is a user to ask."""
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
 def confirm(consequence: str, advice: str) -> None:
     """Asks on a terminal, and raises click.UsageError if the user declines. A script gets a warning."""
-    if not (sys.stdin.isatty() and sys.stderr.isatty()):
+    if not is_interactive():
         warn(consequence)
     elif not click.confirm(f"{escape_controls(consequence)}. Continue?", err=True):
         raise click.UsageError(f"nothing was sent; {advice}")

@@ -49,7 +49,7 @@ COMMANDS = {
     "unseal": LazyCommand("seal", "unseal", "Unseal a node: load the roots from its root store."),
     "recovery": LazyCommand("recovery", "recovery", "Manage the recovery key and its shares."),
     "backup": LazyCommand("backup", "backup", "Save, verify and restore encrypted backups."),
-    "cert": LazyCommand("cert", "cert", "Issue, renew and list certificates of the cluster's CA."),
+    "cert": LazyCommand("cert", "cert", "Issue, renew, revoke and list certificates of the cluster's CA."),
     "console": LazyCommand("console", "console", "Show and manage the cluster in a browser, until Ctrl-C."),
     "dev": LazyCommand("dev", "dev", "Run a cluster on this machine until Ctrl-C, with simulated QKD devices."),
 }

@@ -106,7 +106,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     tokens = Tokens(guard, store, proposer, freshness, now_ms, TrustedCas(config.tls.ca), client_cas)
 
     revocations = Revocations(config.access.admin, guard, base.inventory, store, proposer, freshness, now_ms)
-    recovery = AdministratorRecovery(config, base.members, revocations, store, proposer, freshness)
+    recovery = AdministratorRecovery(config, base.members, revocations, base.inventory, store, proposer, freshness)
 
     return Api(
         pipeline,

@@ -9,6 +9,7 @@ import secrets
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import Authority, Subject
 from qkms.pki.development import MAX_COMMON_NAME
+from qkms.pki.identifiers import read_identifiers, split_certificates
 from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
 from qkms.v1 import certificate_pb2 as pb
 from qkms.v1.certificate_pb2_grpc import CertificateServiceStub
@@ -46,10 +48,24 @@ class AdministratorNotRecovered(Exception):
     metavar="PRINCIPAL",
     help="Another principal that a thief controls; may be repeated.",
 )
+@click.option("--revoke-issuer", "issuer", type=PATH, metavar="FILE", help="A CA whose key the thief has.")
+@click.option(
+    "--keep-known-before",
+    "keep",
+    metavar="TIME",
+    help="With --revoke-issuer, as for `qkms cert revoke`: such as 2026-01-31T12:00Z.",
+)
 @click.option(
     "--dir", "folder", type=PATH, metavar="FOLDER", help="New folder for the certificate, its key and a profile."
 )
-def command(config_file: Path | None, principal: str | None, others: tuple[str, ...], folder: Path | None) -> None:
+def command(
+    config_file: Path | None,
+    principal: str | None,
+    others: tuple[str, ...],
+    issuer: Path | None,
+    keep: str | None,
+    folder: Path | None,
+) -> None:
     """Replace a lost, stolen or revoked administrator certificate.
 
     Run it on the machine of a running voter, as the node's user or as root; the cluster needs a quorum. It revokes
@@ -62,15 +78,20 @@ def command(config_file: Path | None, principal: str | None, others: tuple[str, 
     """
     config = load_config(config_file)
     principal = principal or _find_only_admin(config)
+    stolen_ca = _select_ca(issuer, keep)
     authority = _prepare_issue(config, principal, folder) if folder else None
     try:
-        revocations = _revoke(config, principal, others)
+        revocations = _revoke(config, principal, others, stolen_ca)
     except BaseException:
         if folder is not None:
             folder.rmdir()
         raise
-    for revocation in revocations:
-        print(f"revoked: all certificates that {revocation.selector.principal} had until now")
+    for selector in (revocation.selector for revocation in revocations):
+        print(
+            f"revoked: CA {selector.issuer}"
+            if selector.issuer
+            else f"revoked: all of {selector.principal} until now"
+        )
     # The leader's clock may be ahead of this one.
     time.sleep(
         min(TIMEOUT_S, max(0, revocations[-1].selector.issued_before.ToMilliseconds() / 1000 - time.time()))
@@ -93,6 +114,26 @@ def _find_only_admin(config: Config) -> str:
     return admins[0]
 
 
+def _select_ca(issuer: Path | None, keep: str | None) -> pb.CertificateSelector | None:
+    if issuer is None:
+        if keep is not None:
+            raise click.UsageError("--keep-known-before needs --revoke-issuer")
+        return None
+    try:
+        selector = pb.CertificateSelector(
+            issuer=read_identifiers(split_certificates(read_pem(issuer))[0]).key_hash
+        )
+    except (OSError, IndexError, ValueError):
+        raise click.UsageError(f"--revoke-issuer: {issuer} is not a readable PEM certificate") from None
+    try:
+        if keep is not None:
+            moment = datetime.fromisoformat(keep)
+            selector.keep_known_before.FromDatetime(moment if moment.tzinfo else moment.replace(tzinfo=UTC))
+    except (ValueError, OverflowError):
+        raise click.UsageError(f"--keep-known-before: {keep!r} is not a time like 2026-01-31T12:00Z") from None
+    return selector
+
+
 def _prepare_issue(config: Config, principal: str, folder: Path) -> Authority:
     """Opens the CA and creates the folder, before anything is revoked."""
     authority = NodeCa(config.tls, config.ca).get_current()
@@ -109,9 +150,13 @@ def _prepare_issue(config: Config, principal: str, folder: Path) -> Authority:
     return authority
 
 
-def _revoke(config: Config, principal: str, others: Sequence[str]) -> Sequence[pb.Revocation]:
+def _revoke(
+    config: Config, principal: str, others: Sequence[str], stolen_ca: pb.CertificateSelector | None
+) -> Sequence[pb.Revocation]:
     secret, proof = secrets.token_bytes(32), proof_file(config)
-    request = pb.RecoverAdministratorRequest(secret=secret, principal=principal, also_revoke=others)
+    request = pb.RecoverAdministratorRequest(
+        secret=secret, principal=principal, also_revoke=others, stolen_ca=stolen_ca
+    )
     with _connect(config, config.tls.certificate, config.tls.private_key, "the recovery") as stub:
         replace_durably(proof, hashlib.sha256(secret).digest(), 0o644)  # the node may run as another user
         try:

@@ -141,7 +141,7 @@ class ConnectionMetrics:
         self._dropped = Counter(
             "qkms_connections_dropped",
             "Connections that this node ended, by listener and reason: full, share, timeout, idle, expired, "
-            "untrusted.",
+            "revoked, untrusted.",
             ("listener", "reason"),
             registry=registry,
         )

@@ -477,6 +477,7 @@ class RecoverAdministratorRequest(_message.Message):
     SECRET_FIELD_NUMBER: _builtins.int
     PRINCIPAL_FIELD_NUMBER: _builtins.int
     ALSO_REVOKE_FIELD_NUMBER: _builtins.int
+    STOLEN_CA_FIELD_NUMBER: _builtins.int
     secret: _builtins.bytes
     """The 32 bytes that the caller has written into the node's data folder."""
     principal: _builtins.str
@@ -485,16 +486,21 @@ class RecoverAdministratorRequest(_message.Message):
     def also_revoke(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Other clients whose certificates to revoke first."""
 
+    @_builtins.property
+    def stolen_ca(self) -> Global___CertificateSelector:
+        """A CA with whose key the thief makes certificates, to revoke first: `issuer`, perhaps with `keep_known_before`."""
+
     def __init__(
         self,
         *,
         secret: _builtins.bytes = ...,
         principal: _builtins.str = ...,
         also_revoke: _abc.Iterable[_builtins.str] | None = ...,
+        stolen_ca: Global___CertificateSelector | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stolen_ca", b"stolen_ca"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["also_revoke", b"also_revoke", "principal", b"principal", "secret", b"secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["also_revoke", b"also_revoke", "principal", b"principal", "secret", b"secret", "stolen_ca", b"stolen_ca"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -118,7 +118,7 @@ class CertificateServiceServicer:
         Action: none; requires the certificate of the responding node, and a secret from its data folder.
         Idempotency: the secret works once.
         Consistency: a committed write.
-        Errors: PERMISSION_DENIED, NOT_A_MEMBER.
+        Errors: PERMISSION_DENIED, NOT_A_MEMBER, REVOCATION_UNSAFE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

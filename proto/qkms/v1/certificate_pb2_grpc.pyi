@@ -69,7 +69,7 @@ class CertificateServiceStub:
     Action: none; requires the certificate of the responding node, and a secret from its data folder.
     Idempotency: the secret works once.
     Consistency: a committed write.
-    Errors: PERMISSION_DENIED, NOT_A_MEMBER.
+    Errors: PERMISSION_DENIED, NOT_A_MEMBER, REVOCATION_UNSAFE.
     """
 
 @_typing.type_check_only
@@ -113,7 +113,7 @@ class CertificateServiceAsyncStub(CertificateServiceStub):
     Action: none; requires the certificate of the responding node, and a secret from its data folder.
     Idempotency: the secret works once.
     Consistency: a committed write.
-    Errors: PERMISSION_DENIED, NOT_A_MEMBER.
+    Errors: PERMISSION_DENIED, NOT_A_MEMBER, REVOCATION_UNSAFE.
     """
 
 class CertificateServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -184,7 +184,7 @@ class CertificateServiceServicer(metaclass=_abc_1.ABCMeta):
         Action: none; requires the certificate of the responding node, and a secret from its data folder.
         Idempotency: the secret works once.
         Consistency: a committed write.
-        Errors: PERMISSION_DENIED, NOT_A_MEMBER.
+        Errors: PERMISSION_DENIED, NOT_A_MEMBER, REVOCATION_UNSAFE.
         """
 
 def add_CertificateServiceServicer_to_server(servicer: CertificateServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

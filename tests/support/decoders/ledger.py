@@ -16,6 +16,7 @@ from qkms_node.consensus.net.frames import FrameReader, FrameRejected, frame
 from qkms_node.keys.node_link import LinkCipher
 from qkms_node.keys.secret import QkdSecret
 from qkms_node.ledger import commands
+from qkms_node.ledger.certificates.matching import parse_name
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store import snapshot
 from qkms_node.service.sites import notes
@@ -71,6 +72,13 @@ def _sealed(frames: bytes) -> bytes:
 
 
 DECODERS = (
+    Decoder(
+        "name of a revocation",
+        ("qkms_node.ledger.certificates.matching",),
+        lambda raw: parse_name(raw.decode("latin-1")),
+        b"revocations/principal=spiffe://example/a%3Bb;issued_before_ms=1700000000000",
+        (ValueError,),
+    ),
     Decoder(
         "ledger command",
         ("qkms_node.ledger.commands",),

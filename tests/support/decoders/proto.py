@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.keywrap import aes_key_wrap_with_padding
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from decoders.table import Decoder, text
-from qkms import audit
+from qkms import audit, serials
 from qkms.crypto import backup, hybrid, hybrid_encryption, kem, passphrase, recovery, session, wrapping
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.wrapping import Method, WrappingPrivateKey, WrappingRejected
@@ -22,6 +22,8 @@ from qkms.errors import (
     SessionRejected,
     SharesRejected,
 )
+from qkms.pki import identifiers
+from qkms.pki.authority import Authority
 
 KEY = bytes(range(32))
 PRIVATE = HybridPrivateKey.from_bytes(bytes(range(96)))
@@ -261,6 +263,20 @@ DECODERS = (
         LINE,
         (audit.AuditBroken,),
         regressions=(b'{"n":' + b"9" * 5_000 + LINE[6:], b'{"n":' + b"0" * 5_000 + b"1" + LINE[6:]),
+    ),
+    Decoder(
+        "serial number",
+        ("qkms.serials",),
+        text(lambda written: serials.read_lineage(serials.parse_serial(written))),
+        b"71:6b:6d" + b":01" * 17,
+        (ValueError,),
+    ),
+    Decoder(
+        "identifiers of a certificate",
+        ("qkms.pki.identifiers",),
+        identifiers.read_identifiers,
+        identifiers.split_certificates(Authority.generate("a CA").certificate_pem)[0],
+        (ValueError,),
     ),
     Decoder("number of an audit line", ("qkms.audit",), audit.number_of, LINE, regressions=(b"9" * 5_000,)),
     Decoder(

@@ -58,7 +58,7 @@ _days = click.option(
 @click.group()
 @options.global_options
 def cert() -> None:
-    """Issue, renew and list certificates of the cluster's CA.
+    """Issue, renew, revoke and list certificates of the cluster's CA.
 
     Commands with --ca work offline, where the CA's folder is. Nodes renew their own certificates.
 

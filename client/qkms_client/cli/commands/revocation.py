@@ -2,7 +2,6 @@
 
 import re
 import ssl
-import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -16,10 +15,11 @@ from qkms.cli.parameters import describe_input
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import normalize_pem
 from qkms.pki.identifiers import read_identifiers, split_certificates
+from qkms.serials import parse_serial
 from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
 from qkms_client.cli.commands.audit import TimeType
-from qkms_client.cli.confirmation import confirm
+from qkms_client.cli.confirmation import confirm, is_interactive
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table, warn
@@ -109,14 +109,14 @@ def revoke(
     if (keep_known or keep_known_before) and (not issuer or (keep_known and keep_known_before)):
         raise click.UsageError("use one of --keep-known and --keep-known-before, with --issuer")
     selector = CertificateSelector(
-        serial=_read_serial(path) if path else serial or "",
+        serial=_read_serial(path) if path else _parse_serial(serial) if serial else "",
         principal=principal or "",
         issued_before=issued_before,
         issuer=_read_issuer(issuer) if issuer else "",
         keep_known_before=_NOW_AT_THE_NODE if keep_known else keep_known_before,
     )
     with settings.client() as client:
-        if not (yes or dry_run) and sys.stdin.isatty() and sys.stderr.isatty():
+        if not (yes or dry_run) and is_interactive():
             risks = client.revoke_certificates(selector, reason=reason, dry_run=True).impact.risks
             if yes := bool(risks):
                 confirm(f"A revocation is permanent, and {'; '.join(risks)}", "see what it covers with --dry-run")
@@ -194,6 +194,13 @@ def _is_ca(der: bytes) -> bool | None:
         return extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     except UNREADABLE:
         return None
+
+
+def _parse_serial(text: str) -> str:
+    try:
+        return parse_serial(text)
+    except ValueError as error:
+        raise click.UsageError(f"--serial: {text!r} {error}") from None
 
 
 def _read_serial(path: str) -> str:

@@ -105,11 +105,15 @@ class CertificateHandlers(Handlers):
     ) -> pb.RecoverAdministratorResponse:
         if len(request.also_revoke) > MAX_ALSO_REVOKED:
             raise InvalidField("also_revoke", f"has more than {MAX_ALSO_REVOKED} principals")
+        stolen_ca = _parse_selector(request.stolen_ca) if request.HasField("stolen_ca") else None
+        if stolen_ca is not None and not stolen_ca.issuer:
+            raise InvalidField("stolen_ca", "must name an issuer")
         records = await self._recovery.recover(
             caller.principal,
             fields.sized("secret", request.secret, 32),
             access_fields.principal("principal", request.principal),
             [access_fields.principal("also_revoke", other) for other in request.also_revoke],
+            stolen_ca,
         )
         return pb.RecoverAdministratorResponse(
             header=self._headers.make(), revocations=map(_encode_revocation, records)

@@ -25,6 +25,8 @@ from qkms_node.ledger.certificates.matching import read_node_id
 from qkms_node.ledger.certificates.records import RevocationRecord, Selector
 from qkms_node.ledger.commands import Request, RevokeCertificates
 from qkms_node.pki.csr import node_uri
+from qkms_node.service.certificates.impact import assess
+from qkms_node.service.certificates.inventory import Inventory
 from qkms_node.service.certificates.use_cases import Revocations
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
@@ -50,6 +52,7 @@ class AdministratorRecovery:
         config: Config,
         members: Members,
         revocations: Revocations,
+        inventory: Inventory,
         store: LedgerStore,
         proposer: Proposer,
         freshness: Freshness,
@@ -57,14 +60,15 @@ class AdministratorRecovery:
         self._config = config
         self._members = members
         self._revocations = revocations
+        self._inventory = inventory
         self._store = store
         self._proposer = proposer
         self._freshness = freshness
 
     async def recover(
-        self, caller: str, secret: bytes, principal: str, others: Sequence[str]
+        self, caller: str, secret: bytes, principal: str, others: Sequence[str], stolen_ca: Selector | None
     ) -> list[RevocationRecord]:
-        """Revokes the certificates of `others`, then those of the administrator. Raises QkmsError."""
+        """Revokes a stolen CA, the certificates of `others`, and then the administrator's. Raises QkmsError."""
         config, node_id = self._config, self._config.node.id
         if caller != node_uri(config.tls.trust_domain, node_id) or not self._take_proof(secret):
             raise QkmsError(
@@ -77,16 +81,22 @@ class AdministratorRecovery:
         if any(map(read_node_id, (principal, *others))):
             raise InvalidField("also_revoke", "names a node; remove it afterwards (qkms cluster remove)")
         await self._freshness.ensure(LINEARIZABLE)
+        await self._inventory.flush()
         with self._store.view() as state:
             if node_id not in self._members.custodians(state):
                 raise QkmsError("NOT_A_MEMBER", f"{node_id} is removed, a learner or a witness; use another node")
-        records = [await self._revoke(caller, each) for each in (*others, principal)]
+            selectors = [stolen_ca] if stolen_ca else []
+            for each in selectors:
+                if obstacle := assess(state, self._revocations.fix_times(state, each), None, ()).obstacle:
+                    raise QkmsError("REVOCATION_UNSAFE", f"nothing was revoked: {obstacle}")
+        selectors += [Selector(principal=each) for each in (*others, principal)]
+        records = [await self._revoke(caller, selector) for selector in selectors]
         log.warning("access.administrator_recovered", principal=principal, also_revoked=list(others))
         return records
 
-    async def _revoke(self, caller: str, principal: str) -> RevocationRecord:
+    async def _revoke(self, caller: str, selector: Selector) -> RevocationRecord:
         with self._store.view() as state:
-            selector = self._revocations.fix_times(state, Selector(principal=principal))
+            selector = self._revocations.fix_times(state, selector)
         request = Request(str(uuid4()), bytes(32), caller, forget=True)
         outcome = await self._proposer.execute(RevokeCertificates(request, selector, REASON))
         assert outcome.revocation is not None

@@ -41,8 +41,9 @@ def assess(state: State, selector: Selector, caller: CertificateId | None, admin
     principals = {selector.principal, *(record.id.principal for record in revoked)} - {""}
 
     in_use = {node_id: _find_in_use(state, node_id) for node_id in state.members}
-    named = read_node_id(selector.principal) if selector.issued_before_ms else ""
-    members = sorted(n for n, own in in_use.items() if (is_covered(own) if own else n == named))
+    # Of the members that have not reported their certificate, assume the worst.
+    suspected = voters(state) if selector.issuer else {read_node_id(selector.principal)}
+    members = sorted(n for n, own in in_use.items() if (is_covered(own) if own else n in suspected))
     lost = {*members, *(n for n, own in in_use.items() if own and find_revocation(state, own))}
 
     risks = []

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
+from msgspec import structs
 from tests.unit.qkms_node.api.test_outdated_ledger import isolate, lag, reason
 
 from eventually import eventually
@@ -148,6 +149,13 @@ async def test_risks_need_force(node):
     assert not await is_served(node.profile())
 
 
+async def test_voter_with_an_unknown_certificate_counts_as_covered_by_any_ca(node):
+    with node.node.base.store.view() as state:
+        state.members["node-2"] = structs.replace(state.members["node-1"], node_id="node-2")
+    with pytest.raises(errors.RevocationUnsafe, match="of node-2, and would leave no quorum"):
+        await node.admin.revoke_certificates(CertificateSelector(issuer="0" * 64), force=True)
+
+
 async def test_leftovers_are_listed(node):
     await node.admin.create_key("cards")
     async with AsyncClient(node.profile(BOB)) as thief:
@@ -263,6 +271,18 @@ async def test_recovery_needs_the_nodes_certificate_and_its_disk(node):
         prove(node)
         assert await reason(recover(node, **fields)) == "INVALID_FIELD"
     assert await is_served(node.profile())
+
+
+async def test_recovery_can_revoke_a_stolen_ca(node, tmp_path):
+    known, forged = node.profile(BOB), issue(node, BOB, tmp_path / "forged")
+    assert await is_served(known)
+    stolen_ca = {"issuer": identify(node.authority.certificate_path).key_hash}
+    prove(node)
+    assert await reason(recover(node, stolen_ca=stolen_ca)) == "REVOCATION_UNSAFE"
+    assert await is_served(node.profile())
+    prove(node)
+    await recover(node, stolen_ca=stolen_ca | {"keep_known_before": datetime.now(UTC) + timedelta(hours=1)})
+    assert [await is_served(each) for each in (known, forged, node.profile())] == [True, False, False]
 
 
 async def test_revoked_node_cannot_recover_and_says_so(node):
