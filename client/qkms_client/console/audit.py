@@ -59,7 +59,7 @@ class _AuditPage:
     def _add_form(self) -> None:
         with ui.row().classes("items-center w-full gap-2"):
             self._chain = ui.select(_CHAINS, value=AuditChain.CALLS, label="Log")
-            self._node = ui.select([_ALL, *self._monitor.asked], value=_ALL, label="Node")
+            self._node = ui.select([_ALL, *self._monitor.present], value=_ALL, label="Node")
             self._period = ui.select([_ANY_TIME, *_PERIODS, _CUSTOM], value=_ANY_TIME, label="Time")
             self._start, self._end = ui.input("From"), ui.input("Until")
             self._principal = ui.input("Principal", placeholder="*/service/payments")
@@ -130,14 +130,14 @@ class _AuditPage:
 
     def _choose_nodes(self) -> tuple[list[str], list[str]]:
         """The nodes to read, and a note for each that is left out because it does not respond."""
-        nodes = self._monitor.asked if self._node.value == _ALL else [self._node.value]
+        nodes = self._monitor.present if self._node.value == _ALL else [self._node.value]
         polled = {node: self._monitor.nodes.get(node) for node in nodes}
         # Whoever may not read the status may still read the audit.
         down = {node: seen for node, seen in polled.items() if isinstance(seen, QkmsError) and is_transient(seen)}
         return [node for node in nodes if node not in down], [_describe_gap(*each) for each in down.items()]
 
     def _tick(self) -> None:
-        if (options := [_ALL, *self._monitor.asked]) != self._node.options:
+        if (options := [_ALL, *self._monitor.present]) != self._node.options:
             self._node.set_options(options, value=self._node.value if self._node.value in options else _ALL)
         if self._search is None:
             self._begin()
@@ -170,7 +170,7 @@ class _AuditPage:
         return [*self._notes, *(_describe_gap(*each) for each in errors.items())]
 
     async def _verify(self) -> None:
-        nodes = self._monitor.asked if self._node.value == _ALL else [self._node.value]
+        nodes = self._monitor.present if self._node.value == _ALL else [self._node.value]
         verified = self._verified = {node: [(node, "", "verifying…", "", "", "")] for node in nodes}
 
         async def verify(node: str) -> None:

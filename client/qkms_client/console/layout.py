@@ -28,6 +28,7 @@ body.body--dark { --qk-good: #4cae7b; --qk-soft: #4b78a3; --qk-warn: #e0a040; --
 .nicegui-content { max-width: 1200px; margin: 0 auto; width: 100% }
 nav a { color: white; text-decoration: none; padding: .3rem .6rem; border-radius: .3rem }
 nav a[aria-current] { background: rgba(255, 255, 255, .25); font-weight: 600 }
+.q-table th { white-space: nowrap }
 .q-table a { color: var(--qk-node); font-weight: 600 }
 .nicegui-column:empty { display: none }
 .qk-good { --qk-tone: var(--qk-good) } .qk-warn { --qk-tone: var(--qk-warn) }

@@ -75,7 +75,9 @@ def _list_sites(view: View) -> list[Site]:
     placed = {node for site in sites for node in site.node_ids}
     named = {member.id: member.site for member in view.reference.members} if view.reference else {}
     kmes = view.kmes
-    rest = sorted((named.get(node) or node, node) for node in {*named, *view.asked, *view.nodes, *kmes} - placed)
+    rest = sorted(
+        (named.get(node) or node, node) for node in {*named, *view.present, *(() if named else kmes)} - placed
+    )
     for name, group in groupby(rest, key=lambda pair: pair[0]):
         nodes = tuple(node for _, node in group)
         known = next((site for site in sites if site.id == name), Site(name))

@@ -38,6 +38,14 @@ class View:
         return found.reference if found else None
 
     @property
+    def present(self) -> list[str]:
+        """The nodes that are polled, without silent ones that the profile lists although they were removed."""
+        reference, responding = self.reference, self.responding
+        members = {member.id for member in reference.members} if reference else set()
+        polled = dict.fromkeys([*self.asked, *self.nodes])
+        return [node for node in polled if not members or node in members or node in responding]
+
+    @property
     def links(self) -> dict[Pair, Link]:
         """For each two nodes, the worse of their current reports. If neither responds, the last one."""
         ranked = sorted(self._list_reports(), key=lambda link: (self.is_current(link), rank_link(link)))

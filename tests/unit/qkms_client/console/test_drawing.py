@@ -119,3 +119,9 @@ def test_the_worse_end_of_a_link_counts_and_a_cut_link_outlasts_its_nodes():
     assert read_line() == ("var(--qk-good)", "QBER")
     view.reports, view.link_errors = {"a": [link("a", "b")]}, {"a": QkmsError("no response")}
     assert read_line() == ("var(--qk-off)", "state unknown, last usable")
+
+
+def test_a_removed_node_is_drawn_only_while_it_responds():
+    nodes = {"a1": status("a1", role="LEADER"), "gone": QkmsError("no response"), "stray": status("stray")}
+    drawn = parsed(draw_map(View(asked=tuple(nodes), nodes=nodes)))
+    assert read_sites(drawn).keys() == {"a", "b", "w", "stray"}

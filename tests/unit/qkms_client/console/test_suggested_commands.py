@@ -1,6 +1,5 @@
 """The console names commands that exist."""
 
-
 from documented_commands import problem_of
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
