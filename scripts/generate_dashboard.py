@@ -158,6 +158,12 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             (("sum by (instance) (qkms_audit_file_bytes{@})", NODE),),
         ),
         Panel(
+            "Backup age",
+            "Age of the newest backup, by any node or caller.",
+            "s",
+            (("min(qkms_backup_age_seconds{@})", "newest backup"),),
+        ),
+        Panel(
             "Audit can be written",
             "A node that cannot write its audit refuses calls.",
             "none",

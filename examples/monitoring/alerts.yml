@@ -20,6 +20,17 @@ groups:
           summary: "{{ $labels.job }}: every node refuses changes"
           runbook: "qkms status; docs/internals/consistency.md#availability-during-partitions"
 
+      - alert: QkmsBackupOld
+        # Twice the shortest interval of a node, or two days if no node has a schedule.
+        expr: |
+          min by (job) (qkms_backup_age_seconds)
+          > 2 * (min by (job) (qkms_backup_interval_seconds > 0) or 86400 * group by (job) (qkms_backup_age_seconds))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: there is no recent backup"
+          runbook: "qkms status; docs/operate/backup.md#when-backups-fail"
+
       - alert: QkmsErrorsFrequent
         # Errors that are not the caller's. A witness sends callers to other nodes with ROOT_NOT_READY.
         expr: |
@@ -115,6 +126,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: old audit files cannot be archived and fill the disk"
           runbook: "qkms status; docs/operate/audit.md#archive-old-files"
+
+      - alert: QkmsBackupsFail
+        expr: qkms_backup_fails == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: scheduled backups fail"
+          runbook: "qkms status; docs/operate/backup.md#when-backups-fail"
 
       - alert: QkmsCertificateExpires
         # Nodes renew their own certificates earlier, when a third of the 90 days is left.

@@ -40,6 +40,9 @@ HEALTHY: dict[str, float] = {
     f"qkms_audit_archive_fails{{{AT}}}": 0,
     f'qkms_certificate_expiry_timestamp_seconds{{{AT}, certificate="node", kme=""}}': 60 * DAY_S,
     f'qkms_certificate_expiry_timestamp_seconds{{{AT}, certificate="ca", kme=""}}': 900 * DAY_S,
+    f"qkms_backup_age_seconds{{{AT}}}": 11 * 3600,
+    f"qkms_backup_interval_seconds{{{AT}}}": 6 * 3600,
+    f"qkms_backup_fails{{{AT}}}": 0,
     f"qkms_clock_wrong{{{AT}}}": 0,
     f"qkms_witness{{{AT}}}": 0,
     f'qkms_link_alarm{{{LINK}, alarm="store_low", severity="warning"}}': 3,
@@ -62,6 +65,8 @@ FAULTS: dict[str, tuple[str, float]] = {
         9 * DAY_S,
     ),
     "QkmsCaExpires": (f'qkms_certificate_expiry_timestamp_seconds{{{AT}, certificate="ca", kme=""}}', 99 * DAY_S),
+    "QkmsBackupOld": (f"qkms_backup_age_seconds{{{AT}}}", 13 * 3600),
+    "QkmsBackupsFail": (f"qkms_backup_fails{{{AT}}}", 1),
     "QkmsClockWrong": (f"qkms_clock_wrong{{{AT}}}", 1),
     "QkmsLinkDown": (f'qkms_link_alarm{{{LINK}, alarm="link_down", severity="major"}}', 5),
     "QkmsQberHigh": (f'qkms_link_alarm{{{LINK}, alarm="qber_rise", severity="major"}}', 5),
@@ -116,6 +121,24 @@ def test_each_alert_fires_for_its_fault_alone(promtool: str, tmp_path: Path) -> 
     for command in (["check", "rules", str(ALERTS)], ["test", "rules", str(tests)]):
         done = subprocess.run([promtool, *command], capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_without_a_schedule_a_backup_is_old_after_two_days(promtool: str, tmp_path: Path) -> None:
+    ages = {"daily": "90000x30", "stopped": "180000x30", "never": "Inf " * 30}
+    series = [
+        {"series": f'qkms_backup_{name}_seconds{{job="{job}"}}', "values": values.strip()}
+        for job, age in ages.items()
+        for name, values in (("age", age), ("interval", "0x30"))
+    ]
+    firing = {
+        "expr": 'count by (job) (ALERTS{alertstate="firing"})',
+        "eval_time": "20m",
+        "exp_samples": [{"labels": f'{{job="{job}"}}', "value": 1} for job in ("stopped", "never")],
+    }
+    case = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
+    (tests := tmp_path / "tests.yml").write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": [case]}))
+    done = subprocess.run([promtool, "test", "rules", str(tests)], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 async def test_every_metric_exists(tmp_path: Path) -> None:
