@@ -67,9 +67,11 @@ class AsyncRootCalls(AsyncRunner):
         argon2_memory_kib: int | None = None,
         node: str | None = None,
         timeout: float | None = None,
+        write_signature: Callable[[bytes], object] | None = None,
     ) -> int:
         """Passes a backup to `write` in pieces, and returns its size in bytes. The backup is encrypted to
-        `passphrase`, else to the recovery key.
+        `passphrase`, else to the recovery key. Then `write_signature` gets the content of the signature file for
+        `qkms backup check`, if the node has signed the backup.
 
         If this raises, the data written so far is not a usable backup. Raises RecoveryFailed and other QkmsError.
         """
@@ -79,10 +81,13 @@ class AsyncRootCalls(AsyncRunner):
         try:
             await self._run(source.begin(timeout), stream)
             while (data := await self._run(source.read(), stream)) is not None:
-                write(data)
+                if data:
+                    write(data)
                 size += len(data)
         finally:
             stream.cancel()
+        if write_signature is not None and source.signature:
+            write_signature(source.signature)
         return size
 
     async def restore_backup(

@@ -29,7 +29,7 @@ from qkms.crypto.recovery import (
 from qkms.errors import SealedRejected
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode, mapping
-from qkms_client.errors import AnswerNotUnderstood, RecoveryFailed, Sealed
+from qkms_client.errors import AnswerNotUnderstood, InvalidField, RecoveryConflict, RecoveryFailed, Sealed
 from qkms_client.formats.backup_file import OpenedBackup, join_share_texts
 from qkms_client.transport.call import Rules, call, locate
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
@@ -40,6 +40,7 @@ from qkms_client.types.arguments import Octets
 from qkms_client.types.roots import RecoveryInfo, RecoveryShares, RestoreResult
 
 PART_BYTES = 192 * 1024
+_NO_RECOVERY_KEY = "the cluster has no recovery key: make one (qkms recovery init), or give a passphrase"
 
 
 def seal(rules: Rules, node: str, even_if_last: bool, timeout: float | None) -> Flow[SealStatus]:
@@ -148,23 +149,26 @@ class BackupStream:
     passphrase: Octets | None = field(repr=False)
     argon2_memory_kib: int | None
     ended: bool = False
+    signature: bytes = b""
     _first: Event | None = field(default=None, repr=False)
 
     def begin(self, timeout: float | None) -> Flow[None]:
         """Opens the stream. Without a passphrase, the backup is encrypted to the recovery key. Raises
         RecoveryFailed.
         """
-        request = pb.BackupRequest()
         if self.passphrase is not None:
-            request.passphrase.CopyFrom(_passphrase_key(self.passphrase, self.argon2_memory_kib))
-        else:
+            key = _passphrase_key(self.passphrase, self.argon2_memory_kib)
+            yield from self._open(pb.BackupRequest(passphrase=key))
+            return
+        try:
+            yield from self._open(pb.BackupRequest(current_recovery_key=True))
+        except RecoveryConflict:
+            raise RecoveryFailed(_NO_RECOVERY_KEY) from None
+        except InvalidField:  # a node before 0.2.0 needs the id of the set
             known = yield from _fetch_recovery(self.rules, self.node, timeout)
             if not known.recovery.set_id:
-                raise RecoveryFailed(
-                    "the cluster has no recovery key: make one (qkms recovery init), or give a passphrase"
-                )
-            request.recovery_set_id = known.recovery.set_id
-        yield from self._open(request)
+                raise RecoveryFailed(_NO_RECOVERY_KEY) from None
+            yield from self._open(pb.BackupRequest(recovery_set_id=known.recovery.set_id))
 
     def _open(self, request: pb.BackupRequest) -> Flow[None]:
         """Opens the stream at the first node that sends data. Raises a refusal, or the error of the last node."""
@@ -196,7 +200,7 @@ class BackupStream:
             raise event.error
         if not isinstance(event.response, pb.BackupResponse):
             raise AnswerNotUnderstood("the response to Backup has the wrong message type")
-        self.ended = event.response.last
+        self.ended, self.signature = event.response.last, event.response.signature
         return event.response.data
 
 

@@ -150,6 +150,7 @@ def _info(header: pb.BackupHeader) -> BackupInfo:
         active_epoch=header.active_epoch,
         key_count=header.key_count,
         recovery_set_id=header.recovery_set_id,
+        history=header.history,
     )
 
 

@@ -30,7 +30,10 @@ class RecoveryShares(Redacted):
 
 @dataclass(frozen=True)
 class BackupInfo:
-    """The header of a backup. `recovery_set_id` is empty if the backup has a passphrase."""
+    """The header of a backup. `recovery_set_id` is empty if the backup has a passphrase.
+
+    `history`: as in `Header`; 0 also in backups by nodes before 0.2.0.
+    """
 
     cluster_id: str
     node_id: str
@@ -39,6 +42,7 @@ class BackupInfo:
     active_epoch: int
     key_count: int
     recovery_set_id: str
+    history: int = 0
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
 """The table of all decoders of outside data, fuzzed by tests and by `make fuzz`."""
 
-from decoders import client, files, integrations, kme, ledger, proto, service
+from decoders import backups, client, files, integrations, kme, ledger, proto, service
 from decoders.table import Decoder
 
 DECODERS: tuple[Decoder, ...] = (
@@ -11,4 +11,5 @@ DECODERS: tuple[Decoder, ...] = (
     *files.DECODERS,
     *client.DECODERS,
     *kme.DECODERS,
+    *backups.DECODERS,
 )

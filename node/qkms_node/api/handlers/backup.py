@@ -12,7 +12,7 @@ from qkms_node.api.convert.header import Headers
 from qkms_node.api.handlers.roots import parse_set_id
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
-from qkms_node.service.cluster.backup import MESSAGE_BYTES, Backup, BackupKey
+from qkms_node.service.cluster.backup import MESSAGE_BYTES, Backup, PassphraseKey
 from qkms_node.service.ledger.freshness import LINEARIZABLE
 
 
@@ -25,25 +25,27 @@ class BackupHandlers(Handlers):
         self._backup = backup
         self._headers = headers
 
-    @read("backup.save", cost=lambda _: MESSAGE_BYTES)
+    @read("backup.save", "backup.save_to_recovery_key", cost=lambda _: MESSAGE_BYTES)
     async def Backup(self, caller: Caller, request: pb.BackupRequest) -> AsyncGenerator[pb.BackupResponse]:
+        key: PassphraseKey | str = ""
         if request.HasField("passphrase"):
             key = _passphrase_key(request.passphrase)
-        else:
-            set_id = parse_set_id("recovery_set_id", request.recovery_set_id)
-            key = self._backup.recovery_key(caller.principal, set_id)
+        elif not request.current_recovery_key:
+            key = parse_set_id("recovery_set_id", request.recovery_set_id)
         header: ResponseHeader | None = None
-        async for data, last in self._backup.save(caller.principal, key):
+        async for data, signature in self._backup.save(caller.principal, key):
             first = header is None
             header = header or self._headers.make(LINEARIZABLE)
-            yield pb.BackupResponse(header=header if first else None, data=data, last=last)
+            yield pb.BackupResponse(
+                header=header if first else None, data=data, last=signature is not None, signature=signature
+            )
 
 
-def _passphrase_key(message: pb.PassphraseBackupKey) -> BackupKey:
+def _passphrase_key(message: pb.PassphraseBackupKey) -> PassphraseKey:
     derivation = message.derivation
     try:
         Argon2Parameters(derivation.salt, derivation.memory_kib, derivation.passes, derivation.lanes)
         public = HybridPublicKey(message.public_key.mlkem, message.public_key.x25519)
     except CryptoError as error:
         raise InvalidField("passphrase", str(error)) from error
-    return BackupKey(public, "", derivation)
+    return PassphraseKey(public, derivation)

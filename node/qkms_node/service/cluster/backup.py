@@ -51,15 +51,6 @@ class PassphraseKey:
     derivation: pb.PassphraseKey
 
 
-@dataclass(frozen=True)
-class BackupKey:
-    """A recovery set, or a key derived from a passphrase."""
-
-    public: HybridPublicKey | None
-    recovery_set: str
-    passphrase: pb.PassphraseKey | None
-
-
 class Capture:
     """One backup. `pieces` encodes and encrypts it, about 256 KiB at a time; consume it in a thread."""
 
@@ -113,18 +104,7 @@ class Backup:
         self._last = (0, 0)
         """History and time of the last backup of this process, which the ledger may lack."""
 
-    def recovery_key(self, principal: str, set_id: str) -> BackupKey:
-        """Names the recovery key of `set_id`."""
-        self._guard.require(principal, "backup.save")
-        return BackupKey(None, set_id, None)
-
-    async def save(self, principal: str, key: BackupKey) -> AsyncIterator[tuple[bytes, bool]]:
-        """Like `stream`, with a flag for the last piece in place of the signature."""
-        chosen = PassphraseKey(key.public, key.passphrase) if key.public and key.passphrase else key.recovery_set
-        async for data, signature in self.stream(principal, chosen):
-            yield data, signature is not None
-
-    async def stream(self, principal: str, key: PassphraseKey | str) -> AsyncIterator[tuple[bytes, bytes | None]]:
+    async def save(self, principal: str, key: PassphraseKey | str) -> AsyncIterator[tuple[bytes, bytes | None]]:
         """Yields the file in pieces, and then an empty piece with the signature. See `capture` for `key`.
 
         Raises QkmsError only before the first piece: NO_QUORUM, and those of `capture`.

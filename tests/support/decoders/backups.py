@@ -1,0 +1,41 @@
+"""Rows for a backup folder: headers and signatures."""
+
+import hashlib
+
+from cryptography import x509
+
+from decoders.table import Decoder, file, folder
+from qkms.crypto.backup import preamble
+from qkms.pki.backup_signature import Signer, locate_signature
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms.v1 import cluster_pb2 as pb
+from qkms_client.cli.commands.backup_check import check_file
+from qkms_node.service.backups.folder import BackupFolder
+
+HOME = folder("backups")
+NODE = DevelopmentPki(HOME / "pki").issue(Identity("node", "node-1"))
+TRUSTED = x509.load_pem_x509_certificates(NODE.ca.read_bytes())
+HEADER = pb.BackupHeader(cluster_id="c", node_id="node-1")
+HEADER.create_time.GetCurrentTime()
+CONTENT = preamble(HEADER.SerializeToString()) + b"chunks"
+SIGNER = Signer(NODE.certificate.read_bytes(), NODE.private_key.read_bytes())
+SIGNATURE = SIGNER.sign(hashlib.sha256(CONTENT).digest(), len(CONTENT))
+SIGNED, LISTED = HOME / "signed", HOME / "c-listed.backup"
+SIGNED.write_bytes(CONTENT)
+
+DECODERS = (
+    Decoder(
+        "signature of a backup",
+        ("qkms.pki.backup_signature", "qkms_client.cli.commands.backup_check"),
+        file(locate_signature(SIGNED), lambda: check_file(SIGNED, locate_signature(SIGNED), TRUSTED)),
+        SIGNATURE,
+        regressions=(b"[" * 100_000, SIGNATURE.replace(b'"size": ', b'"size": 1e999, "x": ')),
+    ),
+    Decoder(
+        "header in a backup folder",
+        ("qkms_node.service.backups.folder",),
+        file(LISTED, BackupFolder(HOME, "c", "node-1", HOME).list_backups),
+        CONTENT,
+        regressions=(preamble(pb.BackupHeader(create_time={"seconds": 2**62}).SerializeToString()),),
+    ),
+)
