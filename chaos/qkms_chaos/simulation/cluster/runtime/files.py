@@ -48,7 +48,7 @@ class FileSystem(SystemCalls):
     def stat(self, path: str | Path, *, follow_symlinks: bool = True) -> Any:
         disk = self.disk(str(path))
         if any(name.startswith(f"{path}/") for name in disk.names):
-            return SimpleNamespace(st_mode=stat.S_IFDIR | 0o700)
+            return SimpleNamespace(st_mode=stat.S_IFDIR | 0o700, st_dev=id(disk))
         return _describe(disk.lookup(str(path)))
 
     def fstat(self, descriptor: int) -> Any:

@@ -1,0 +1,79 @@
+"""Scheduled backups of a whole cluster, in virtual time, into real folders."""
+
+import asyncio
+import io
+
+from msgspec.structs import replace
+
+from directed import simulated
+from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.sites import Sites
+from qkms_client.formats.backup_file import read_info
+from qkms_node.config.backup import BackupSection
+
+INTERVAL_S = 36
+
+
+def schedule(find_folder):
+    def configure(config):
+        folder = find_folder(config.node.id)
+        folder.mkdir(exist_ok=True)
+        section = BackupSection(dir=folder, interval_hours=INTERVAL_S / 3600, keep=3)
+        return config if config.me.witness else replace(config, backup=section)
+
+    return configure
+
+
+def read_backups(folder):
+    return [read_info(io.BytesIO(path.read_bytes())) for path in sorted(folder.glob("*.backup"))]
+
+
+async def read_status(sim, name):
+    return (await sim.connect(OPERATOR, [name]).status()).backup
+
+
+def test_nodes_that_share_a_folder_make_one_backup_and_stand_in_for_each_other(tmp_path):
+    @simulated(configure=schedule(lambda _: tmp_path))
+    async def run(sim):
+        await sim.operator.init_recovery(3, 2)
+        await asyncio.sleep(1.5 * INTERVAL_S)
+        assert [each.node_id for each in read_backups(tmp_path)] == ["node-1", "node-1"]
+        await sim.operator.seal("node-1")
+        await asyncio.sleep(2 * INTERVAL_S)
+        backups = read_backups(tmp_path)
+        assert [each.node_id for each in backups] == ["node-1", "node-2", "node-2"]
+        status = await read_status(sim, "node-1")
+        assert status.failure == ""
+        assert abs(status.last_time - backups[-1].create_time).total_seconds() < 1
+
+    run()
+
+
+def test_each_node_fills_its_own_folder_and_a_witness_knows_the_age(tmp_path):
+    @simulated(configure=schedule(lambda name: tmp_path / name), sites=Sites.parse("a:1 b:2 w:3!", links="a-b"))
+    async def run(sim):
+        await sim.operator.init_recovery(3, 2)
+        await asyncio.sleep(INTERVAL_S / 2)
+        made = [[each.node_id for each in read_backups(tmp_path / host.name)] for host in sim.members]
+        assert made == [["node-1"], ["node-2"], []]
+        status = await read_status(sim, "node-3")
+        assert (bool(status.last_time), status.interval, status.failure) == (True, None, "")
+
+    run()
+
+
+def test_without_a_quorum_nothing_is_made_or_deleted(tmp_path):
+    @simulated(configure=schedule(lambda name: tmp_path / name), sites=Sites.parse("a:1 b:2,3", links="a-b"))
+    async def run(sim):
+        await sim.operator.init_recovery(3, 2)
+        await asyncio.sleep(INTERVAL_S / 2)
+        before = read_backups(tmp_path / "node-1")
+        async with sim.lose_site("b"):
+            await asyncio.sleep(1.5 * INTERVAL_S)
+            assert read_backups(tmp_path / "node-1") == before
+            assert "quorum" in (await read_status(sim, "node-1")).failure
+        await asyncio.sleep(INTERVAL_S / 2)
+        assert len(read_backups(tmp_path / "node-1")) == 2
+        assert (await read_status(sim, "node-1")).failure == ""
+
+    run()

@@ -1,0 +1,280 @@
+"""Scheduled backups of a node in this process: what is written, deleted and reported, also when things fail."""
+
+import asyncio
+import errno
+import io
+import math
+import os
+import shutil
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+import local_node as support
+from eventually import eventually
+from qkms.audit import MUTATIONS_GENESIS, Head, check_chain, fields_of
+from qkms.pki.backup_signature import locate_signature
+from qkms_client import AsyncClient, AuditChain
+from qkms_client.formats.backup_file import open_backup, read_info, verify
+from qkms_node.assembly import background
+from qkms_node.config.backup import BackupSection
+from qkms_node.service.backups import audit_copy, folder, schedule
+
+HOUR_MS = 3_600_000
+
+
+async def until(condition):
+    await eventually(lambda: asyncio.sleep(0, condition()))
+
+
+class Clock:
+    """The clock of the backups, which a test can put ahead."""
+
+    def __init__(self):
+        self.ahead_ms = 0
+
+    def __call__(self):
+        return int(datetime.now(UTC).timestamp() * 1000) + self.ahead_ms
+
+
+class Site:
+    """A backup folder, and a node that uses it."""
+
+    def __init__(self, home, monkeypatch):
+        self.home, self.folder, self.clock, self._monkeypatch = home, home / "backups", Clock(), monkeypatch
+        self.folder.mkdir()
+        monkeypatch.setattr(background, "now_ms", self.clock)
+        for module, name in ((schedule, "POLL_S"), (schedule, "RETRY_S"), (audit_copy, "PERIOD_S")):
+            monkeypatch.setattr(module, name, 0.02)
+        monkeypatch.setattr(schedule, "GRACE_MS", 300)
+
+    @asynccontextmanager
+    async def run(self, name="node", ledger=None, **settings):
+        section, build = (
+            BackupSection(dir=self.folder, **{"interval_hours": 1, "keep": 2} | settings),
+            support.config,
+        )
+        with self._monkeypatch.context() as patch:
+            patch.setattr(support, "config", lambda *arguments: replace(build(*arguments), backup=section))
+            async with (
+                support.local_node(self.home / name, ledger=ledger) as node,
+                AsyncClient(node.profile()) as kms,
+            ):
+                self.node, self.kms = node, kms
+                yield kms
+
+    def list(self):
+        return sorted(self.folder.glob("*.backup"))
+
+    async def wait_for_backup(self, action):
+        """Runs `action`, and returns the backup that follows, after its retention."""
+        before = set(self.list())
+        await action()
+        await until(lambda: set(self.list()) - before)
+        await self.wait_for_passes()
+        [made] = set(self.list()) - before
+        return made
+
+    async def pass_interval(self):
+        self.clock.ahead_ms += HOUR_MS
+
+    async def wait_for_passes(self):
+        """Returns when the schedule has made three more steps."""
+        steps, step = [], schedule.BackupSchedule._step
+        with self._monkeypatch.context() as patch:
+            patch.setattr(schedule.BackupSchedule, "_step", lambda *both: steps.append(1) or step(*both))
+            await until(lambda: len(steps) > 3)
+
+    async def start(self):
+        """Creates the recovery key, and returns the first backup."""
+
+        async def init():
+            self.shares = await self.kms.init_recovery(3, 2)
+
+        return await self.wait_for_backup(init)
+
+    async def wait_for_failure(self, text):
+        async def is_reported():
+            failure = (await self.kms.status()).backup.failure
+            return text in failure if text else not failure
+
+        await eventually(is_reported)
+        assert self.read_metric("qkms_backup_fails") == bool(text)
+
+    def read_metric(self, name):
+        return self.node.node.base.metrics.registry.get_sample_value(name)
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    return Site(tmp_path, monkeypatch)
+
+
+def read(path):
+    return read_info(io.BytesIO(path.read_bytes()))
+
+
+async def test_backups_begin_with_the_recovery_key_and_are_audited(site):
+    async with site.run() as kms:
+        await kms.create_key("payments")
+        await site.wait_for_failure("no recovery key")
+        assert (list(site.folder.iterdir()), site.read_metric("qkms_backup_age_seconds")) == ([], math.inf)
+        made = await site.start()
+        await site.wait_for_failure("")
+        status = (await kms.status()).backup
+        assert (status.last_time, status.interval) == (read(made).create_time, timedelta(hours=1))
+        assert site.read_metric("qkms_backup_age_seconds") < 600
+        assert site.read_metric("qkms_backup_interval_seconds") == 3600
+        [record] = [each async for each in kms.query_audit(AuditChain.MUTATIONS, method="report_backup")]
+        assert record.principal.endswith("/node/node-1")
+    with made.open("rb") as file:
+        assert verify(file, open_backup(file, None, site.shares.texts[:2])).info.key_count == 1
+    assert {path.stat().st_mode & 0o777 for path in (made, locate_signature(made))} == {0o600}
+
+
+async def test_retention_keeps_intact_backups_and_the_files_of_others(site):
+    async with site.run():
+        first = await site.start()
+        others = [site.folder / "test-before-upgrade.backup", site.folder / first.name.replace("-r", "-r1")]
+        for path in others:
+            shutil.copy(first, path)
+        second = await site.wait_for_backup(site.pass_interval)
+
+        async def damage():
+            second.write_bytes(second.read_bytes()[:-1])
+
+        third = await site.wait_for_backup(damage)
+        assert set(site.list()) == {first, second, third, *others}, "the damaged one does not count"
+        fourth = await site.wait_for_backup(site.pass_interval)
+        assert set(site.list()) == {third, fourth, *others}
+        assert sorted(site.folder.glob("*.signature")) == [locate_signature(third), locate_signature(fourth)]
+
+
+async def test_a_restart_makes_no_backup_and_a_new_recovery_key_does(site):
+    async with site.run() as kms:
+        first = await site.start()
+        ledger = site.node.ledger()
+    async with site.run(ledger=ledger) as kms:
+        await site.wait_for_passes()
+        assert site.list() == [first]
+        second = await site.wait_for_backup(lambda: kms.init_recovery(3, 2, replace=site.shares.set_id))
+        assert read(second).recovery_set_id != site.shares.set_id
+        third = await site.wait_for_backup(site.pass_interval)
+        assert site.list() == [second, third]
+
+
+async def test_neither_a_restored_nor_another_cluster_deletes_the_backups(site):
+    async with site.run() as kms:
+        await kms.create_key("payments")
+        lost, shares = [await site.start(), await site.wait_for_backup(site.pass_interval)], site.shares.texts
+    audit = set((site.folder / "audit").iterdir())
+    async with site.run("new", keep=1) as kms:
+        await site.start()
+        for _ in range(3):
+            other = await site.wait_for_backup(site.pass_interval)
+        assert set(site.list()) == {*lost, other}
+        file = io.BytesIO(lost[0].read_bytes())
+        restored = await site.wait_for_backup(lambda: kms.restore_backup(file, "node-1", shares=shares))
+        assert read(restored).history == (await kms.status()).history.id
+        newest = await site.wait_for_backup(site.pass_interval)
+    assert set(site.list()) == {*lost, other, newest}
+    assert audit < set((site.folder / "audit").iterdir())
+
+
+async def test_a_backup_that_was_moved_away_is_not_made_again_at_once(site):
+    async with site.run():
+        (await site.start()).unlink()
+        await site.wait_for_passes()
+        assert site.list() == []
+        await site.wait_for_backup(site.pass_interval)
+
+
+async def test_a_clock_that_was_ahead_stops_no_backups(site):
+    async with site.run(keep=1):
+        site.clock.ahead_ms = 1000 * HOUR_MS
+        await site.start()
+        assert (await site.kms.status()).backup.last_time < datetime.now(UTC) + timedelta(hours=1)
+
+        async def correct():
+            site.clock.ahead_ms = 0
+
+        made = await site.wait_for_backup(correct)
+        assert site.list() == [made]
+
+
+@pytest.mark.parametrize("fault", ["full", "journal", "unreadable", "sealed"])
+async def test_a_failure_is_reported_deletes_nothing_and_ends(site, monkeypatch, fault):
+    def fill(descriptor, sync=os.fsync):
+        if Path(f"/proc/self/fd/{descriptor}").readlink().suffix == ".partial":
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        sync(descriptor)
+
+    async with site.run(keep=1, copy_audit=False) as kms:
+        await site.start()
+        before = set(site.folder.iterdir())
+        with monkeypatch.context() as patch:
+            if fault == "sealed":
+                await kms.seal("node-1", even_if_last=True)
+            elif fault == "full":
+                patch.setattr(os, "fsync", fill)
+            elif fault == "journal":
+                patch.setattr(folder, "JOURNAL_RESERVE_BYTES", 2**60)
+            else:
+                patch.setattr(folder, "write_durably", lambda path, content: path.write_bytes(content[:-99]))
+            await site.pass_interval()
+            texts = {"full": "No space left", "unreadable": "does not read back"}
+            await site.wait_for_failure(texts.get(fault, fault))
+            await until(lambda: set(site.folder.iterdir()) == before)
+        if fault == "sealed":
+            await kms.unseal("node-1")
+        await site.wait_for_failure("")
+        assert len(site.list()) == 1
+        assert not before & set(site.folder.iterdir())
+
+
+async def test_a_missing_folder_is_not_created(site):
+    site.folder.rmdir()
+    async with site.run() as kms:
+        await kms.init_recovery(3, 2)
+        await site.wait_for_failure(f"{site.folder}: No such file")
+        await site.wait_for_passes()
+        await site.wait_for_backup(lambda: asyncio.to_thread(site.folder.mkdir))
+        await site.wait_for_failure("")
+
+
+def read_audit(site):
+    return [line for path in sorted((site.folder / "audit").iterdir()) for line in path.read_bytes().splitlines()]
+
+
+async def test_the_audit_copy_continues_after_a_torn_write_and_while_sealed(site):
+    def has(resource):
+        return any(resource in line for line in read_audit(site))
+
+    async with site.run() as kms:
+        await site.start()
+        await kms.create_key("first")
+        await until(lambda: has(b"keys/first"))
+        ledger = site.node.ledger()
+    [file] = (site.folder / "audit").iterdir()
+    file.write_bytes(file.read_bytes()[:-20])
+    async with site.run(ledger=ledger) as kms:
+        await kms.seal("node-1", even_if_last=True)
+        await kms.disable_key("first")
+        await until(lambda: has(b"disable"))
+    check_chain(Head(0, MUTATIONS_GENESIS), read_audit(site))
+
+
+async def test_the_audit_copy_reaches_back_to_the_oldest_backup_only(site, monkeypatch):
+    monkeypatch.setattr(audit_copy, "FILE_BYTES", 1)
+    async with site.run() as kms:
+        await site.start()
+        for number in range(4):
+            await kms.create_key(f"key-{number}")
+            await site.wait_for_backup(site.pass_interval)
+        await until(lambda: fields_of(read_audit(site)[-1])["revision"] > read(site.list()[-1]).revision)
+    revisions = [fields_of(line)["revision"] for line in read_audit(site)]
+    assert 1 < revisions[0] <= read(site.list()[0]).revision + 1
+    assert revisions == list(range(revisions[0], revisions[-1] + 1))
