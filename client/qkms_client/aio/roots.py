@@ -1,15 +1,13 @@
 """Seals, recovery and backups."""
 
 from collections.abc import Callable, Sequence
-from typing import BinaryIO
 
 from qkms_client.aio.runner import AsyncRunner, AsyncStream
 from qkms_client.flows import roots as flows
-from qkms_client.formats.backup_file import open_backup
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import SealStatus
 from qkms_client.types.arguments import Octets
-from qkms_client.types.roots import RecoveryInfo, RecoveryShares, RestoreResult
+from qkms_client.types.roots import RecoveryInfo, RecoveryShares
 
 
 class AsyncRootCalls(AsyncRunner):
@@ -90,27 +88,7 @@ class AsyncRootCalls(AsyncRunner):
             write_signature(source.signature)
         return size
 
-    async def restore_backup(
-        self,
-        file: BinaryIO,
-        node: str,
-        *,
-        passphrase: Octets | None = None,
-        shares: Sequence[str] = (),
-        timeout: float | None = None,
-    ) -> RestoreResult:
-        """Restores a backup into a new cluster through one node. `timeout` applies to each part.
-
-        Raises ClusterNotEmpty, BackupInvalid, BackupNotAccepted, RecoveryFailed.
-        """
-        backup = await self._compute(open_backup, file, _bytes(passphrase), shares)
-        return await self._run(flows.restore_backup(self._rules, self._require_node(node), backup, file, timeout))
-
     def _require_node(self, node: str) -> str:
         known = self._check_node(node)
         assert known is not None
         return known
-
-
-def _bytes(passphrase: Octets | None) -> bytes | None:
-    return None if passphrase is None else bytes(passphrase)

@@ -12,7 +12,7 @@ from qkms.crypto.hybrid_encryption import encrypt_to
 from qkms.crypto.kem import HybridPublicKey
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import mapping
-from qkms_client.errors import BY_REASON, QkmsError, Retryable, Sealed, VersionConflict
+from qkms_client.errors import BY_REASON, OutcomeUnknown, QkmsError, Retryable, Sealed, VersionConflict
 from qkms_client.flows.keys import rotate_key
 from qkms_client.formats.backup_file import OpenedBackup
 from qkms_client.transport.call import Rules, call
@@ -127,7 +127,21 @@ class Restoring:
         return call(self._rules, request, pb.PrepareRestoreResponse, timeout=self._timeout, only=self._node)
 
     def _commit(self, request: pb.RestoreBackupRequest) -> Flow[pb.RestoreBackupResponse]:
-        return call(self._rules, request, pb.RestoreBackupResponse, timeout=self._timeout, only=self._node)
+        try:
+            return (
+                yield from call(
+                    self._rules, request, pb.RestoreBackupResponse, timeout=self._timeout, only=self._node
+                )
+            )
+        except Retryable as error:
+            if not (request.prepared or request.last):
+                raise
+            # Whatever the last attempt says, an earlier one may have proposed the last log entry.
+            unknown = OutcomeUnknown(
+                f"the restore may or may not have taken effect; its last call ended with {error}"
+            )
+            unknown.advice = "restore again: CLUSTER_NOT_EMPTY means that it has; --dry-run then shows the report"
+            raise unknown from error
 
     def _build_result(self, response: pb.RestoreBackupResponse, report: RestoreReport | None) -> RestoreResult:
         return RestoreResult(self._id, self._node, response.key_count, tuple(response.epochs), report)

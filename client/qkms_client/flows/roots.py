@@ -8,10 +8,7 @@ this process.
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import BinaryIO
-from uuid import uuid4
 
-from qkms.crypto.backup import handover as restore_handover
 from qkms.crypto.backup import passphrase_backup_key
 from qkms.crypto.hybrid_encryption import decrypt_with, encrypt_to
 from qkms.crypto.kem import HybridPublicKey
@@ -30,16 +27,15 @@ from qkms.errors import SealedRejected
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode, mapping
 from qkms_client.errors import AnswerNotUnderstood, InvalidField, RecoveryConflict, RecoveryFailed, Sealed
-from qkms_client.formats.backup_file import OpenedBackup, join_share_texts
+from qkms_client.formats.backup_file import join_share_texts
 from qkms_client.transport.call import Rules, call, locate
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.types import SealStatus
 from qkms_client.types.arguments import Octets
-from qkms_client.types.roots import RecoveryInfo, RecoveryShares, RestoreResult
+from qkms_client.types.roots import RecoveryInfo, RecoveryShares
 
-PART_BYTES = 192 * 1024
 _NO_RECOVERY_KEY = "the cluster has no recovery key: make one (qkms recovery init), or give a passphrase"
 
 
@@ -202,34 +198,6 @@ class BackupStream:
             raise AnswerNotUnderstood("the response to Backup has the wrong message type")
         self.ended, self.signature = event.response.last, event.response.signature
         return event.response.data
-
-
-def restore_backup(
-    rules: Rules, node: str, opened: OpenedBackup, file: BinaryIO, timeout: float | None
-) -> Flow[RestoreResult]:
-    """Sends a backup to one node of a new cluster in parts. It takes effect with the last part."""
-    known = yield from _fetch_recovery(rules, node, timeout)
-    if not known.HasField("node_key"):
-        raise Sealed(f"{node} is sealed; unseal it first")
-    restore_id = str(uuid4())
-    node_key = HybridPublicKey(known.node_key.mlkem, known.node_key.x25519)
-    binding = restore_handover(known.cluster_id, known.header.node_id, restore_id)
-    wrapped_key = encrypt_to(node_key, opened.file_key, binding)
-    file.seek(0)
-    offset, data = 0, file.read(PART_BYTES)
-    while True:
-        following = file.read(PART_BYTES)
-        request = pb.RestoreBackupRequest(
-            restore_id=restore_id,
-            sealed_file_key=wrapped_key if offset == 0 else b"",
-            offset=offset,
-            data=data,
-            last=not following,
-        )
-        response = yield from call(rules, request, pb.RestoreBackupResponse, timeout=timeout, only=node)
-        offset, data = offset + len(data), following
-        if not following:
-            return RestoreResult(restore_id, node, response.key_count, tuple(response.epochs))
 
 
 def _passphrase_key(passphrase: Octets, memory_kib: int | None) -> pb.PassphraseBackupKey:

@@ -42,7 +42,7 @@ from qkms_client.errors import (
     SessionNotAuthenticated,
 )
 from qkms_client.flows.audit import audit_filter
-from qkms_client.formats import audit_export, backup_file, jwk, private_keys
+from qkms_client.formats import audit_export, audit_tail, backup_file, jwk, private_keys
 from qkms_client.profile import Profile, load_profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport import credentials, status
@@ -279,6 +279,7 @@ WRAPPING_KEYS = folder("kubernetes") / "kms.sock.keys"
 PEER = Authenticator(session_relay.profile("payments"), required=True)
 INPUT = folder("input")
 RULES = b'[[rules]]\nactions = ["crypto.*"]\ngrades = ["qkd+pqc"]\nper_minute = 60\nburst = 5\n'
+AUDIT_TAIL = folder("audit tail") / "mutations.jsonl"
 
 DECODERS = (
     *(
@@ -523,6 +524,13 @@ DECODERS = (
         file(WRAPPING_KEYS, lambda: read_keys(WRAPPING_KEYS, "etcd")),
         b"etcd 0100000001" + b"00" * 104 + b"\n",
         (ValueError,),
+    ),
+    Decoder(
+        "audit records after a backup",
+        ("qkms_client.formats.audit_tail",),
+        file(AUDIT_TAIL, lambda: audit_tail.read_tail([AUDIT_TAIL], audit.Head(0, audit.MUTATIONS_GENESIS))),
+        MUTATION + b"\n",
+        (ExportInvalid,),
     ),
     Decoder(
         "time on the command line",

@@ -11,6 +11,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from decoders.proto import KEY, MLKEM, PRIVATE, RSA_KEY
 from decoders.table import Decoder, text
+from qkms import audit
 from qkms.crypto import passphrase
 from qkms.crypto.ciphertext import Cipher
 from qkms.crypto.kem import HybridCiphertext
@@ -31,10 +32,14 @@ from qkms_node.consensus.net import identity as member_identity
 from qkms_node.errors import QkmsError
 from qkms_node.keys import errors, importing, local, root_envelope, secret
 from qkms_node.keys.algorithms import ALGORITHMS
+from qkms_node.ledger.state import State
 from qkms_node.pki import csr
 from qkms_node.service.keys import watch as watching
 from qkms_node.service.qkd.monitoring import history_file
 from qkms_node.service.restore import upload as restoring
+from qkms_node.service.restore.preparation import read_audit_head
+from qkms_node.service.restore.replay.records import Tail
+from qkms_node.service.restore.replay.run import is_relevant, replay
 from qkms_node.service.root_store.seals import passphrase as passphrase_seal
 from qkms_node.service.root_store.seals.seal import SealError, SealRejected
 from qkms_node.telemetry import traces
@@ -57,6 +62,13 @@ def _material(algorithm: str, raw: bytes) -> object:
 def _share(raw: bytes) -> object:
     sealed = root_envelope.RootEnvelope(HybridCiphertext(raw[:1088], raw[1088:1120]), raw[1120:])
     return root_envelope.unwrap_root(sealed, BOUND, PRIVATE, None)
+
+
+def _replay(fields: bytes) -> object:
+    start = audit.Head(0, audit.MUTATIONS_GENESIS)
+    tail = Tail(start, is_relevant)
+    tail.extend([audit.append(start, fields)[0]])
+    return replay(State(), tail.kept, 0)
 
 
 DECODERS = (
@@ -287,6 +299,21 @@ DECODERS = (
         restoring.read_header,
         cluster_pb2.BackupHeader(cluster_id="c").SerializeToString(),
         (BackupRejected,),
+    ),
+    Decoder(
+        "audit record to replay",
+        ("qkms_node.service.restore.replay.records",),
+        _replay,
+        b'"time_ms":1,"principal":"a","method":"create_policy","resource":"policies/p",'
+        b'"detail":{"description":"","rules":[{"actions":["*"],"effect":"deny"}]}}',
+        (audit.AuditBroken,),
+    ),
+    Decoder(
+        "audit head of a backup",
+        ("qkms_node.service.restore.preparation",),
+        lambda raw: read_audit_head([raw]),
+        msgspec.msgpack.encode({"audit_length": 1, "audit_head": KEY}),
+        (QkmsError,),
     ),
     Decoder(
         "roots of a backup",

@@ -19,7 +19,7 @@ from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.errors import BackupInvalid
 from qkms_client.formats.backup_file import read_info
 from qkms_client.types.restore import RestoreReport
-from qkms_client.types.roots import RestoreResult
+from qkms_client.types.roots import BackupInfo, RestoreResult
 
 STEP_S = 60.0
 """Default time limit of each step: the nodes may have only just started."""
@@ -72,8 +72,8 @@ def restore(
 
     \b
     Examples:
-      qkms backup restore backups --dry-run
-      qkms backup restore keys.backup --audit audit-2026-01
+      qkms backup restore /mnt/backups --dry-run
+      qkms backup restore /mnt/backups --share-file share-1.txt --share-file share-2.txt
     """
     file = _choose_backup(Path(file)) if file != STREAM and Path(file).is_dir() else file
     if no_audit and audit:
@@ -104,16 +104,19 @@ def restore(
 
 def _choose_backup(folder: Path) -> str:
     """The newest backup by its header. Passing over a damaged one could restore an older state unnoticed."""
-    times: dict[Path, float] = {}
+    found: dict[Path, BackupInfo] = {}
     for path in sorted(folder.glob("*.backup")):
         try:
             with path.open("rb") as file:
-                created = read_info(file).create_time
+                found[path] = read_info(file)
         except (OSError, BackupInvalid) as error:
             raise click.UsageError(f"{path} cannot be read: {error}; name the backup to restore") from None
-        times[path] = created.timestamp() if created else 0
+    if len(clusters := sorted({info.cluster_id for info in found.values()})) > 1:
+        raise click.UsageError(f"{folder} has backups of {' and '.join(clusters)}; name the backup to restore")
+    # The new cluster may have saved one while it was still empty.
+    times = {path: info.create_time for path, info in found.items() if info.key_count and info.create_time}
     if not times:
-        raise click.UsageError(f"{folder} has no file *.backup; name the backup to restore")
+        raise click.UsageError(f"{folder} has no file *.backup with keys; name the backup to restore")
     newest = max(times, key=times.__getitem__)
     print_lines(f"using the newest backup, {newest}", err=True)
     return str(newest)

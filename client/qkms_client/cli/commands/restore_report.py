@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
 from qkms.durations import describe_duration
-from qkms_client.cli.output import table
 from qkms_client.types.restore import RestoreFinding, RestoreReport
 
 _ORDER = ("keys", "policies", "roles", "tenants", "grants", "tokens", "revocations")
@@ -28,7 +27,9 @@ def describe_report(report: RestoreReport) -> Iterator[str]:
         "not restored": ", ".join(report.never_restored),
     }
     yield from (f"{name + ':':14}{text}" for name, text in fields.items())
-    rotations = [RestoreFinding(name, "rotated: its primary version is lost", None) for name in report.rotations]
+    rotations = [
+        RestoreFinding(name, "rotated, because its primary version is lost", None) for name in report.rotations
+    ]
     yield from _describe_findings("Applied with the restore", [*report.applied, *sorted(rotations, key=str)])
     yield from _describe_findings("Lost", report.lost)
     yield from _describe_findings("To do by hand", report.unapplied)
@@ -37,8 +38,9 @@ def describe_report(report: RestoreReport) -> Iterator[str]:
 def _describe_findings(heading: str, findings: Sequence[RestoreFinding]) -> Iterator[str]:
     if findings:
         yield from ("", f"{heading}:")
-        rows = table(("time", "name", "what"), [(each.time, each.name, each.text) for each in findings])
-        yield from (f"  {line}" for line in rows.split("\n")[1:])
+    for each in findings:
+        when = f"{each.time:%Y-%m-%d %H:%M:%S}" if each.time else "now"
+        yield f"  {when:19}  {each.name}: {each.text}"
 
 
 def _format_counts(counts: Mapping[str, int], order: Sequence[str]) -> str:

@@ -88,12 +88,14 @@ class Preparation:
         self._guard.require(principal, "backup.restore")
         pending = self._find(principal, restore_id, request)
         pending.upload.feed(request.part)
+        if request.dry_run and pending.upload.roots:
+            pending.upload.roots = {}
         response = pb.PrepareRestoreResponse()
         if not pending.upload.is_complete:
             if request.audit_records or request.HasField("options"):
                 raise conflict("the backup has not arrived completely")
             return response
-        tail = pending.tail = pending.tail or Tail(_read_audit_head(pending.upload), is_relevant)
+        tail = pending.tail = pending.tail or Tail(read_audit_head(pending.upload.rows), is_relevant)
         response.audit_length, response.audit_head = tail.start.length, tail.start.digest
         try:
             if pending.planning is None:
@@ -176,9 +178,10 @@ class Preparation:
         return target, None
 
 
-def _read_audit_head(upload: Upload) -> Head:
+def read_audit_head(rows: list[bytes]) -> Head:
+    """Reads the head of the mutations from a backup's rows. Raises QkmsError BACKUP_REJECTED."""
     try:
-        found = msgspec.msgpack.decode(upload.rows[0], type=_AuditHead)
+        found = msgspec.msgpack.decode(rows[0], type=_AuditHead)
     except (IndexError, *UNREADABLE):
         raise rejected("the ledger in the backup cannot be read") from None
     if found.audit_length < 0:
@@ -192,9 +195,6 @@ def _plan(
     """Returns the report, and the rows to commit. Raises QkmsError BACKUP_REJECTED; AuditBroken."""
     upload, options = pending.upload, request.options
     rows, upload.rows = upload.rows, []
-    epochs = {epoch for epoch, _ in upload.roots or ()}
-    if request.dry_run:
-        upload.roots = {}
     try:
         backup = restore(rows)
     except SnapshotRejected as error:
@@ -204,13 +204,14 @@ def _plan(
     tail = pending.tail if options.has_audit else None
     report = plan_restore(backup, upload.header, target, tail, renew_tokens=options.renew_tokens)
     try:
-        require_restorable(backup, target.version, epochs)
+        require_restorable(backup, target.version, upload.epochs)
         require_no_lockout(backup, target)
     except Refusal as unfit:
         refusal = refusal or unfit
     if refusal is not None:
         report.refusal_code, report.refusal = refusal.code, refusal.message
     if request.dry_run or refusal is not None:
+        upload.roots = {}
         return report, []
     # Older members must get the backup's own bytes.
     return report, list(snapshot(backup)) if target.version >= RECOVERY else rows

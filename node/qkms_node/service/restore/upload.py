@@ -45,6 +45,7 @@ class Upload:
         """Whether every record that another refers to is known to be there."""
         self.roots: dict[RootId, RootSecret] | None = None
         """The backup's roots, once they have arrived."""
+        self.epochs: set[int] = set()
         self.rows: list[bytes] = []
         """The chunks of its ledger that have arrived, and were not taken yet."""
 
@@ -70,6 +71,7 @@ class Upload:
         for record in self._frames.feed(plaintext):
             if self.roots is None:
                 self.roots = read_roots(record, self._cluster_id)
+                self.epochs = {epoch for epoch, _ in self.roots}
             else:
                 self.rows.append(record)
 

@@ -8,15 +8,23 @@ import sys
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
 import tomli_w
 
 from eventually import eventually
-from local_node import local_node
+from ledger_world import request
+from local_node import ALICE, BOB, local_node
 from qkms_client import AsyncClient
 from qkms_client import errors as e
+from qkms_dev.cluster.waits import patient
+from qkms_node.api.caller import Caller
+from qkms_node.config.sections import ClusterSection
+from qkms_node.errors import QkmsError
+from qkms_node.ledger.certificates.records import Selector
+from qkms_node.ledger.commands import RevokeCertificates
 from qkms_node.service.restore import commit, preparation
 
 SECRET = b"a long passphrase for backups"
@@ -89,7 +97,7 @@ async def test_dry_run_reports_and_restore_applies_an_export(tmp_path, monkeypat
         )
         done = await run(target, *restore, "--audit", export)
         assert done.stdout.startswith("31 keys restored through node-1"), done.stderr
-        assert "keys/payments/versions/1  DESTROYED, was ACTIVE" in done.stdout
+        assert "keys/payments/versions/1: DESTROYED, was ACTIVE" in done.stdout
         assert sum(b"restore_part" in entry for entry in proposed) > commit.PARTS_AT_ONCE
         assert not any(material in entry for entry in proposed)
         with pytest.raises(e.VersionDestroyed):
@@ -129,3 +137,54 @@ async def test_expired_token_is_renewed_only_on_request(tmp_path, monkeypatch):
         ]
         await kms.restore_backup(file, "node-1", passphrase=SECRET, renew_tokens=True)
         assert {token.principal async for token in kms.list_tokens()} == {"vault", "lasting"}
+
+
+async def test_backup_that_revokes_the_caller_is_refused(tmp_path):
+    async with open_cluster(tmp_path / "source") as (node, kms):
+        await kms.create_key("payments")
+        tomorrow_ms = round((datetime.now(UTC) + timedelta(days=1)).timestamp() * 1000)
+        selector = Selector(principal=ALICE.uri, issued_before_ms=tomorrow_ms)
+        await node.node.base.proposer.execute(RevokeCertificates(request(), selector))
+        async with AsyncClient(node.profile(BOB)) as bob:
+            file = await save(bob)
+    async with open_cluster(tmp_path / "target") as (node, kms), AsyncClient(node.profile(BOB)) as bob:
+        with pytest.raises(e.BackupNotAccepted, match=f"would lock {ALICE.uri} out"):
+            await kms.restore_backup(file, "node-1", passphrase=SECRET)
+        assert (await bob.restore_backup(file, "node-1", passphrase=SECRET)).report.restored["revocations"] == 1
+
+
+async def test_services_wait_for_the_restore(tmp_path, monkeypatch):
+    async with open_cluster(tmp_path / "source") as (_, kms):
+        await kms.create_key("payments")
+        token = await kms.create_token("vault", ttl=timedelta(hours=1))
+        file = await save(kms)
+    monkeypatch.setattr("local_node.ClusterSection", partial(ClusterSection, await_restore=True))
+    async with open_cluster(tmp_path / "target") as (node, kms):
+        logins, peer = node.node._listeners.api.logins, Caller("vault")
+        for call in (
+            kms.create_key("payments", timeout=1),
+            kms.create_token("other", ttl=timedelta(hours=1), timeout=1),
+        ):
+            with pytest.raises(e.RootNotReady, match="until a backup is restored"):
+                await call
+        with pytest.raises(QkmsError, match="until a backup is restored"):
+            await logins.authenticate(peer, token.token)
+        assert any("until a backup is restored" in warning for warning in (await kms.status()).warnings)
+        waiting = asyncio.create_task(kms.encrypt("payments", b"x"))
+        await kms.restore_backup(file, "node-1", passphrase=SECRET)
+        assert (await waiting).version == 1
+        assert (await logins.authenticate(peer, token.token)).principal == "vault"
+
+
+async def test_lost_response_to_the_commit_is_an_unknown_outcome(tmp_path, monkeypatch):
+    async with open_cluster(tmp_path / "source") as (_, kms):
+        await kms.create_key("payments")
+        file = await save(kms)
+
+    def lose_response(*_):
+        raise QkmsError("SHUTTING_DOWN", "this node is stopping")
+
+    monkeypatch.setattr(commit.Restore, "_result", lose_response)
+    async with open_cluster(tmp_path / "target") as (_, kms):
+        with pytest.raises(e.OutcomeUnknown, match="may or may not"):
+            await kms.restore_backup(file, "node-1", passphrase=SECRET, timeout=patient(3))
