@@ -126,6 +126,8 @@ class Certificates:
         try:
             self._begin, self._end = tls_files.validity(self._tls)
             self._moves = tls_files.needs_new_ca(self._tls)
+            if self._stamp is not None and seen[0] != self._stamp[0]:  # new CAs: a signing node may have one now
+                self._next_try = self._now()
             self._stamp = seen
         except tls_files.TlsFilesInvalid as problem:
             self._failure = str(problem)
