@@ -16,6 +16,8 @@ CA_EXPIRY = timedelta(days=180)
 MAX_BACKUP_AGE = timedelta(hours=48)
 """If no node has a schedule."""
 _BACKUP_SLACK = timedelta(minutes=1)
+_RECORDS_BACKUPS = 8
+"""Before this cluster version, a node does not know of the backups that others have made."""
 _MAX_NAME = 61
 """Characters of the cluster's id in the name of its CA."""
 
@@ -63,9 +65,9 @@ def _lacks_root(found: Survey, node: str, condition: Condition) -> bool:
 
 
 def collect_node_warnings(found: Survey) -> Iterator[Finding]:
-    """Yields the warnings of the nodes themselves; one that several report, once."""
+    """Yields the warnings of the members themselves; one that several report, once."""
     reporters: dict[tuple[str, str], list[str]] = defaultdict(list)
-    for node, status in sorted({**found.statuses, **found.others}.items()):
+    for node, status in sorted(found.statuses.items()):
         for text in status.warnings:
             reporters[name_warning(text), text].append(node)
         if status.audit:
@@ -96,7 +98,7 @@ def check_signers(found: Survey, caller: Caller) -> Iterator[Finding]:
         yield Finding(
             "no-signing-node",
             "no running node can sign certificates, so none is renewed and no node can join",
-            "Start a signing node, or make a node one (docs/operate/certificates.md)",
+            "Start a signing node, or make one: qkms cert intermediate NODE --ca FOLDER",
         )
 
 
@@ -108,7 +110,7 @@ def check_recovery(found: Survey, now: datetime, max_backup_age: timedelta | Non
         message = "there is no recovery key, so no shares can recover the root or open a backup"
         yield Finding("no-recovery-key", message, "Run qkms recovery init (docs/operate/backup.md)")
     reports = [status.backup for status in found.statuses.values() if status.backup is not None]
-    if not reports:
+    if not reports or found.reference.cluster_version < _RECORDS_BACKUPS:
         return
     advice = "Schedule backups, or run qkms backup save (docs/operate/backup.md)"
     last = max((report.last_time for report in reports if report.last_time), default=None)
@@ -132,7 +134,8 @@ def check_caller(caller: Caller, now: datetime) -> Iterator[Finding]:
     for ca in caller.cas:
         if ca.end - now < CA_EXPIRY and is_expiring(ca.begin, ca.end, now):
             message = f"the CA {ca.name} {_describe_end(ca.end, now)}"
-            yield Finding("ca-expiring", message, "Replace it (docs/operate/certificates.md)")
+            advice = "Replace it, and renew the certificates under it (docs/operate/certificates.md)"
+            yield Finding("ca-expiring", message, advice)
 
 
 def check_settings(found: Survey) -> Iterator[Finding]:

@@ -63,10 +63,11 @@ def check_histories(found: Survey) -> Iterator[Finding]:
             )
             advice = f"Clients may get different keys from the two. Stop the wrong side, {_REBUILD}"
         yield Finding("two-histories", message, advice, tuple(apart))
-    states: dict[int, dict[bytes, list[str]]] = defaultdict(lambda: defaultdict(list))
+    # Some entries change the state but not the revision, so only equal log positions can be compared.
+    states: dict[tuple[int, int], dict[bytes, list[str]]] = defaultdict(lambda: defaultdict(list))
     for node, status in sorted(found.statuses.items()):
-        states[status.revision][status.state_digest].append(node)
-    for revision, by_digest in states.items():
+        states[status.revision, status.applied_index][status.state_digest].append(node)
+    for (revision, _), by_digest in states.items():
         if revision and len(by_digest) > 1:
             sides = " and ".join(", ".join(nodes) for nodes in by_digest.values())
             yield Finding(

@@ -16,7 +16,6 @@ from qkms_client.verdict.histories import (
     check_histories,
     describe_rivals,
     find_rival_leaders,
-    list_confirmed_leaders,
 )
 from qkms_client.verdict.members import (
     MemberState,
@@ -79,7 +78,7 @@ def judge(
     """
     found = survey(responses)
     if found is None:
-        summary = "no node responds, so the state of the cluster is unknown"
+        summary = "no node gives its status, so the state of the cluster is unknown"
         unknown = (_describe_silence(responses), *checks.check_caller(caller, now))
         return Verdict(Level.UNKNOWN, summary, findings=unknown)
     verdict = _assess_service(found)
@@ -107,10 +106,10 @@ def is_unsettled(responses: Responses) -> bool:
     """Whether the responses may straddle an election or a root rotation, so that it is worth asking again."""
     found = survey(responses)
     if found is None or not found.members:
-        return len(list_confirmed_leaders(responses)) > 1
+        return False
     could_write = 2 * sum(member.votes for member in found.members) > sum(member.voter for member in found.members)
     awaits_root = any(status.open_epochs and not holds_root(status) for status in found.statuses.values())
-    return could_write != has_quorum(found.reference) or awaits_root or len(list_confirmed_leaders(responses)) > 1
+    return could_write != has_quorum(found.reference) or awaits_root
 
 
 def _is_ignored(warning: Finding, ignore: Collection[str]) -> bool:

@@ -17,7 +17,13 @@ from qkms_client.root_path import describe_attempt
 from qkms_client.types import NodeStatus
 from qkms_client.verdict.credentials import read_caller
 from qkms_client.verdict.findings import WARNINGS, Finding
-from qkms_client.verdict.histories import RECHECK, describe_history, describe_rivals, find_rival_leaders
+from qkms_client.verdict.histories import (
+    RECHECK,
+    describe_history,
+    describe_rivals,
+    find_rival_leaders,
+    list_confirmed_leaders,
+)
 from qkms_client.verdict.judge import Level, Verdict, is_unsettled, judge
 from qkms_client.verdict.members import Condition, MemberState, Responses
 
@@ -104,10 +110,15 @@ def status(
 
 def _poll(client: "Client", timeout: float | None) -> tuple[Responses, Responses]:
     """Returns the earlier round of responses, if one was not enough, and the last."""
+    start = time.monotonic()
     first = client.status_of_all(timeout=timeout)
-    if not is_unsettled(first):
+    # While one node took its whole time limit, the responses of the others have aged.
+    has_aged = time.monotonic() - start > RECHECK.total_seconds()
+    has_aged &= any(isinstance(response, QkmsError) for response in first.values())
+    if len(list_confirmed_leaders(first)) > 1 or (is_unsettled(first) and not has_aged):
+        time.sleep(RECHECK.total_seconds())
+    elif not has_aged:
         return {}, first
-    time.sleep(RECHECK.total_seconds())
     second = dict(first)
     for node, response in first.items():
         if isinstance(response, NodeStatus):  # the others would only take their whole time limit again

@@ -156,11 +156,11 @@ def test_nodes_of_an_earlier_history_are_critical_unless_they_catch_up():
 def test_different_digests_count_only_at_one_revision():
     assert names(at("n3", three(), state_digest=b"other")) == ["two-histories"]
     assert names(at("n3", three(), state_digest=b"other", revision=6)) == []
+    assert names(at("n3", three(), state_digest=b"other", applied_index=8)) == []
 
 
 def test_rival_leaders_count_only_in_two_rounds():
     rivals = at("n3", three(), leader_id="n3", revision=6)
-    assert is_unsettled(rivals)
     assert names(rivals) == names(three(), earlier=rivals) == []
     assert names(rivals, earlier=rivals) == ["two-histories"]
 
@@ -186,6 +186,7 @@ def test_recovery_key_and_backups():
 
 
 def test_what_older_nodes_do_not_report_is_no_warning():
+    assert names(everywhere(three(), backup=BackupStatus(), cluster_version=5)) == []
     assert names(everywhere(three(), backup=None, settings={})) == names(at("n2", three(), settings={})) == []
 
 

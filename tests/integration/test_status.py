@@ -1,0 +1,62 @@
+"""`qkms status` follows a cluster of real processes from health to two histories."""
+
+import json
+import os
+import re
+import signal
+
+import pytest
+from click.testing import CliRunner
+from tests.integration.test_member_runbooks import site  # noqa: F401
+
+from qkms_client.cli.main import main
+from qkms_dev.cluster.waits import NotYet, wait_for
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+
+def test_status_from_health_to_two_histories(site):  # noqa: F811
+    def status(*arguments, profile=site.profile):
+        return CliRunner().invoke(main, ["--profile", str(profile), "status", *arguments])
+
+    def expect(code, first_line, *findings, **where):
+        def check():
+            done = status("--check", **where)
+            found = re.findall(r"^\w+ \[(\S+)\]", done.stdout, re.MULTILINE)
+            if (done.exit_code, found) != (code, list(findings)) or not done.stdout.startswith(first_line):
+                raise NotYet(done.output)
+            return done.stdout
+
+        return wait_for(first_line, check, 60)
+
+    works = "keys are served and writes work; the cluster can take"
+    expect(10, f"WARNING: {works} 1 node failure", "no-recovery-key", "no-backup")
+    assert (
+        status().exit_code
+        == status("--check", "--ignore", "no-recovery-key", "--ignore", "no-backup").exit_code
+        == 0
+    )
+    assert status("--check", "--ignore", "no-quorum").exit_code == 2
+    (site.folder / "shares").mkdir()
+    site.typed("qkms recovery init --shares 3 --threshold 2 --out-dir shares")
+    site.typed("qkms backup save keys.backup")
+    expect(0, f"OK: {works} 1 node failure")
+    assert list(json.loads(status("--json").stdout)) == ["node-1", "node-2", "node-3"]
+    assert json.loads(status("--json", "--verdict").stdout)["node_failures"] == 1
+
+    pinned = site.profile.with_name("pinned.toml")
+    pinned.write_text("pin_endpoints = true\n" + re.sub(r'(?m)^"?node-[23].*\n', "", site.profile.read_text()))
+    assert "connected to its peers" in expect(0, f"OK: {works} 1 node failure", profile=pinned)
+
+    os.kill(site.nodes["node-3"].pid, signal.SIGSTOP)
+    expect(10, f"WARNING: {works} 0 node failures", "node-down", profile=pinned)
+    site.nodes["node-3"].kill()
+    site.nodes["node-2"].kill()
+    expect(4, "CRITICAL: writes have stopped", "no-quorum", "node-down", "node-down")
+
+    site.nodes["node-1"].kill()
+    site.typed("qkms-node continue-alone --config example/node-1/node.toml --yes")
+    for node in ("node-1", "node-2"):
+        site.nodes[node].start()
+    shown = expect(1, "CRITICAL: the nodes have two histories", "two-histories", "no-backup")
+    assert "history: a node continued alone at " in shown

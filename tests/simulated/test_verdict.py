@@ -1,0 +1,152 @@
+"""The verdict of `qkms status` agrees with what a cluster does, and with the failures that it survives."""
+
+import asyncio
+from contextlib import ExitStack, suppress
+from datetime import UTC, datetime
+from itertools import combinations
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from directed import list_followers, simulated, wait_for_root
+from joining import add_learner, remove
+from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.sites import Sites
+from qkms_client.errors import QkmsError
+from qkms_client.verdict.credentials import Caller
+from qkms_client.verdict.judge import judge
+from qkms_node.audit.chain_files import ChainFiles
+
+
+async def ask(sim, nodes=()):
+    responses = await sim.connect(OPERATOR, nodes).status_of_all()
+    return judge(responses, datetime.now(UTC), Caller(), ignore=("no-backup", "no-recovery-key"))
+
+
+def names(verdict):
+    return [finding.name for finding in verdict.findings]
+
+
+async def succeeds(sim, call):
+    with suppress(QkmsError):
+        await sim.retry(call, 3)
+        return True
+    return False
+
+
+async def survives(sim, nodes):
+    """Switches nodes off, and checks the verdict of that time too."""
+    client = sim.connect(OPERATOR, timeout_s=8)
+    with ExitStack() as stack:
+        for node in nodes:
+            stack.enter_context(sim.hosts[node].keep_down())
+            sim.hosts[node].lose_power()
+        await asyncio.sleep(4)
+        verdict = await ask(sim)
+        works = await succeeds(sim, lambda: client.rotate_key("data"))
+        assert bool(verdict.writes and verdict.keys) == works
+    await asyncio.sleep(6)
+    return works
+
+
+async def assert_tolerates(sim, groups, number):
+    for lost in combinations(groups, number) if number else ():
+        assert await survives(sim, [node for group in lost for node in group]), lost
+    for lost in combinations(groups, number + 1):
+        if not await survives(sim, [node for group in lost for node in group]):
+            return
+    pytest.fail(f"the cluster takes more than {number} failures")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("plan", "sealed", "expected"),
+    [
+        ({"sites": Sites.parse("a:1,2 b:3", "a-b")}, (), (1, 0)),
+        ({"sites": Sites.parse("a:1 b:2 w:3!", "a-b")}, (), (1, 1)),
+        ({"sites": Sites.parse("a:1 b:2 w:3!", "a-b")}, ("node-1",), (0, 0)),
+        ({"sites": Sites.parse("a:1,2 b:3,4 w:5!", "a-b")}, ("node-3", "node-4"), (1, 0)),
+    ],
+    ids=["two sites", "witness", "witness, one sealed", "a site sealed"],
+)
+@simulated()
+async def test_the_cluster_takes_exactly_the_failures_of_the_verdict(sim, plan, sealed, expected):
+    await sim.operator.create_key("data")
+    for node in sealed:
+        await sim.operator.seal(node)
+    await asyncio.sleep(3)
+    verdict = await ask(sim)
+    assert (verdict.node_failures, verdict.site_failures) == expected
+    assert names(verdict) == ["node-sealed"] * len(sealed)
+    site_of = plan["sites"].site_of
+    sites = [[node for node in site_of if site_of[node] == site] for site in dict.fromkeys(site_of.values())]
+    await assert_tolerates(sim, [[node] for node in site_of], verdict.node_failures)
+    await assert_tolerates(sim, sites, verdict.site_failures)
+
+
+@simulated(policy="pqc_only")
+async def test_keys_are_served_without_a_quorum_as_long_as_the_verdict_says(sim):
+    await sim.operator.create_key("data")
+    await asyncio.sleep(1)
+    cut_off = list_followers(sim)[0]
+    client = sim.connect(OPERATOR, [cut_off], timeout_s=2)
+    with sim.isolate(cut_off):
+        await asyncio.sleep(7)
+        whole, alone = await ask(sim), await ask(sim, [cut_off])
+        assert (whole.writes, whole.node_failures, names(whole)) == (True, 0, ["node-lagging"])
+        assert (alone.writes, alone.keys) == (False, True)
+        await asyncio.sleep(alone.keys_left.total_seconds() - 1)
+        await client.encrypt("data", b"x")
+        await asyncio.sleep(2)
+        assert not (await ask(sim, [cut_off])).keys
+        with pytest.raises(QkmsError, match="too old"):
+            await client.encrypt("data", b"x")
+
+
+@simulated(policy="pqc_only", spares=1)
+async def test_learners_and_removed_nodes_add_no_tolerance(sim):
+    await add_learner(sim, "node-4")
+    verdict = await ask(sim, ["node-1"])
+    assert (len(verdict.members), verdict.node_failures, names(verdict)) == (4, 1, [])
+    removed = next(node for node in list_followers(sim) if node != "node-4")
+    await remove(sim, removed)
+    await wait_for_root(sim, 2)
+    await asyncio.sleep(6)
+    verdict = await ask(sim, list(sim.hosts))
+    assert (len(verdict.members), verdict.node_failures, names(verdict)) == (3, 0, ["not-a-member"])
+
+
+@simulated(policy="pqc_only")
+async def test_a_voter_with_a_new_disk_does_not_count(sim):
+    leader, emptied = sim.leader, sim.hosts[list_followers(sim)[0]]
+    with leader.keep_down():
+        emptied.replace_disk()
+        leader.kill()
+        await asyncio.sleep(8)
+        verdict = await ask(sim)
+    assert "may-not-vote" in names(verdict)
+    assert verdict.findings[0].message.startswith("1 of 3 voters can vote")
+
+
+@simulated(policy="pqc_only")
+async def test_nodes_that_cannot_audit_serve_no_keys(sim):
+    await sim.operator.create_key("data")
+    client = sim.connect(OPERATOR, timeout_s=1)
+    with patch.object(ChainFiles, "write", side_effect=OSError(28, "No space left on device")):
+        await ask(sim)  # every node fails to record this call
+        await asyncio.sleep(1)
+        with pytest.raises(QkmsError, match="audit"):
+            await client.encrypt("data", b"x")
+        verdict = await ask(sim)
+    assert (verdict.keys, names(verdict)) == (False, ["no-keys", "audit-failing"])
+
+
+def lower_a_limit(config):
+    return replace(config, limits=replace(config.limits, max_keys=5)) if config.node.id == "node-2" else config
+
+
+@simulated(policy="pqc_only", configure=lower_a_limit)
+async def test_a_differing_setting_is_named(sim):
+    [finding] = (await ask(sim)).findings
+    assert finding.message == "limits.max_keys differs: 10000000 on node-1, node-3; 5 on node-2"
