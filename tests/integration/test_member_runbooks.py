@@ -1,167 +1,172 @@
-"""Moves a member and replaces a dead one, as docs/operate/members.md describes.
+"""Replaces every founder, and grows a survivor back to three voters, with the commands of the manual.
 
-A service with the old list of nodes works all the time, and sees no error.
+A service with the founders' addresses runs meanwhile, and nobody touches it or its profile.
 """
 
-import os
+import json
 import re
-import shlex
-import subprocess
-import sys
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
-from pathlib import Path
+import shutil
+import tomllib
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from tests.integration.test_bootstrap import first_port
+import tomli_w
 
-import unhurried
-from qkms_client import Client, load_profile
-from qkms_client.errors import QkmsError
-from qkms_dev.cluster.ports import free_ports
-from qkms_dev.cluster.process import Process
-from qkms_dev.cluster.waits import NotYet, patient, wait_for
+import softhsm
+from attached_service import KEY
+from qkms_client import MemberRole
+from qkms_client.cli.failure import DONE_UNSEEN
+from qkms_dev.cluster.waits import NotYet, wait_for
+from runbook_cluster import open_runbook_cluster
+from walkthrough import read_blocks, split_commands
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-BIN = Path(sys.executable).parent
-NODES = ("node-1", "node-2", "node-3")
+AWS = {"access_key_id": "A" * 20, "secret_access_key": "s" * 43, "principal": "spiffe://example/service/aws"}
+XKS = tomli_w.dumps({"credentials": [AWS]})
 
 
-@dataclass
-class Site:
-    """A cluster created by `qkms-node init`, with one folder for each machine."""
+def edit_config(cluster, node, change):
+    path = cluster.folder / "example" / node / "node.toml"
+    table = tomllib.loads(path.read_text())
+    change(table)
+    path.write_text(tomli_w.dumps(table))
 
-    folder: Path
-    nodes: dict[str, Process] = field(default_factory=dict)
 
-    @property
-    def profile(self) -> Path:
-        return self.folder / "example" / "operator" / "profile.toml"
+def write_secret(path, content):
+    path.touch(mode=0o600)
+    path.write_bytes(content)
 
-    def typed(self, line: str, text: str = "", folder: Path | None = None) -> str:
-        """Types a command line, and `text` at its prompt; returns what it prints."""
-        words = shlex.split(line)
-        done = subprocess.run(
-            [BIN / words[0], *words[1:]],
-            input=text,
-            capture_output=True,
-            text=True,
-            timeout=patient(90),
-            cwd=folder or self.folder,
-            env=os.environ | {"QKMS_PROFILE": str(self.profile)},
+
+def insert_token(cluster, host):
+    """Gives the nodes that start from now on the HSM of this host."""
+    [configuration] = softhsm.make_token(cluster.folder / f"hsm-{host}", "qkms").values()
+    cluster.shell.run(f"export SOFTHSM2_CONF={configuration}")
+
+
+def join(cluster, printed, host):
+    """Types the printed command on a new host; returns its output."""
+    shown = re.search(r"^ +(qkms-node join .*?)\nThe token: (\S+)", printed, re.DOTALL | re.MULTILINE)
+    if shown is None:
+        raise NotYet(printed)
+    (cluster.folder / host).mkdir()
+    return cluster.shell.run(shown[1], host, f"{shown[2]}\n")
+
+
+def replace_while_joining(cluster, line, host, node, supply=lambda output: None):
+    """Types `line` in one terminal, and on the new host what that prints; returns the first terminal's output."""
+    [_, serve] = read_blocks("operate/members.md", "Replace a node")
+    screen = cluster.folder / f"{host}.out"
+    screen.touch()
+    with ThreadPoolExecutor() as terminal:
+        typed = terminal.submit(cluster.shell.run, f"{line} 2>&1 | tee -a {screen}")
+
+        def join_once_printed():
+            assert not typed.done(), typed.result()
+            return join(cluster, screen.read_text(), host)
+
+        supply(wait_for("the join command", join_once_printed, 60))
+        cluster.shell.run(serve.replace("node-4", node), host)
+        return typed.result()
+
+
+def describe_members(cluster):
+    return {m.id: (m.acting_role, m.seal_mode, set(m.duties)) for m in cluster.operator.list_members()}
+
+
+@pytest.mark.skipif(softhsm.module() is None, reason="needs SoftHSM2 (make test-tools)")
+def test_all_founders_are_replaced_while_a_service_sees_no_error(tmp_path):
+    def equip_first_node(cluster):
+        listen = cluster.shell.localize
+        insert_token(cluster, "host-1")
+        write_secret(tmp_path / "example/node-1/pin", softhsm.PIN)
+        write_secret(tmp_path / "example/node-1/xks.toml", XKS.encode())
+        hsm = {"mode": "pkcs11", "module": str(softhsm.module()), "token_label": "qkms", "secret_file": "pin"}
+        integrations = {
+            "vault": {"listen": listen("10.0.0.1:8200")},
+            "xks": {"listen": listen("10.0.0.1:8443"), "credentials_file": "xks.toml"},
+        }
+        sections = {"seal": hsm, "metrics": {"listen": listen("10.0.0.1:9400")}, "integrations": integrations}
+        edit_config(cluster, "node-1", lambda table: table.update(sections))
+
+    def supply_secrets(output):
+        folder = tmp_path / "host-4/node-4"
+        assert re.findall(r"^  (/\S+)  \(", output, re.MULTILINE) == [f"{folder}/pin", f"{folder}/xks.toml"]
+        insert_token(cluster, "host-4")
+        write_secret(folder / "pin", softhsm.PIN)
+        write_secret(folder / "xks.toml", XKS.encode())
+
+    with open_runbook_cluster(tmp_path, equip_first_node) as cluster:
+        shell, service = cluster.shell, cluster.attach()
+        profile, before = (tmp_path / "shop/profile.toml").read_bytes(), describe_members(cluster)
+        [line], _ = map(split_commands, read_blocks("operate/members.md", "Replace a node"))
+
+        # node-1 is dead, and enrols nothing: its settings come from the ledger.
+        cluster.kill("node-1")
+        output = replace_while_joining(cluster, line, "host-4", "node-4", supply_secrets)
+        assert output.endswith("node-4 has replaced node-1, as a voter\n"), output
+        assert list((tmp_path / "hsm-host-4/tokens").glob("*/*.object")) != []
+        assert "qkms_" in shell.run("curl -sS --noproxy '*' http://10.0.0.4:9400/metrics")
+
+        # node-2 leads, and the operator interrupts the command.
+        shell.run("qkms cluster transfer node-2")
+        second = line.replace("node-1", "node-2").replace("4", "5")
+        stop = "until grep -q 'waiting for' out; do sleep 0.2; done; kill -INT $!; wait $!"
+        shell.run(f"set -m; touch out; {second} > out 2>&1 & {stop}", status=DONE_UNSEEN)
+        printed = (tmp_path / "out").read_text()
+        assert "stopped at the step: waiting for node-5 to join and start" in printed
+        join(cluster, printed, "host-5")
+        shell.run("qkms-node serve --config node-5/node.toml", "host-5")
+        assert "The token" not in shell.run(second)
+        shell.stop("example/node-2")
+
+        # A program replaces node-3, which signs nothing.
+        third = "qkms cluster replace node-3 node-6 --host 10.0.0.6 --json"
+        invitation = json.loads(shell.run(f"{third} --no-wait 2>/dev/null").splitlines()[0])["invitation"]
+        options = f"--server {invitation['server']} --ca-fingerprint {invitation['ca_fingerprint']}"
+        join(
+            cluster,
+            f" qkms-node join --token - --dir node-6 {options}\nThe token: {invitation['token']}",
+            "host-6",
         )
-        assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
-        return done.stdout
+        shell.run("qkms-node serve --config node-6/node.toml", "host-6")
+        actions = [json.loads(step)["action"] for step in shell.run(f"{third} 2>/dev/null").splitlines()]
+        assert [action for action in actions if action != "WAIT"] == ["PROMOTE", "REMOVE", "DONE"]
+        shell.stop("example/node-3")
 
-    def serve(self, node: str, config: Path) -> None:
-        """Runs a node until the end of the test, as its service manager would."""
-        command = [str(BIN / "qkms-node"), "serve", "--config", str(config)]
-        self.nodes[node] = Process(node, command, self.folder / f"{node}.log")
-        self.nodes[node].start()
-
-    def join(self, node: str, machine: Path) -> None:
-        """Adds a member at new ports of this host, and types what that prints on its new `machine`."""
-        raft, rpc = free_ports(2)
-        added = "HOST:PORT"
-        while "HOST:PORT" in added:  # no node reported its enrolment address within three seconds
-            added = self.typed(
-                f"qkms cluster add {node} --raft-address 127.0.0.1:{raft} --rpc-address 127.0.0.1:{rpc}"
-            )
-        shown = re.search(r"^ +(qkms-node join .*?)\nThe token: (\S+)", added, re.DOTALL | re.MULTILINE)
-        assert shown is not None, added
-        machine.mkdir(exist_ok=True)
-        ready = self.typed(shown[1].replace("\\\n", " "), f"{shown[2]}\n", machine)
-        config = re.search(r"qkms-node serve --config (\S+)", ready)
-        assert config is not None, ready
-        self.serve(node, machine / config[1])
-
-        def require_root() -> None:
-            members = self.typed("qkms cluster members")
-            if re.search(rf"^{node} +learner +learner +yes +\S+ +\d+ +yes ", members, re.MULTILINE) is None:
-                raise NotYet(members)
-
-        wait_for(f"{node} to hold the root", require_root, 60)
-        self.typed(f"qkms cluster promote {node} --timeout {patient(60):g}")
+        assert list(describe_members(cluster).values()) == list(before.values())
+        assert before["node-1"][1] == "pkcs11"
+        cluster.require_watched(service)
+        assert service.wait_until_served()["node"] in ("node-4", "node-5", "node-6")
+        assert (service.errors, (tmp_path / "shop/profile.toml").read_bytes()) == ([], profile)
 
 
-@pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    site = Site(tmp_path)
-    members = " ".join(f"--node {node}=127.0.0.1:{first_port()}" for node in NODES)
-    site.typed(f"qkms-node init --cluster example {members}")
-    unhurried.slow_elections(tmp_path / "example")
-    site.profile.write_text(f"timeout_s = {patient(15.0)}\n{site.profile.read_text()}")
-    try:
-        for node in NODES:
-            site.serve(node, tmp_path / "example" / node / "node.toml")
-        with Client.from_profile(site.profile) as client:
+def test_a_survivor_that_neither_enrols_nor_signs_grows_back_to_three_voters(tmp_path):
+    def strip_survivor(cluster):
+        edit_config(cluster, "node-3", lambda table: table.pop("enrol"))
 
-            def create_first_key() -> None:
-                try:
-                    client.create_key("payments")
-                except QkmsError as error:
-                    raise NotYet(str(error)) from None
+    with open_runbook_cluster(tmp_path, strip_survivor) as cluster:
+        shell, service = cluster.shell, cluster.attach()
+        inspect, continue_alone, grow = read_blocks("operate/troubleshooting.md", "Losing a majority of the nodes")
+        earlier, before = cluster.operator.encrypt(KEY, b"earlier"), describe_members(cluster)
+        shell.wait_until("qkms cluster members", r" yes +\S+ +0 +yes ", 3)
+        for node in ("node-1", "node-2"):
+            cluster.kill(node)
+            shutil.rmtree(tmp_path / "example" / node)
+        shell.stop("example/node-3")
 
-            wait_for("the first key", create_first_key, 60)
-        yield site
-    finally:
-        for process in site.nodes.values():
-            process.kill()
+        assert "nothing was changed" in shell.run(inspect, "example/node-3", status=1)
+        assert "has a new section [enrol]" in shell.run(continue_alone, "example/node-3")
+        service.wait_until_served()
+        sign, *returns = split_commands(grow)
+        shell.run(sign)
+        for number, line in enumerate(returns, 1):
+            replace_while_joining(cluster, line, f"host-{number}", f"node-{number}")
 
-
-@contextmanager
-def under_load(site: Site) -> Iterator[None]:
-    """A service with the initial addresses decrypts and rotates meanwhile. Fails at its first error."""
-    ended, calls, errors = threading.Event(), [], []
-
-    def work(client: Client) -> None:
-        first = client.encrypt("payments", b"attack at dawn")
-        while not ended.wait(0.05):
-            try:
-                assert client.decrypt("payments", first).plaintext == b"attack at dawn"
-                calls.append(client.rotate_key("payments").version.version)
-            except Exception as error:
-                errors.append(error)
-                return
-
-    with Client.from_profile(site.profile) as client:
-        service = threading.Thread(target=work, args=(client,))
-        service.start()
-        try:
-            yield
-        finally:
-            ended.set()
-            service.join()
-    assert not errors, errors
-    assert calls == list(range(calls[0], calls[0] + len(calls)))
-
-
-def assert_serves(site: Site, node: str) -> None:
-    """The new member is a voter, and serves all versions to a client that knows only its address."""
-    members = site.typed("qkms cluster members")
-    address = re.search(rf"^{node} +voter +voter .*?(127\.0\.0\.1:\d+)", members, re.MULTILINE)
-    assert address is not None, members
-    known = load_profile(site.profile)
-    with Client(replace(known, pin_endpoints=True, endpoints={node: address[1]})) as client:
-        versions = client.list_versions("payments")
-        assert [each.version for each in versions] == list(range(1, len(versions) + 1))
-        assert client.decrypt("payments", client.encrypt("payments", b"x")).plaintext == b"x"
-
-
-def test_a_member_moves_to_another_address(site: Site) -> None:
-    with under_load(site):
-        site.typed("qkms cluster remove node-1")
-        site.nodes["node-1"].terminate()
-        site.join("node-1", site.folder / "moved")
-    assert_serves(site, "node-1")
-
-
-def test_a_dead_node_is_replaced(site: Site) -> None:
-    with under_load(site):
-        site.nodes["node-2"].kill()
-        site.typed("qkms cluster remove node-2")
-        site.join("node-4", site.folder / "node-4")
-    assert_serves(site, "node-4")
+        after = describe_members(cluster)
+        assert [after[node] for node in ("node-1", "node-2")] == [before["node-1"], before["node-2"]]
+        assert after["node-3"][0] is MemberRole.VOTER
+        shell.stop("example/node-3")
+        assert cluster.operator.decrypt(KEY, earlier).plaintext == b"earlier"
+        cluster.require_watched(service)
+        assert not [error for error in service.errors if "watch" in error]

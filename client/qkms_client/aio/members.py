@@ -5,8 +5,10 @@ from uuid import UUID
 
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.flows import members as flows
+from qkms_client.flows.replacement import plan_replacement
+from qkms_client.replacement import Request
 from qkms_client.transport.client_state import new_request_id
-from qkms_client.types import Member, MemberChange, invitation
+from qkms_client.types import Member, MemberChange, ReplacementStep, invitation
 from qkms_client.types.invitation import Invitation
 
 
@@ -30,6 +32,7 @@ class AsyncMemberCalls(AsyncRunner):
         sae_id: str | None = None,
         site: str | None = None,
         witness: bool = False,
+        replaces: str | None = None,
         token_ttl: timedelta = timedelta(hours=1),
         request_id: str | UUID | None = None,
         timeout: float | None = None,
@@ -38,7 +41,8 @@ class AsyncMemberCalls(AsyncRunner):
         token.
 
         `site` is created if it is new, and required once links are declared. A `witness` only votes, and needs no
-        site. With either, the call first reads the status, which needs `cluster.status`.
+        site. With either, the call first reads the status, which needs `cluster.status`. `replaces`: the member
+        whose settings it inherits, see `plan_replacement`; needs `cluster.members`.
 
         Raises MemberExists, MemberLimit, TopologyInvalid, UpgradeRequired, OutcomeUnknown. After OutcomeUnknown,
         call again without a request_id: the member is added once, and the last token is valid.
@@ -57,8 +61,30 @@ class AsyncMemberCalls(AsyncRunner):
                 timeout,
                 site=site or "",
                 witness=witness,
+                replaces=replaces or "",
             )
         )
+
+    async def plan_replacement(
+        self,
+        old: str,
+        new: str,
+        *,
+        host: str = "",
+        raft_address: str = "",
+        rpc_address: str = "",
+        sae_id: str = "",
+        site: str = "",
+        timeout: float | None = None,
+    ) -> ReplacementStep:
+        """Returns the next step of replacing the member `old` with `new`, and changes nothing. Take that step and
+        call again, until the action is DONE; `qkms cluster replace` does so.
+
+        `new` gets the ports of `old` at `host`, or the two addresses, and its site. Needs `cluster.members` and
+        `sites.get`. Raises InvalidField, MemberNotFound, MemberExists, UpgradeRequired.
+        """
+        request = Request(old, new, host, raft_address, rpc_address, sae_id, site)
+        return await self._run(plan_replacement(self._rules, request, timeout))
 
     async def promote_member(
         self, node_id: str, *, request_id: str | UUID | None = None, timeout: float | None = None

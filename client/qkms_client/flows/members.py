@@ -7,7 +7,7 @@ from google.protobuf.duration_pb2 import Duration
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode
-from qkms_client.errors import QkmsError
+from qkms_client.errors import QkmsError, UpgradeRequired
 from qkms_client.flows.cluster import status
 from qkms_client.flows.sites import require_sites
 from qkms_client.transport.call import Rules, call
@@ -39,10 +39,13 @@ def add_member(
     *,
     site: str = "",
     witness: bool = False,
+    replaces: str = "",
 ) -> Flow[invitation.Invitation]:
     """AddMember, with the hash of `token`."""
     if site or witness:  # An older node would ignore both, and give the root to a witness.
         require_sites((yield from status(rules, None, timeout)))
+    if replaces and not (yield from _fetch_members(rules, None, timeout)).records_replacements:
+        raise UpgradeRequired("the cluster must be upgraded: it records replacements from cluster version 8")
     token_ttl = Duration()
     token_ttl.FromTimedelta(ttl)
     request = pb.AddMemberRequest(
@@ -55,6 +58,7 @@ def add_member(
         token_ttl=token_ttl,
         site=site,
         witness=witness,
+        replaces=replaces,
     )
     response = yield from call(rules, request, pb.AddMemberResponse, timeout=timeout)
     return invitation.Invitation(

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from qkms_client.types.history import BackupStatus, History
     from qkms_client.types.keys import Activation, ImportParameters, Key, KeyEvent, KeyVersion, Rotation, Staging
     from qkms_client.types.links import Link, LinkAlarm, LinkKme, LinkSample
+    from qkms_client.types.replacement import ReplacementAction, ReplacementStep
     from qkms_client.types.sessions import Session
     from qkms_client.types.sites import DeclaredTopology, Site, SiteLink, Topology
 
@@ -89,6 +90,8 @@ __all__ = [
     "NodeStatus",
     "PublicKey",
     "PublicKeyFormat",
+    "ReplacementAction",
+    "ReplacementStep",
     "Revocation",
     "RevocationImpact",
     "RevocationResult",
@@ -122,6 +125,7 @@ _MODULES = (
     "sites",
     "certificates",
     "history",
+    "replacement",
 )
 
 if not TYPE_CHECKING:  # type checkers would accept any name

@@ -23,6 +23,9 @@ class Member:
     nodes is encrypted with QKD keys inside TLS; None for the responding node itself. `site`: empty
     before cluster version 7. `witness`: it only votes; it never holds a root and serves no keys. `silent`: it is
     connected, but has not answered for seconds.
+
+    `replaces`: the member whose successor it is. `duties`, such as signing or vault, and `seal_mode`: empty before
+    cluster version 8. `epochs`: the root epochs in use that it holds.
     """
 
     id: str
@@ -42,6 +45,10 @@ class Member:
     site: str = ""
     witness: bool = False
     silent: bool = False
+    replaces: str = ""
+    duties: tuple[str, ...] = ()
+    seal_mode: str = ""
+    epochs: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -6,10 +6,11 @@ from pathlib import Path
 import click
 
 from qkms.fs.permissions import keep_owner
-from qkms_node.cli.options import NodeCommand, config_option, load_config
+from qkms_node.cli.options import NodeCommand, config_option, find_config, load_config
 from qkms_node.config.node import Config
 from qkms_node.consensus.journal.listing import list_journal
 from qkms_node.service.cluster import losses
+from qkms_node.setup.enrol_section import add_enrol_section
 
 _LOSS_WARNING = """\
 nothing was changed. A node whose disk is new or was reset to an earlier image votes again by itself once it
@@ -27,7 +28,8 @@ Continue alone only if a majority of the voters is lost for good. Otherwise star
    A witness cannot be chosen. What only it and the lost nodes held is gone.
 3. Copy its data folder, then run this there again with --yes, and start the node. It is then a cluster of one,
    with all keys; its audit log shows the removal of the others.
-4. On the other machines, move the data folders aside, and let the nodes join again: qkms cluster add."""
+4. Bring back each other node in a new folder: qkms cluster replace OLD NEW. For that, --yes adds a section
+   [enrol] to this node's configuration if it has none."""
 
 _yes_option = click.option("--yes", is_flag=True, help="Confirm that you accept the loss of data.")
 
@@ -72,9 +74,14 @@ def accept_loss(data_dir: Path, *, confirmed: bool) -> str:
 def continue_alone_command(config_file: Path | None, yes: bool) -> None:
     """Make this node the only member, after a majority was lost for good.
 
-    Without --yes it only explains the consequences.
+    Without --yes it only explains the consequences. If the configuration has no section [enrol], --yes adds one,
+    so that other nodes can join.
     """
-    print(continue_alone(load_config(config_file), confirmed=yes))
+    path = find_config(config_file)
+    config = load_config(path)
+    print(continue_alone(config, confirmed=yes))
+    if config.enrol is None:
+        print(add_enrol_section(path, config))
 
 
 def continue_alone(config: Config, *, confirmed: bool) -> str:
@@ -94,4 +101,8 @@ def continue_alone(config: Config, *, confirmed: bool) -> str:
             members = ", ".join(sorted(log.members))
             raise NotChanged(_ALONE_WARNING.format(index=log.index, term=log.term, members=members))
         losses.continue_alone(config, survivor)
-    return f"{me} is now the only member of {config.cluster.id}; start it, then add members with qkms cluster add"
+    lines = [f"{me} is now the only member of {config.cluster.id}. Start it, and then:"]
+    if config.ca is None:
+        lines.append(f"  qkms cert intermediate {me} --ca FOLDER    # unless it signs certificates already")
+    lines += [f"  qkms cluster replace {other} {other}" for other in sorted(log.members) if other != me]
+    return "\n".join(lines)

@@ -56,6 +56,7 @@ ONLY_PARSED = {
     "qkms cert revoke": "is permanent: test_revocation_runbooks.py",
     "qkms cluster add tie-1": "would stay in the shared cluster: commands/test_sites.py",
     "qkms cluster promote": "waits for a machine that joins: test_member_runbooks.py",
+    "qkms cluster replace": "waits for a machine that joins: test_member_runbooks.py",
     "qkms console": "runs until Ctrl-C: test_console.py",
     "qkms dev": "runs until Ctrl-C",
     "qkms keys watch": "runs until Ctrl-C",

@@ -281,6 +281,8 @@ async def test_members_are_recorded_once_and_only_the_first_response_has_the_tok
     assert found["memory-1"].acting_role is MemberRole.VOTER
     assert (found["memory-1"].behind, found["memory-1"].connected) == (0, True)
     assert "refused" in found["node-4"].trouble or not found["node-4"].trouble
+    step = await kms("plan_replacement", "node-4", "node-5", host="127.0.0.5")
+    assert (step.action.name, step.successor.rpc_address) == ("ADD", "127.0.0.5:9201")
     request = uuid4()
     assert not (await kms("remove_member", "node-4", request_id=request)).replayed
     assert (await kms("remove_member", "node-4", request_id=request)).replayed

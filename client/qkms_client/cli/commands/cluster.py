@@ -8,13 +8,15 @@ import click
 
 from qkms_client.cli import options
 from qkms_client.cli.commands import invitations
+from qkms_client.cli.commands.cluster_replace import replace
 from qkms_client.cli.commands.join_steps import list_join_steps
 from qkms_client.cli.effects import effects
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json, print_lines, table
+from qkms_client.cli.output import print_json, print_lines, table, warn
 from qkms_client.cli.waiting import wait_for
-from qkms_client.errors import PermissionDenied
+from qkms_client.errors import PermissionDenied, QkmsError
 from qkms_client.flows.sites import require_sites
+from qkms_client.replacement import SIGNING, describe_retired_signer
 from qkms_client.sync.client import Client
 from qkms_client.types import Member, MemberRole
 
@@ -49,6 +51,15 @@ def _wait_for_root(client: Client, settings: Settings, node_id: str) -> None:
     wait_for(settings, f"{node_id} to get the root", poll, "qkms status and qkms sites", "nothing has changed")
 
 
+def _signs(client: Client, node_id: str) -> bool:
+    """False if that is unknown: a removal needs no other permission, and may be urgent."""
+    try:
+        found = client.list_members(timeout=client.profile.attempt_timeout_s)
+    except QkmsError:
+        return False
+    return any(member.id == node_id and SIGNING in member.duties for member in found)
+
+
 def _has_role(seen: dict[str, Member], node_id: str, *roles: MemberRole) -> bool:
     return node_id in seen and seen[node_id].acting_role in set(roles) - {MemberRole.UNSPECIFIED}
 
@@ -56,7 +67,7 @@ def _has_role(seen: dict[str, Member], node_id: str, *roles: MemberRole) -> bool
 @click.group()
 @options.global_options
 def cluster() -> None:
-    """Show, add, promote and remove members.
+    """Show, add, promote, replace and remove members.
 
     A change is recorded at once, and the leader then applies it. The command waits for that and shows
     what is holding it up. Ctrl-C stops the waiting, not the change.
@@ -69,6 +80,9 @@ def cluster() -> None:
       qkms cluster promote node-4
       qkms cluster remove node-1
     """
+
+
+cluster.add_command(replace)
 
 
 @cluster.command()
@@ -126,7 +140,10 @@ def remove(settings: Settings, node_id: str, no_wait: bool, request_id: UUID | N
     A leader hands over leadership first. A new root epoch follows, which the removed member never sees.
     """
     with settings.client() as client:
+        signs = _signs(client, node_id)
         change = client.remove_member(node_id, request_id=request_id)
+        if signs:
+            warn(describe_retired_signer(node_id))
         if not no_wait:
             _wait(client, settings, f"{node_id} to be removed", lambda seen: node_id not in seen)
     _show_change(settings, change, f"{node_id} {'will be removed' if no_wait else 'is no longer a member'}")

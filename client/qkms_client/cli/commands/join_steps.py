@@ -1,15 +1,30 @@
-"""What an operator does after `qkms cluster add`, depending on the new member's place in the topology."""
+"""What an operator does after `qkms cluster add` or `replace`, by the new member's place in the topology."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from qkms_client.errors import QkmsError
 from qkms_client.sync.client import Client
-from qkms_client.types import Grade, Member, MemberRole, NodeStatus, RootPolicy, Topology
+from qkms_client.types import Grade, Member, MemberRole, NodeStatus, ReplacementStep, RootPolicy, Topology
 
 
 def list_join_steps(client: Client, member: Member, statuses: Sequence[NodeStatus]) -> Iterator[str]:
     """Yields what the printed `qkms-node join` needs besides, and what follows it."""
+    yield from _list_root_steps(client, member, statuses)
+    if member.role is MemberRole.LEARNER:
+        yield f"To make it a voter once it runs: qkms cluster promote {member.id}"
+
+
+def list_successor_steps(client: Client, step: ReplacementStep, statuses: Sequence[NodeStatus]) -> Iterator[str]:
+    """Yields what the `qkms-node join` of a successor needs besides."""
+    new, old = step.successor, step.predecessor
+    if old is not None and "kme" in old.duties and new.site in ("", old.site):
+        yield f"It inherits the KME of {old.id}; for another one, add --kme-url https://HOST:PORT."
+    else:
+        yield from _list_root_steps(client, new, statuses)
+
+
+def _list_root_steps(client: Client, member: Member, statuses: Sequence[NodeStatus]) -> Iterator[str]:
     topology = None
     if member.site and not member.witness:
         with suppress(QkmsError):
@@ -20,8 +35,6 @@ def list_join_steps(client: Client, member: Member, statuses: Sequence[NodeStatu
         yield from _list_site_steps(topology, member)
     elif any(status.active_root and status.active_root.grade.satisfies(Grade.QKD) for status in statuses):
         yield "This cluster's root needs QKD: add --kme-url https://HOST:PORT for the new node's own KME."
-    if member.role is MemberRole.LEARNER:
-        yield f"To make it a voter once it runs: qkms cluster promote {member.id}"
 
 
 def _list_site_steps(topology: Topology, member: Member) -> Iterator[str]:

@@ -1,0 +1,59 @@
+"""Reads what the next step of a member's replacement depends on."""
+
+from contextlib import suppress
+from dataclasses import replace
+
+from qkms.v1 import cluster_pb2 as pb
+from qkms_client.codec import decode
+from qkms_client.consistency import linearizable
+from qkms_client.errors import QkmsError
+from qkms_client.flows.cluster import status
+from qkms_client.flows.sites import get_topology
+from qkms_client.replacement import ENROLMENT, SIGNING, Membership, Request, plan_step
+from qkms_client.transport.call import Rules, call
+from qkms_client.transport.flow import Flow
+from qkms_client.types import Member
+from qkms_client.types.replacement import ReplacementStep
+
+
+def plan_replacement(rules: Rules, request: Request, timeout: float | None) -> Flow[ReplacementStep]:
+    """ListMembers, and what it leaves out."""
+    found = yield from _fetch(rules, None, timeout)
+    leader = found.header.leader_id
+    if leader != found.header.node_id and leader in rules.router.endpoints:
+        with suppress(QkmsError):  # Only the leader knows why a change is pending.
+            found = yield from _fetch(rules, leader, timeout)
+    members = {m.id: replace(decode.member(m), connected=m.connected and not m.silent) for m in found.members}
+    new, placed = members.get(request.new), set[str]()
+    if (new is None or request.old == request.new) and any(member.site for member in members.values()):
+        topology = yield from get_topology(rules, linearizable(), timeout)
+        placed = {node for site in topology.declared.sites for node in site.node_ids}
+    if not found.records_replacements and new is not None and new.joined:
+        for member in list(members.values()):
+            members[member.id] = yield from _ask_duties(rules, member)
+    former = {member.id: decode.member(member) for member in found.former_members}
+    nodes = rules.router.endpoints
+    return plan_step(Membership(members, former, placed, found.records_replacements, nodes), request)
+
+
+def _fetch(rules: Rules, node: str | None, timeout: float | None) -> Flow[pb.ListMembersResponse]:
+    response = yield from call(
+        rules,
+        pb.ListMembersRequest(),
+        pb.ListMembersResponse,
+        timeout=timeout,
+        only=node,
+        consistency=linearizable(),
+    )
+    rules.record_members(response.members, response.header)
+    return response
+
+
+def _ask_duties(rules: Rules, member: Member) -> Flow[Member]:
+    """Before cluster version 8, only a node itself knows them."""
+    if member.connected and member.id in rules.router.endpoints:
+        with suppress(QkmsError):
+            own = yield from status(rules, member.id, None)
+            has = {SIGNING: own.signs, ENROLMENT: bool(own.enrol_address)}
+            return replace(member, duties=tuple(duty for duty in has if has[duty]))
+    return member

@@ -1,0 +1,113 @@
+"""Members of every kind are replaced by the steps of `plan_replacement`, each planned by a client of its own."""
+
+import asyncio
+
+import pytest
+
+from directed import list_followers, simulated, wait_for_root
+from qkms_chaos.simulation.cluster.configuration import OPERATOR
+from qkms_chaos.simulation.cluster.sites import Sites
+from qkms_client import Grade, MemberRole, errors
+from qkms_client import ReplacementAction as Action
+
+
+async def replace(sim, old, new):
+    """Takes every step, and stops the old node; returns the changes and the warnings."""
+    changes, warnings = [], set()
+    async with asyncio.timeout(120):
+        while True:
+            kms = sim.connect(OPERATOR)
+            step = await sim.retry(lambda kms=kms: kms.plan_replacement(old, new, host=new))
+            warnings |= set(step.warnings)
+            member = step.successor
+            match step.action:
+                case Action.ADD:
+                    place = {"site": member.site, "witness": member.witness, "replaces": old}
+                    await kms.add_member(new, member.raft_address, member.rpc_address, **place)
+                    sim.install(new, sim.truth.members, joining=True)
+                case Action.PROMOTE:
+                    await kms.promote_member(new)
+                case Action.REMOVE:
+                    await kms.remove_member(old)
+                case Action.WAIT:
+                    await asyncio.sleep(0.3)
+                    continue
+                case Action.DONE:
+                    return changes, warnings
+            changes.append(step.action)
+
+
+async def require_served(sim, node, encrypted):
+    """The root is new, and the node decrypts what was encrypted before."""
+    await wait_for_root(sim, 2)
+    assert (await sim.connect(OPERATOR, [node]).decrypt("payments", encrypted)).plaintext == b"secret"
+
+
+async def encrypt(sim):
+    await sim.operator.create_key("payments")
+    return await sim.operator.encrypt("payments", b"secret")
+
+
+async def describe(sim):
+    return {
+        m.id: (m.acting_role.name, m.site, m.witness) for m in await sim.operator.list_members(sim.leader.name)
+    }
+
+
+@pytest.mark.parametrize(("plan", "is_dead"), [({}, False), ({}, True), ({"nodes": 1}, False)])
+@simulated(spares=1, policy="pqc_only")
+async def test_the_leader_is_replaced(sim, plan, is_dead):
+    encrypted, old, new = await encrypt(sim), sim.leader, sim.plan.machines[-1]
+    with old.keep_down():
+        if is_dead:
+            old.kill()
+        assert await replace(sim, old.name, new) == ([Action.ADD, Action.PROMOTE, Action.REMOVE], set())
+        old.kill()
+        await require_served(sim, new, encrypted)
+        members = await describe(sim)
+    assert (len(members), members[new][0], old.name in members) == (sim.plan.nodes, "VOTER", False)
+
+
+@simulated(sites=Sites.parse("a:1 b:2,+4 w:3!,+5!", links="a-b"))
+async def test_the_only_node_of_a_site_and_a_witness_are_replaced(sim):
+    encrypted = await encrypt(sim)
+    _, warnings = await replace(sim, "node-2", "node-4")
+    assert warnings == {"while both node-2 and node-4 vote, the cluster can take 0 instead of 1 site failures"}
+    await replace(sim, "node-3", "node-5")
+    await require_served(sim, "node-4", encrypted)
+    assert await describe(sim) == {
+        "node-1": ("VOTER", "a", False),
+        "node-4": ("VOTER", "b", False),
+        "node-5": ("VOTER", "w", True),
+    }
+    assert {use.grade for use in (await sim.operator.status("node-4")).epoch_uses} == {Grade.QKD_PQC}
+
+
+@simulated(spares=2, policy="pqc_only")
+async def test_a_learner_is_replaced_by_a_learner(sim):
+    await sim.operator.add_member("node-4", "node-4:9101", "node-4:9201")
+    sim.install("node-4", sim.truth.members, joining=True)
+    await wait_for_root(sim)
+    assert (await replace(sim, "node-4", "node-5"))[0] == [Action.ADD, Action.REMOVE]
+    assert (await replace(sim, "node-4", "node-5"))[0] == [], "a further run does not promote it"
+    assert (await describe(sim))["node-5"][0] == "LEARNER"
+
+
+@simulated(nodes=9, spares=1, policy="pqc_only")
+async def test_one_of_nine_voters_goes_before_its_successor_is_promoted(sim):
+    changes, warnings = await replace(sim, list_followers(sim)[0], "node-10")
+    assert changes == [Action.ADD, Action.REMOVE, Action.PROMOTE]
+    assert "until node-10 is promoted, the cluster can take 3 instead of 4 node failures" in warnings
+    members = await sim.operator.list_members(sim.leader.name)
+    assert [member.acting_role for member in members] == [MemberRole.VOTER] * 9
+
+
+@simulated(spares=2, policy="pqc_only")
+async def test_a_removed_member_gets_one_successor(sim):
+    old = list_followers(sim)[0]
+    await sim.operator.remove_member(old)
+    assert (await replace(sim, old, "node-4"))[0] == [Action.ADD, Action.PROMOTE]
+    with pytest.raises(errors.MemberExists, match=f"node-4 already replaces {old}"):
+        await sim.operator.plan_replacement(old, "node-5", host="node-5")
+    with pytest.raises(errors.MemberNotFound):
+        await sim.operator.add_member("node-5", "node-5:9101", "node-5:9201", replaces="node-9")

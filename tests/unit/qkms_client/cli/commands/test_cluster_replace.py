@@ -1,0 +1,72 @@
+"""`qkms cluster replace` says where it stands whenever it stops. The whole path: test_member_runbooks.py."""
+
+import json
+import time
+from types import SimpleNamespace
+
+import pytest
+from tests.unit.qkms_client.cli.commands.test_cluster import profile, qkms, server  # noqa: F401
+
+from qkms_client import Client, errors
+from qkms_dev.cluster.waits import patient
+
+REPLACE = ("replace", "memory-1", "node-4")
+ADDRESSES = ("--raft-address", "127.0.0.4:5", "--rpc-address", "127.0.0.4:6")
+
+
+@pytest.fixture
+def run(qkms):  # noqa: F811
+    yield lambda *more: qkms(*REPLACE, *ADDRESSES, "--server", "127.0.0.1:7", *more)
+    qkms("remove", "node-4")
+
+
+def test_a_dry_run_changes_nothing(run, qkms):  # noqa: F811
+    assert run("--dry-run").stdout == "next: add node-4 as a learner\n"
+    assert "node-4" not in qkms("members").stdout
+
+
+def test_a_timeout_names_the_step_and_a_further_run_keeps_the_token(run):
+    late = run("--json", "--timeout", str(patient(1)))
+    added, waiting = map(json.loads, late.stdout.splitlines())
+    assert (late.exit_code, added["action"], waiting["action"]) == (4, "ADD", "WAIT")
+    assert added["invitation"]["member"]["replaces"] == "memory-1"
+    assert "out of time at the step: waiting for node-4 to join and start" in late.stderr
+    assert "add --new-token" in late.stderr
+    again = run("--no-wait")
+    assert (again.exit_code, again.stdout) == (0, "")
+    renewed = run("--no-wait", "--new-token").stdout
+    assert "The token: node-4." in renewed
+    assert added["invitation"]["token"] not in renewed
+
+
+def test_a_token_whose_response_is_lost_is_issued_again(run, monkeypatch):
+    add_member, calls = Client.add_member, []
+
+    def lose_first_response(*arguments, **options):
+        calls.append(add_member(*arguments, **options))
+        if len(calls) == 1:
+            raise errors.OutcomeUnknown("no response")
+        return calls[-1]
+
+    monkeypatch.setattr(Client, "add_member", lose_first_response)
+    output = run("--timeout", str(patient(2))).stdout
+    assert [call.token in output for call in calls] == [False, True]
+
+
+def test_an_interruption_says_how_to_go_on(run, monkeypatch):
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(
+        "qkms_client.cli.commands.cluster_replace.time", SimpleNamespace(monotonic=time.monotonic, sleep=interrupt)
+    )
+    stopped = run()
+    assert (stopped.exit_code, "The token: node-4." in stopped.stdout) == (9, True)
+    assert "to go on: run the same command again" in stopped.stderr
+
+
+def test_bad_input_changes_nothing(run, qkms, tmp_path):  # noqa: F811
+    assert run("--ca", str(tmp_path)).exit_code == 2
+    assert run("--host", "127.0.0.4").exit_code == 2
+    assert "no node can enrol node-4" in qkms(*REPLACE, *ADDRESSES).stderr
+    assert "node-4" not in qkms("members").stdout

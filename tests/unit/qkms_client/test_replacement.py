@@ -1,0 +1,137 @@
+"""The steps of a replacement, for members in every state."""
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from qkms_client import Member, MemberRole, errors
+from qkms_client import ReplacementAction as Action
+from qkms_client.replacement import Membership, Request, plan_step
+
+LEARNER, VOTER = MemberRole.LEARNER, MemberRole.VOTER
+
+
+def node(number, role=VOTER, **changes):
+    name, host = f"node-{number}", f"10.0.0.{number}"
+    state = {"joined": True, "holds_root": True, "epochs": (1,), "seal_mode": "keyfile", "site": name}
+    member = Member(name, f"{host}:9201", True, f"{host}:9101", name, role, role, **state)
+    return replace(member, **changes)
+
+
+def successor(role=LEARNER, **changes):
+    added = {"replaces": "node-1", "added_by": "operator", "add_time": datetime.now(UTC)}
+    return node(4, role, **added | changes)
+
+
+def plan(*members, former=(), cluster=(), old="node-1", new="node-4", **request):
+    found = {member.id: member for member in (node(1), node(2), node(3), *members)}
+    found = {name: member for name, member in found.items() if name not in {each.id for each in former}}
+    view = Membership(found, {member.id: member for member in former}, **dict(cluster))
+    return plan_step(view, Request(old, new, **request))
+
+
+def test_the_successor_gets_the_ports_the_declared_site_and_the_witness_flag():
+    new = plan(node(1, site="w", witness=True), cluster={"placed": ["node-1"]}, host="fd00::4").successor
+    assert (new.raft_address, new.rpc_address) == ("[fd00::4]:9101", "[fd00::4]:9201")
+    assert (new.site, new.witness, new.sae_id) == ("w", True, "node-4")
+    assert plan(host="h").successor.site == "", "a discovered site is discovered again"
+
+
+@pytest.mark.parametrize(
+    ("members", "waits_for"),
+    [
+        ([successor(joined=False)], "to join and start"),
+        ([successor(seal_mode="")], "to join and start"),
+        ([successor(VOTER, connected=False)], "to connect"),
+        ([successor(holds_root=False, epochs=())], "to get the root"),
+        ([node(1, epochs=(1, 2)), successor(VOTER, epochs=(2,))], "to get the root"),
+        ([successor(VOTER, acting_role=LEARNER, trouble="not now")], "to become a voter (not now)"),
+        ([node(1, duties=("signing",)), successor()], "qkms cert intermediate node-4"),
+        (
+            [node(1, duties=("enrolment",)), node(2, duties=("enrolment",), connected=False), successor()],
+            "[enrol]",
+        ),
+        ([node(2, connected=False), node(3, connected=False), successor(VOTER)], "no majority"),
+        ([node(1, role=MemberRole.UNSPECIFIED), successor(VOTER)], "node-1 to be removed"),
+    ],
+)
+def test_the_old_member_stays_until_the_cluster_can_do_without_it(members, waits_for):
+    step = plan(*members)
+    assert (step.action, waits_for in step.description) == (Action.WAIT, True), step.description
+
+
+def test_a_dead_member_holds_nothing_up_but_its_lost_duties_are_named():
+    old = node(1, duties=("signing", "vault"), connected=False)
+    assert plan(old, successor(VOTER)).action is Action.REMOVE
+    done = plan(successor(VOTER, duties=("vault",)), former=[old])
+    warning, retired = done.warnings
+    assert "revoke its CA" in retired
+    assert (done.action, "lacks the duty signing" in warning) == (Action.DONE, True)
+
+
+def test_a_client_keeps_the_only_node_that_it_can_call():
+    assert "[endpoints]" in plan(successor(VOTER), cluster={"nodes": ["node-1"]}).description
+
+
+@pytest.mark.parametrize(
+    "request_", [{"host": "10.0.0.1"}, {"host": "h", "sae_id": "vendor-7"}, {"new": "node-1"}]
+)
+def test_what_two_members_cannot_share_is_freed_only_if_the_old_one_is_down(request_):
+    old = node(1, sae_id="vendor-7", site="")
+    with pytest.raises(errors.MemberExists, match="stop node-1 first"):
+        plan(old, **request_)
+    assert plan(replace(old, connected=False), **request_).action is Action.REMOVE
+    step = plan(former=[old], **request_)
+    assert (step.action, step.successor.sae_id) == (Action.ADD, "vendor-7")
+
+
+def test_a_node_returns_under_its_id():
+    def plan_return(**changes):
+        members = {m.id: m for m in (node(2), node(1, replaces="node-1", **changes))}
+        return plan_step(Membership(members, {"node-1": node(1)}), Request("node-1", "node-1")).action
+
+    assert [plan_return(role=LEARNER), plan_return(), plan_return(connected=False)] == [
+        *(Action.PROMOTE, Action.DONE, Action.WAIT)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("members", "request_", "error"),
+    [
+        ([], {"old": "nod-1", "host": "h"}, errors.MemberNotFound),
+        ([], {"old": "nod-1", "new": "node-2"}, errors.MemberNotFound),
+        ([], {"new": "node-2"}, errors.MemberExists),
+        ([], {"new": "node-2", "cluster": {"is_recorded": False}}, errors.MemberExists),
+        ([successor(VOTER, replaces="node-0")], {}, errors.MemberExists),
+        ([successor()], {"host": "elsewhere"}, errors.MemberExists),
+        ([successor(witness=True, replaces="")], {}, errors.MemberExists),
+        ([node(1, connected=False)], {}, errors.InvalidField),
+        ([node(1, connected=False)], {"host": "10.0.0.1", "new": "Node 4"}, errors.InvalidField),
+        ([node(1, connected=False)], {"host": "10.0.0.1", "rpc_address": "h:70000"}, errors.InvalidField),
+        ([node(1, connected=False)], {"host": "10.0.0.1", "rpc_address": "10.0.0.2:9201"}, errors.MemberExists),
+        ([node(1, connected=False)], {"new": "node-1", "cluster": {"is_recorded": False}}, errors.UpgradeRequired),
+    ],
+)
+def test_a_mistake_is_refused_before_anything_is_removed(members, request_, error):
+    with pytest.raises(error):
+        plan(*members, **request_)
+
+
+def test_a_spare_learner_becomes_the_successor():
+    assert plan(successor(replaces="")).action is Action.ADD
+
+
+def test_a_move_into_another_site_names_the_lasting_loss():
+    warnings = plan(cluster={"placed": ["node-1"]}, host="h", site="node-2").warnings
+    assert warnings == ("afterwards, the cluster can take 0 instead of 1 site failures",)
+
+
+def test_before_cluster_version_8_the_steps_follow_from_the_roles():
+    old_cluster = {"cluster": {"is_recorded": False}}
+    assert "inherits from the enrolling node" in plan(host="h", **old_cluster).warnings[0]
+    new = successor(replaces="", seal_mode="")
+    assert plan(new, **old_cluster).action is Action.PROMOTE
+    voter = replace(new, role=VOTER, acting_role=VOTER)
+    assert plan(voter, **old_cluster).action is Action.REMOVE
+    assert plan_step(Membership({"node-4": voter}), Request("node-1", "node-4")).action is Action.DONE
