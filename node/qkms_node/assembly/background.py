@@ -87,9 +87,11 @@ class Background:
         self._rotator = Rotator(replica, store, self.materials, proposer, monotonic_ms)
         self.anchorer = Anchorer(config, store, roots, proposer, freshness, base.calls, base.spool)
         self.backup = Backup(config, base.guard, store, roots, proposer, freshness, now_ms)
-        self._schedule = config.backup and BackupSchedule(
-            config, config.backup, base.members, store, roots, freshness, self.backup, now_ms
-        )
+        self._schedule: BackupSchedule | None = None
+        if config.backup is not None:
+            self._schedule = BackupSchedule(
+                config, config.backup, base.members, store, roots, freshness, self.backup, now_ms
+            )
         base.metrics.collect_from(BackupState(self.read_backups, now_ms))
         rewrapper = Rewrapper(store, roots, proposer, monotonic_ms)
         self._root_steps = self.voter, seeder, redistribution, rewrapper

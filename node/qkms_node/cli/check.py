@@ -123,8 +123,8 @@ def warnings(config: Config) -> Iterator[str]:
         )
     if exposed := describe_exposure(config.tls.private_key):
         yield f"tls.private_key: {config.tls.private_key}: {exposed}"
-    folders = {"audit.archive_dir": config.audit.archive_dir, "backup.dir": config.backup and config.backup.dir}
-    for field, folder in folders.items():
+    backups = None if config.backup is None else config.backup.dir
+    for field, folder in (("audit.archive_dir", config.audit.archive_dir), ("backup.dir", backups)):
         if folder is not None and not (os.access(folder, os.W_OK | os.X_OK) and folder.is_dir()):
             yield f"{field}: {folder} is no folder that this user can write; create it, or mount its disk"
     yield from check_configured(config.access.rules, config.access.admin)

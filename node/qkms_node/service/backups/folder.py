@@ -24,7 +24,8 @@ from qkms.v1 import cluster_pb2 as pb
 JOURNAL_RESERVE_BYTES = 256 * 1024 * 1024
 """Space that stays free if the folder is on the disk of the node's journal."""
 WRITING_S = 30
-"""A partial file that has not changed for this long was abandoned."""
+"""Nobody waits for a partial file that has not changed for this long."""
+ABANDONED_S = 86_400
 
 
 @dataclass(frozen=True, order=True)
@@ -106,6 +107,13 @@ class BackupFolder:
         """Deletes a backup, which another node may be deleting too."""
         locate_signature(backup.path).unlink(missing_ok=True)
         backup.path.unlink(missing_ok=True)
+
+    def delete_abandoned(self) -> None:
+        """Deletes the partial files that nodes left when they crashed."""
+        for path in self.path.glob(f".{self._cluster_id}@*.partial*"):
+            with suppress(FileNotFoundError):
+                if time.time() - path.stat().st_mtime > ABANDONED_S:
+                    path.unlink()
 
     def _read(self, path: Path) -> Stored | None:
         try:

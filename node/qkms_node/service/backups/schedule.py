@@ -175,6 +175,7 @@ class BackupSchedule:
             else:
                 kept += await asyncio.to_thread(self._folder.is_intact, each)
                 remaining.append(each.revision)
+        await asyncio.to_thread(self._folder.delete_abandoned)
         await asyncio.to_thread(self._audit.delete_before, min(remaining, default=0), own)
 
     async def _pause(self, series: Series, seconds: float) -> None:

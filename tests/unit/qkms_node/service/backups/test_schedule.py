@@ -192,6 +192,17 @@ async def test_a_backup_that_was_moved_away_is_not_made_again_at_once(site):
         await site.wait_for_backup(site.pass_interval)
 
 
+async def test_a_node_waits_for_another_that_is_writing_but_not_for_one_that_crashed(site):
+    async with site.run():
+        first = await site.start()
+        (partial := site.folder / ".test@node-2.partial").touch()
+        await site.pass_interval()
+        await site.wait_for_passes()
+        assert site.list() == [first]
+        await site.wait_for_backup(lambda: asyncio.to_thread(os.utime, partial, (0, 0)))
+        assert not partial.exists()
+
+
 async def test_a_clock_that_was_ahead_stops_no_backups(site):
     async with site.run(keep=1):
         site.clock.ahead_ms = 1000 * HOUR_MS
