@@ -58,7 +58,7 @@ def check(settings: Settings, paths: tuple[Path, ...], ca_file: Path | None, sig
     files = [file for path in paths for file in _list_backups(path)]
     if signature_file is not None and len(files) > 1:
         raise click.UsageError("--signature belongs to one backup; check them one by one")
-    trusted = _load_cas(settings, ca_file)
+    trusted = load_cas(settings, ca_file)
     results = []
     for file in files:
         results.append(result := check_file(file, signature_file or locate_signature(file), trusted))
@@ -105,7 +105,8 @@ def _list_backups(path: Path) -> list[Path]:
     return found
 
 
-def _load_cas(settings: Settings, ca_file: Path | None) -> list[x509.Certificate]:
+def load_cas(settings: Settings, ca_file: Path | None) -> list[x509.Certificate]:
+    """Reads the CAs of a file, else of the profile. Raises click.UsageError, ProfileInvalid."""
     source: PemSource
     try:
         source = ca_file or settings.load_profile().ca

@@ -8,9 +8,11 @@ from pathlib import Path
 import click
 
 from qkms.cli.parameters import STREAM, DiskPath
+from qkms.pki.backup_signature import locate_signature
 from qkms_client.cli import options, secrets
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret
 from qkms_client.cli.commands.audit import TimeType
+from qkms_client.cli.commands.backup_check import check_file, load_cas
 from qkms_client.cli.commands.restore_report import describe_report
 from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.holders import list_holders
@@ -75,7 +77,8 @@ def restore(
       qkms backup restore /mnt/backups --dry-run
       qkms backup restore /mnt/backups --share-file share-1.txt --share-file share-2.txt
     """
-    file = _choose_backup(Path(file)) if file != STREAM and Path(file).is_dir() else file
+    is_folder = file != STREAM and Path(file).is_dir()
+    file = _choose_backup(Path(file)) if is_folder else file
     if no_audit and audit:
         raise click.UsageError("--no-audit cannot be combined with --audit")
     if not audit and not no_audit and file != STREAM and _has_records(beside := Path(file).parent / AUDIT_FOLDER):
@@ -83,6 +86,8 @@ def restore(
         audit = (beside,)
     if audit_until and not audit:
         raise click.UsageError("--audit-until needs an audit log; give --audit")
+    if file != STREAM and Path(file).is_file():
+        _check_signature(settings, Path(file), is_chosen=is_folder)
     with open_seekable(file) as source, settings.client() as client:
         passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
         node = node or list_holders(client, settings.timeout)[0]
@@ -100,6 +105,14 @@ def restore(
     _show(settings, outcome)
     if isinstance(outcome, RestoreReport) and outcome.refusal:
         raise click.exceptions.Exit(REFUSED)
+
+
+def _check_signature(settings: Settings, file: Path, *, is_chosen: bool) -> None:
+    """Anybody can encrypt to the recovery key. Only warns, because the cluster's CA may have changed since."""
+    if is_chosen or locate_signature(file).exists():
+        checked = check_file(file, locate_signature(file), load_cas(settings, None))
+        if not checked.intact:
+            warn(f"nothing proves that a node wrote {file}: {checked.problem}")
 
 
 def _choose_backup(folder: Path) -> str:

@@ -52,7 +52,7 @@ def plan_restore(
     findings = Findings() if tail is None else replay(backup, tail.kept, target.now_ms)
     if target.version >= RECOVERY:
         _settle_tokens(backup, target.now_ms, findings, renews=renew_tokens)
-    _note_erasures(backup, target.now_ms, findings)
+    _note_pending_versions(backup, target.now_ms, findings)
     report = pb.RestoreReport(
         cluster_id=header.cluster_id,
         revision=backup.revision,
@@ -101,8 +101,11 @@ def _settle_tokens(backup: State, now_ms: int, findings: Findings, *, renews: bo
             findings.lost.append(Finding(name, f"expired, was for {token.principal}{hint}", token.expire_ms))
 
 
-def _note_erasures(backup: State, now_ms: int, findings: Findings) -> None:
+def _note_pending_versions(backup: State, now_ms: int, findings: Findings) -> None:
     for (key_id, number), version in backup.versions.items():
+        if version.state is VersionState.PRE_ACTIVATION:
+            text = "staged, and may have been in use since; activate or abort it"
+            findings.unapplied.append(Finding(f"keys/{key_id}/versions/{number}", text, version.create_ms))
         if version.state is VersionState.DESTROY_SCHEDULED and version.destroy_ms <= now_ms:
             text = "erased right after the restore: its grace period has ended"
             findings.applied.append(Finding(f"keys/{key_id}/versions/{number}", text, version.destroy_ms))
