@@ -133,7 +133,7 @@ def test_new_cluster_with_qkd(shell):
     shares = "".join(path.read_text() for path in sorted((shell.folder / "var/shares").iterdir())[:3])
     for heading in ("Save a backup", "Seal and unseal a node", "Recover the root"):
         shell.run(read_commands("backup", heading), typed=shares)
-    restore = read_commands("backup", "Restore a backup")
+    restore = read_commands("restore", "Rehearse")
     assert "CLUSTER_NOT_EMPTY" in shell.run(restore, typed=shares, status=REFUSED)
 
 

@@ -1,0 +1,175 @@
+"""Every node is lost, and docs/operate/restore.md is typed while services and a Vault server keep running."""
+
+import json
+import re
+import shutil
+import sys
+from contextlib import ExitStack, closing
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from tests.integration.shared_cluster.test_vault_server_unseals import Vault
+
+import released
+import unhurried
+from attached_service import KEY
+from other_programs import program
+from qkms_client import Client, errors
+from qkms_client.cli.failure import REFUSED
+from qkms_dev.cluster.process import Process
+from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from runbook_cluster import NODES, open_runbook_cluster
+from walkthrough import Shell, read_blocks, split_commands
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+THIEF = "spiffe://example/service/thief"
+
+
+def configure(cluster, *, backups=""):
+    """The operator's own sections of node.toml."""
+    for number, node in enumerate(NODES, start=1):
+        section = f'\n[integrations.vault]\nlisten = "10.0.0.{number}:8200"\n{backups}'
+        with (cluster.folder / "example" / node / "node.toml").open("a") as file:
+            file.write(cluster.shell.localize(section))
+
+
+def start_vault(cluster, cleanup):
+    """Returns an initialised server that unseals itself as the manual says; None if Vault is not installed."""
+    token = re.search(r"qkms\.[\w-]{43}", cluster.shell.run(read_blocks("integrations/vault.md", "Setup")[1]))[0]
+    try:
+        program("vault")
+    except pytest.skip.Exception:
+        return None
+    seal = cluster.shell.localize(read_blocks("integrations/vault.md", "Auto-unseal")[0])
+    seal = seal.replace("the token from above", token)
+    vault = Vault(cluster.folder, seal.replace("/etc/vault.d/qkms-ca.pem", str(cluster.folder / "shop/ca.pem")))
+    cleanup.callback(vault.process.kill)
+    vault.start({"initialized": False})
+    assert vault.run("operator", "init")["root_token"]
+    vault.wait({"sealed": False})
+    return vault
+
+
+def test_services_continue_after_the_loss_of_every_node(tmp_path, tmp_path_factory):
+    old_python = released.install(tmp_path_factory.mktemp("released"), "a0bb15a")
+    backups = tmp_path / "backups"
+    backups.mkdir()
+    section = f'\n[backup]\ndir = "{backups}"\n'
+    with (
+        open_runbook_cluster(tmp_path, lambda new: configure(new, backups=section)) as cluster,
+        ExitStack() as cleanup,
+    ):
+        kms, shell = cluster.operator, cluster.shell
+        vault = start_vault(cluster, cleanup)
+        shell.run("qkms cert issue service thief --ca example/ca")
+        shell.run(f"qkms role create thief --policy shop --principal {THIEF}")
+        thief = cleanup.enter_context(Client.from_profile(tmp_path / "thief/profile.toml"))
+        kms.create_key("letters")
+        kms.rotate_key("letters")
+        destroyed, compromised = kms.encrypt("letters", b"x"), kms.encrypt(KEY, b"x")
+        kms.rotate_key("letters")
+        kms.rotate_key(KEY)
+        services = cluster.attach(), cluster.attach(old_python)
+        shares = "\n".join(kms.init_recovery(3, 2).texts[:2])
+        shell.wait_until(f"ls {backups}/*.backup | head -1", r"\.backup$")
+
+        lost_version = cluster.require_watched(*services)
+        lost = thief.encrypt(KEY, b"lost", timeout=patient(30))
+        kms.destroy_version("letters", destroyed.version, grace=timedelta(0))
+        kms.compromise_version(KEY, compromised.version, reason="stolen")
+        shell.run(f"qkms cert revoke --principal {THIEF}")
+        kms.create_key("newest")
+        shell.wait_until(f"cat {backups}/audit/* | grep -m1 keys/newest; true", "create_key")
+        for node in NODES:
+            cluster.kill(node)
+            shutil.rmtree(tmp_path / "example" / node)
+
+        [runbook, *_] = read_blocks("operate/restore.md", "Restore a cluster")
+        init, copy, serve, dry_run, restore = split_commands(runbook.replace("/mnt/backups", str(backups)))
+        shell.run(init)
+        unhurried.slow_elections(tmp_path / "example")
+        configure(cluster)
+        assert copy.startswith("scp -r example/node-1 ")
+        for node in NODES:
+            shutil.copytree(tmp_path / "example" / node, tmp_path / f"machine-{node}" / node)
+            shell.run(serve.replace("node-1", node), f"machine-{node}")
+
+        def require_waiting():
+            if not all(any("backup is restored" in error for error in each.errors) for each in services):
+                raise NotYet([each.errors[-1:] for each in services])
+
+        wait_for("the services to reach the empty cluster", require_waiting, 90)
+        planned = json.loads(shell.run(f"{dry_run} --json 2>/dev/null", typed=shares))
+        assert (planned["refusal"], planned["restored"]["tokens"], planned["unapplied"]) == ("", 1, [])
+        output = shell.run(restore, typed=shares)
+        assert {each["name"] for each in planned["lost"]} == {"keys/newest", f"keys/{KEY}/versions/{lost_version}"}
+        assert all(each["name"] in output for each in (*planned["applied"], *planned["lost"]))
+
+        for service in services:
+            assert service.wait_until_served()["version"] > lost_version + 1_000
+        cluster.require_watched(*services)
+        for key, ciphertext, error in (
+            ("letters", destroyed, errors.VersionDestroyed),
+            (KEY, compromised, errors.VersionCompromised),
+            (KEY, lost, errors.VersionLost),
+        ):
+            with pytest.raises(error):
+                kms.decrypt(key, ciphertext)
+        with pytest.raises(errors.QkmsError, match="revoked"):
+            thief.encrypt(KEY, b"x", timeout=patient(5))
+        permanent = re.compile("watch ended|PermissionDenied|NotFound")
+        assert not [error for service in services for error in service.errors if permanent.search(error)]
+        if vault is not None:
+            vault.process.kill()
+            vault.start({"sealed": False})
+
+
+def test_backup_of_the_last_release_is_restored_into_sites_with_qkd(tmp_path, tmp_path_factory):
+    old = released.install(tmp_path_factory.mktemp("released"), "a0bb15a").parent
+    with closing(Shell(tmp_path, Path(sys.executable).parent)) as shell:
+        shell.run(f"{old}/qkms-node init --cluster witness --node node-1=10.0.0.2 --dir old")
+        shell.run(f"export QKMS_PROFILE={tmp_path}/old/operator/profile.toml")
+
+        def start_empty_old_node():
+            if "old" in shell.servers:
+                shell.servers.pop("old").kill()
+                shutil.rmtree(tmp_path / "old/node-1/data")
+            command = [str(old / "qkms-node"), "serve", "--config", str(tmp_path / "old/node-1/node.toml")]
+            shell.servers["old"] = Process("old", command, tmp_path / "old/server.log")
+            shell.servers["old"].start()
+
+        start_empty_old_node()
+        shell.run("qkms keys create payments --timeout 2m")
+        shell.run("echo -n kept | qkms encrypt payments > kept && echo a long passphrase > passphrase")
+        shell.run("qkms keys create letters\necho -n gone | qkms encrypt letters > gone")
+        shell.run(f"{old}/qkms backup save keys.backup --passphrase-file passphrase")
+        shell.run("qkms keys rotate letters\nqkms keys destroy letters 1 --yes\nqkms policy create ban --deny '*'")
+        shell.run(f"{old}/qkms audit export export")
+        restore = "qkms backup restore keys.backup --passphrase-file passphrase"
+
+        start_empty_old_node()
+        for option in ("--dry-run", "--audit export"):
+            assert "UPGRADE_REQUIRED" in shell.run(f"{restore} {option}", status=REFUSED)
+        assert "runs an older release" in shell.run(restore)
+        shell.servers.pop("old").kill()
+
+        topology = shell.run("qkms-kme example witness").replace("127.0.0.1", "10.0.0.1")
+        (tmp_path / "sites.toml").write_text(shell.localize(topology))
+        steps = shell.run("qkms-node init --ca old/ca --topology sites.toml --dir new --for-restore")
+        assert "backup restore BACKUP --dry-run" in steps
+        unhurried.slow_elections(tmp_path / "new")
+        shell.run("qkms-kme serve --network sites.toml --dir new/kmes")
+        for node in ("west-1", "east-1", "cloud-1"):
+            shell.run("qkms-node serve --config node.toml", f"new/{node}")
+        shell.run(f"export QKMS_PROFILE={tmp_path}/new/operator/profile.toml")
+        output = shell.run(f"{restore} --audit export")
+        assert "keys/letters/versions/1: DESTROY_SCHEDULED, was ACTIVE" in output
+        assert "policies/ban: created, but the log lacks its content" in output.partition("To do by hand")[2]
+        assert shell.run("qkms decrypt payments < kept") == "kept"
+        assert "VERSION_DESTROYED" in shell.run("qkms decrypt letters < gone", status=REFUSED)
+        shell.run("echo -n new | qkms encrypt letters --base64")
+        shell.wait_until("qkms root show", r"^\d+ +ACTIVE +QKD\+PQC ")
+        shell.stop("new/west-1")
+        assert shell.run("qkms decrypt payments < kept").endswith("kept")
