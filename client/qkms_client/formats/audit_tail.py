@@ -50,10 +50,9 @@ def read_tail(sources: Sequence[Path], start: Head, until: datetime | None = Non
         file.lines = [distinct.setdefault(line, line) for line in _read_lines(file.path, start.length)]
     chain, linked = _follow_branches(start, list(distinct))
     if until is not None:
-        limit_ms = until.timestamp() * 1000
-        cut = next((place for place, line in enumerate(chain) if _read_time(line) >= limit_ms), None)
-        if cut is not None:
-            return AuditTail(chain[:cut], [])
+        limit_ms = round(until.timestamp() * 1000)
+        if chain and _read_time(chain[-1]) + 1 >= limit_ms:  # damage beyond the limit does not matter
+            return AuditTail(list(takewhile(lambda line: _read_time(line) < limit_ms, chain)), [])
     warnings = [warning for file in files for warning in _check_file(file, start, chain, linked)]
     if not linked:
         raise ExportInvalid(
@@ -121,7 +120,7 @@ def _check_file(file: _File, start: Head, chain: list[bytes], linked: set[bytes]
         )
     is_cut = any(end.length > length for end in file.ends)
     if is_cut or (beyond and (is_ours or file.is_required)):
-        intact = f"up to {_format_time(end_ms)}; --audit-until that time restores without the rest"
+        intact = f"up to {_format_time(end_ms + 1)}; --audit-until that time restores without the rest"
         raise ExportInvalid(
             f"{file.path}: record {length + 1} is missing or altered. The log is intact "
             f"{intact if chain else 'only up to the backup'}. Nothing has changed"

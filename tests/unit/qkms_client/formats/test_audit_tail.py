@@ -52,9 +52,9 @@ def test_branch_that_ends_later_counts(tmp_path):
 )
 def test_damage_stops_the_restore_unless_a_copy_is_intact(tmp_path, damaged):
     write(tmp_path / "a.jsonl", [*LINES[:6], *damaged, *LINES[7:]])
-    with pytest.raises(ExportInvalid, match=r"record 7 is missing or altered.* up to 1970-01-01T00:00:06"):
+    with pytest.raises(ExportInvalid, match=r"record 7 is missing or altered.* up to 1970-01-01T00:00:06.001"):
         read_tail([tmp_path], START)
-    assert read_tail([tmp_path], START, datetime.fromtimestamp(6, UTC)).lines == LINES[4:5]
+    assert read_tail([tmp_path], START, datetime.fromtimestamp(6.001, UTC)).lines == LINES[4:6]
     write(tmp_path / "b.jsonl", LINES)
     assert read_tail([tmp_path], START).lines == LINES[4:]
 

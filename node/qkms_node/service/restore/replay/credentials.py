@@ -78,10 +78,10 @@ class CredentialReplay:
         self._lost.pop(record.resource, None)
         if record.resource.startswith("tokens/"):
             token = self._state.tokens.pop(record.resource_id, None)
-            holder = token and token.principal
+            holder = token.principal if token else ""
         else:
             grant = self._state.grants.pop(record.resource_id, None)
-            holder = grant and grant.grantee
+            holder = grant.grantee if grant else ""
         if holder and record.method.startswith("revoke_"):
             self._note(self._applied, record, f"revoked, was for {holder}")
 
