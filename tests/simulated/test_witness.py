@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace
 
 from directed import simulated, wait_for_root
-from qkms_chaos.simulation.cluster.checks.audit import Audit
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade, errors
@@ -102,8 +101,6 @@ def test_a_restored_backup_reaches_every_site_but_not_the_witness():
     async def save(sim):
         await sim.operator.create_key("payments")
         saved.append(await sim.operator.encrypt("payments", b"secret"))
-        # The invariant `audited` knows no stream but a watch.
-        sim.transport.observers[:] = [each for each in sim.transport.observers if not isinstance(each, Audit)]
         await sim.operator.save_backup(file.write, passphrase=secret, argon2_memory_kib=8 * 1024)
 
     @simulated(seed=1, sites=Sites.parse("a:1,2 b:3 c:4 w:5!", links="a-b b-c"))

@@ -139,7 +139,8 @@ class CryptoServiceServicer:
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
         Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
-        CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY.
+        CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY. After a restore, every call that names a version
+        may get VERSION_LOST.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

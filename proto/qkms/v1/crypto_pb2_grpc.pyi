@@ -67,7 +67,8 @@ class CryptoServiceStub:
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
     Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
-      CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY.
+      CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY. After a restore, every call that names a version
+      may get VERSION_LOST.
     """
     Rewrap: _grpc.UnaryUnaryMultiCallable[_crypto_pb2.RewrapRequest, _crypto_pb2.RewrapResponse]
     """Re-encrypts a ciphertext with the primary version, without revealing its
@@ -217,7 +218,8 @@ class CryptoServiceAsyncStub(CryptoServiceStub):
     Idempotency: read.
     Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
     Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
-      CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY.
+      CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY. After a restore, every call that names a version
+      may get VERSION_LOST.
     """
     Rewrap: _aio.UnaryUnaryMultiCallable[_crypto_pb2.RewrapRequest, _crypto_pb2.RewrapResponse]  # type: ignore[assignment]
     """Re-encrypts a ciphertext with the primary version, without revealing its
@@ -376,7 +378,8 @@ class CryptoServiceServicer(metaclass=_abc_1.ABCMeta):
         Idempotency: read.
         Consistency: the caller's choice; default BOUNDED by the key's max_staleness.
         Errors: KEY_NOT_FOUND, VERSION_NOT_FOUND, VERSION_DISABLED, VERSION_DESTROYED, ALGORITHM_UNSUITABLE,
-          CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY.
+          CIPHERTEXT_MALFORMED, CIPHERTEXT_REJECTED, ROOT_NOT_READY. After a restore, every call that names a version
+          may get VERSION_LOST.
         """
 
     @_abc_1.abstractmethod

@@ -1,12 +1,16 @@
 """A whole simulated cluster: its machines, networks and KMEs, and the handles that faults and tests use."""
 
 import asyncio
+import logging
+import os
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from itertools import permutations
 from typing import Any, TypeVar
+
+from msgspec.structs import replace
 
 from qkms.fs.pem import PemSource, PemText, as_file
 from qkms.pki.development import Identity
@@ -32,6 +36,7 @@ from qkms_chaos.simulation.network import Network
 from qkms_client import AsyncClient, Profile, QkmsError
 from qkms_node.audit.writer_thread import WriterThread
 from qkms_node.config.node import Config
+from qkms_node.consensus.model.files import lock_data_dir
 from qkms_node.consensus.model.settings import KIB, Limits
 from qkms_node.consensus.raft import snapshots
 from qkms_node.consensus.tick_thread import TickThread
@@ -83,6 +88,8 @@ class Cluster:
         if self.plan.eager_snapshots:
             runtime.patch(snapshots, "SHARE", 0)
         runtime.substitute(as_file, partial(_copy_for_openssl, as_file))
+        runtime.patch(logging, "lastResort", logging.NullHandler())  # the SDK's warnings
+        runtime.substitute(lock_data_dir, lambda _: os.open(os.devnull, os.O_RDONLY))
         runtime.substitute(usable_cores, lambda: 2)
         runtime.patch(WorkerProcesses, "call", lambda _, function, arguments, __: function(*arguments))
         runtime.patch(Scratch, "keep", lambda _, data: in_memory(data))
@@ -91,15 +98,21 @@ class Cluster:
         """Starts the KMEs, then the initial members. Does not wait for them."""
         if self.qkd is not None:
             await self.qkd.start()
+        self.install_initial()
+
+    def install_initial(self, *, await_restore: bool = False) -> None:
+        """Configures and starts the members that bootstrap a cluster."""
         initial = self.plan.machines[: self.plan.nodes]
         for name in initial:
-            self.install(name, initial, joining=False)
+            self.install(name, initial, joining=False, await_restore=await_restore)
 
-    def install(self, name: str, members: Iterable[str], *, joining: bool) -> None:
+    def install(self, name: str, members: Iterable[str], *, joining: bool, await_restore: bool = False) -> None:
         """Configures a node on a machine, and starts it."""
         self.runtime.get_machine(name_settings_disk(name)).disk.wipe()
         qkd = None if self.qkd is None else self.qkd.section(name)
-        self.hosts[name].config = self._configure(write_config(self.plan, name, members, qkd, joining))
+        config = write_config(self.plan, name, members, qkd, joining)
+        config = replace(config, cluster=replace(config.cluster, await_restore=await_restore))
+        self.hosts[name].config = self._configure(config)
         self.hosts[name].start()
 
     @property

@@ -20,7 +20,7 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.episodes.budget import FaultBudget
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext, RunContext
 from qkms_chaos.simulation.cluster.episodes.operators import keep_unsealed
-from qkms_chaos.simulation.cluster.episodes.schedule import KINDS, LEADER, Episode, draw_episodes
+from qkms_chaos.simulation.cluster.episodes.schedule import KINDS, LEADER, Episode, add_disasters, draw_episodes
 from qkms_chaos.simulation.cluster.plan import Plan, draw_plan
 from qkms_chaos.simulation.cluster.runtime.runtime import Breach, Event, Runtime, describe_exception
 from qkms_chaos.simulation.cluster.workload.workload import Workload
@@ -84,7 +84,7 @@ def run(task: Task, *, trace: bool = False) -> Outcome:
     """Runs to the end, or to the first breach. Keeps the timeline if `trace`."""
     runtime = Runtime(task.seed)
     plan = draw_plan(runtime.make_rng("plan"))
-    drawn = draw_episodes(runtime.make_rng("episodes"), plan)
+    drawn = add_disasters(runtime.make_rng("disasters"), plan, draw_episodes(runtime.make_rng("episodes"), plan))
     episodes = [episode for episode in drawn if task.only is None or episode.number in task.only]
     recovered_in_s = 0.0
 
@@ -114,7 +114,7 @@ async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack)
     shared = RunContext(cluster, workload, FaultBudget(cluster))
     await cluster.start()
     unsealing = asyncio.create_task(keep_unsealed(shared))
-    await asyncio.gather(workload.start(), *(_play(shared, episode) for episode in episodes))
+    await asyncio.gather(workload.start(), _play_phases(shared, episodes))
     runtime.trace("world", "the episodes are over")
     healed = runtime.now
     await asyncio.sleep(AFTERMATH_S)
@@ -127,6 +127,13 @@ async def _simulate(cluster: Cluster, episodes: list[Episode], stack: ExitStack)
     checks.finish()
     unsealing.cancel()
     return recovered_in_s
+
+
+async def _play_phases(shared: RunContext, episodes: list[Episode]) -> None:
+    for phase in sorted({episode.phase for episode in episodes}):
+        if phase:
+            await shared.workload.is_ready.wait()
+        await asyncio.gather(*(_play(shared, episode) for episode in episodes if episode.phase == phase))
 
 
 async def _play(shared: RunContext, episode: Episode) -> None:

@@ -1,7 +1,8 @@
 """What was committed, and when: the reference against which every result and every error is checked.
 
 It watches all nodes apply commands. The first node that applies one defines its outcome and the facts after it,
-and all others must agree (`ledgers-agree`). No request may change the ledger twice (`one-effect`).
+and all others must agree (`ledgers-agree`). No request may change the ledger twice (`one-effect`). No history
+may reuse a revision or a version number of an earlier one (`histories-differ`).
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -23,6 +24,7 @@ class Facts:
     """The ledger at one revision, which was the latest from `since` to `until` (true time).
 
     `has_roles`: whether services have their permissions yet. `denied`: the keys that a deny rule names.
+    `history`: its id. `first_version`: the number below which a missing version counts as lost.
     """
 
     revision: int
@@ -31,6 +33,8 @@ class Facts:
     versions: Mapping[tuple[str, int], VersionRecord]
     has_roles: bool
     denied: frozenset[str]
+    history: int = 0
+    first_version: int = 1
     until: float = inf
 
 
@@ -42,6 +46,8 @@ class Truth:
         self._outcomes: dict[tuple[int, int], bytes] = {}
         self._positions: dict[LedgerStore, tuple[int, int]] = {}
         self.history = [Facts(0, -inf, {}, {}, False, frozenset())]
+        self._newest, self._is_losing = (0, 0), False
+        self._materials: dict[tuple[str, int], bytes] = {}
         self.events: list[EventRecord] = []
         self.effects: dict[str, int] = {}
         """The revision at which each request changed the ledger, by request id."""
@@ -80,13 +86,31 @@ class Truth:
                 return
             yield facts
 
+    def lose_cluster(self) -> None:
+        """Call it when every node is gone: a new log begins."""
+        self._forget_log()
+        self.members, self.roots, self.active_epoch = {}, {}, 0
+
+    def lose_entries(self) -> None:
+        """Call it when a survivor is left: its log, whatever it holds, counts from its new history on."""
+        self._forget_log()
+        self._is_losing = True
+
+    def _forget_log(self) -> None:
+        self._outcomes.clear()
+        self.effects.clear()
+        self._newest = 0, 0
+
     def _compare(self, store: LedgerStore, index: int, command: bytes, outcome: bytes) -> None:
         entry, number = self._positions.get(store, (0, 0))  # an entry may have several commands
         position = self._positions[store] = index, number + 1 if entry == index else 0
         if position not in self._outcomes:
             self._outcomes[position] = outcome
             with store.view() as state:
-                self._record(decode_command(command), decode_outcome(outcome), state)
+                self._is_losing &= max(state.histories, default=0) <= self.latest.history
+                if not self._is_losing and position > self._newest:  # a joining node may replay older ones
+                    self._newest = position
+                    self._record(decode_command(command), decode_outcome(outcome), state)
         elif self._outcomes[position] != outcome:
             first, own = (_describe(decode_outcome(one)) for one in (self._outcomes[position], outcome))
             self._runtime.breach(
@@ -110,12 +134,31 @@ class Truth:
             rules = (rule for policy in state.policies.values() for rule in policy.rules if rule.effect == "deny")
             denied = frozenset(key for rule in rules for key in rule.keys)
             keys, versions = dict(sorted(state.keys.items())), dict(sorted(state.versions.items()))
-            self.history.append(Facts(state.revision, runtime.now, keys, versions, bool(state.roles), denied))
+            history = max(state.histories, default=before.history)
+            facts = Facts(
+                state.revision,
+                runtime.now,
+                keys,
+                versions,
+                bool(state.roles),
+                denied,
+                history,
+                state.first_version,
+            )
+            self._check_numbers(facts)
+            self.history.append(facts)
             self.events += [event for event in state.events if event.revision > before.revision]
             self.members, self.roots = dict(sorted(state.members.items())), dict(sorted(state.roots.items()))
             self.active_epoch = state.active_epoch
         for listener in self.listeners:
             listener(command, outcome, state)
+
+    def _check_numbers(self, facts: Facts) -> None:
+        if facts.history != self.latest.history and facts.revision <= max(one.revision for one in self.history):
+            self._runtime.breach("histories-differ", f"a history begins at the old revision {facts.revision}")
+        for at, version in facts.versions.items():
+            if version.check_value and self._materials.setdefault(at, version.check_value) != version.check_value:
+                self._runtime.breach("histories-differ", f"keys/{at[0]}/versions/{at[1]} has other material now")
 
 
 def _describe(outcome: Outcome) -> str:

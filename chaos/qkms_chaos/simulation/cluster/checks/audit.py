@@ -13,7 +13,7 @@ from qkms_chaos.simulation.cluster.rpc.call import ServerCall
 from qkms_chaos.simulation.cluster.runtime.process import Process
 from qkms_chaos.simulation.disk import Disk, Inode
 
-_WATCH = "KeyService/WatchKeys"
+_STREAMS = ("KeyService/WatchKeys", "ClusterService/Backup")
 
 
 class _Record(msgspec.Struct):
@@ -34,7 +34,7 @@ class _Account:
             self.read[inode] = end
             for line in inode.platter[begin:end].splitlines():
                 record = msgspec.json.decode(line, type=_Record)
-                self.records[record.method] += record.code == ("STREAMING" if record.method == _WATCH else "OK")
+                self.records[record.method] += record.code == ("STREAMING" if record.method in _STREAMS else "OK")
 
 
 class Audit:
@@ -43,7 +43,7 @@ class Audit:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._accounts: dict[Process, _Account] = {}
-        self._watches: set[ServerCall] = set()  # that have responded, and so claimed their one record
+        self._streams: set[ServerCall] = set()  # that have responded, and so claimed their one record
         cluster.transport.observers.append(self)
 
     def call_began(self, node: str, call: ServerCall) -> None:
@@ -58,10 +58,10 @@ class Audit:
     def responded(self, node: str, call: ServerCall, response: bytes) -> None:
         process = self._cluster.runtime.current
         account = self._accounts[process]
-        if call in self._watches:
+        if call in self._streams:
             return
-        if call.method.endswith(_WATCH):
-            self._watches.add(call)
+        if call.method.endswith(_STREAMS):
+            self._streams.add(call)
         for method in list_served(call.method, response):
             if not account.records[method]:
                 account.update(process.machine.disk)

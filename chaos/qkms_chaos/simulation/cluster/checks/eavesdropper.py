@@ -44,7 +44,7 @@ class Eavesdropper:
         self._envelopes = envelopes
         self._traffic = bytearray()
         self._secrets: dict[HybridCiphertext, SharedSecrets] = {}
-        self._epochs: dict[int, RootRecord] = {}  # also those that the ledger has forgotten
+        self._epochs: dict[bytes, RootRecord] = {}  # by commitment; also those that are forgotten or lost
         cluster.network.taps.append(self._record)
         cluster.truth.listeners.append(self._note_epoch)
 
@@ -74,15 +74,18 @@ class Eavesdropper:
         self._attack_recovery()
 
     def _attack_recovery(self) -> None:
-        runtime, in_use = self._cluster.runtime, {root.epoch: root for root in self._cluster.truth.roots_in_use}
+        runtime, in_use = (
+            self._cluster.runtime,
+            {root.commitment: root for root in self._cluster.truth.roots_in_use},
+        )
         for wrapped in self._envelopes.for_recovery:
             if not self._has_seen(wrapped.sealed[-2 * SECRET_BYTES :]):
                 continue
             root = RootSecret(decrypt_with(self._break(wrapped.public), wrapped.sealed, wrapped.purpose))
             for epoch, _ in self._identify(root):
-                if epoch.grade is not Grade.PQC and epoch.epoch in in_use:
+                if epoch.grade is not Grade.PQC and epoch.commitment in in_use:
                     runtime.reach("an eavesdropper opens a recovery envelope")
-                    if not in_use[epoch.epoch].recovery_sealed:
+                    if not in_use[epoch.commitment].recovery_sealed:
                         runtime.breach(
                             "qkd-between-sites",
                             f"a recovery envelope exposes epoch {epoch.epoch}, and its status does not say so",
@@ -95,7 +98,7 @@ class Eavesdropper:
 
     def _note_epoch(self, command: AnyCommand, outcome: Outcome, state: State) -> None:
         if outcome.root is not None:
-            self._epochs[outcome.root.epoch] = outcome.root
+            self._epochs[outcome.root.commitment] = outcome.root
 
     def _has_seen(self, data: bytes) -> bool:
         """Half of it suffices: the end of a snapshot chunk may cut it in two."""

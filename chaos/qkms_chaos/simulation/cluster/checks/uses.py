@@ -62,7 +62,7 @@ def list_refusals(facts: Facts, use: Use) -> set[str]:
         codes.add("KEY_DISABLED")
     version = facts.versions.get((use.key, use.version or key.primary))
     if version is None:
-        return codes | {"VERSION_NOT_FOUND"}
+        return codes | {"VERSION_LOST" if use.version < facts.first_version else "VERSION_NOT_FOUND"}
     excused = (
         version.state is VersionState.COMPROMISED and key.allow_compromised_decrypt and use.action != "encrypt"
     )

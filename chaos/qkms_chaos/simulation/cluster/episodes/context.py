@@ -17,7 +17,7 @@ class RunContext:
     """What all episodes of a run share.
 
     `kept_sealed`: nodes that operators do not unseal now. `busy`: machines that are joining, leaving or rebuilt.
-    `removed_links`: those that operators leave out of their declarations now.
+    `removed_links`: those that operators leave out of their declarations now. `backups`: the files saved so far.
     """
 
     cluster: Cluster
@@ -26,6 +26,7 @@ class RunContext:
     kept_sealed: Counter[Host] = field(default_factory=Counter)
     busy: set[Host] = field(default_factory=set)
     removed_links: Counter[Link] = field(default_factory=Counter)
+    backups: list[bytes] = field(default_factory=list)
     declaring: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 

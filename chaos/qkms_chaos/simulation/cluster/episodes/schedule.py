@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
-from qkms_chaos.simulation.cluster.episodes import keys, machines, network, operators, sites
+from qkms_chaos.simulation.cluster.episodes import disasters, keys, machines, network, operators, sites
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.plan import Plan
 
@@ -62,22 +62,30 @@ SITE_WORK: Kinds = {
     "prefer-site": (0.7, sites.prefer_site),
     "declare-policy": (0.7, sites.declare_policy),
 }
-KINDS = FAULTS | KME_FAULTS | WORK | SITE_WORK
+DISASTERS: Kinds = {"restore": (1, disasters.restore), "continue-alone": (1, disasters.continue_alone)}
+KINDS = FAULTS | KME_FAULTS | WORK | SITE_WORK | DISASTERS | {"save-backup": (0, disasters.save_backup)}
+_COUNT_VERSIONS = ("contend", "stage-version")
+"""Their checks of linearizability know only one history."""
 
 
 @dataclass(frozen=True)
 class Episode:
-    """`start`: seconds after the nodes. `member`: its place among the members at that time, or LEADER."""
+    """`start`: seconds after its phase began. `member`: its place among the members at that time, or LEADER.
+
+    A phase begins when the episodes of the one before have ended. Each disaster has a phase to itself.
+    """
 
     number: int
     start: float
     kind: str
     seconds: float
     member: int
+    phase: int = 0
 
     def __str__(self) -> str:
         who = "the leader" if self.member == LEADER else f"member {self.member}"
-        return f"episode {self.number}: {self.kind} at {self.start:.2f} s for {self.seconds:.2f} s, {who}"
+        phase = f" of phase {self.phase}" if self.phase else ""
+        return f"episode {self.number}: {self.kind} at {self.start:.2f} s{phase} for {self.seconds:.2f} s, {who}"
 
 
 def draw_episodes(rng: random.Random, plan: Plan) -> list[Episode]:
@@ -103,6 +111,23 @@ def draw_episodes(rng: random.Random, plan: Plan) -> list[Episode]:
                 (begin, job, seconds / 2, member if rng.random() < 0.5 else rng.randrange(len(plan.machines)))
             )
     return [Episode(number, *episode) for number, episode in enumerate(sorted(drawn))]
+
+
+def add_disasters(rng: random.Random, plan: Plan, episodes: list[Episode]) -> list[Episode]:
+    """Gives some runs one or two disasters, each with backups before it, and a few more episodes after it."""
+    drawn: list[tuple[float, str, float, int, int]] = []
+    for phase in range(1, 2 * rng.choices((0, 1, 2), (70, 22, 8))[0], 2):
+        drawn += [(rng.uniform(0, LAST_START_S / phase), "save-backup", 0.0, LEADER, phase - 1)] * rng.randint(
+            0, 1
+        )
+        member = rng.randrange(len(plan.machines))
+        drawn.append((rng.uniform(0, 2), rng.choice(list(DISASTERS)), rng.uniform(0.5, 5), member, phase))
+        later = [each for each in draw_episodes(rng, plan) if each.kind not in _COUNT_VERSIONS][
+            : rng.randint(1, 6)
+        ]
+        first = min((each.start for each in later), default=0.0)
+        drawn += [(each.start - first, each.kind, each.seconds, each.member, phase + 1) for each in later]
+    return [*episodes, *(Episode(number, *episode) for number, episode in enumerate(drawn, len(episodes)))]
 
 
 def _draw_subset(rng: random.Random, kinds: Kinds) -> dict[str, float]:

@@ -37,7 +37,9 @@ class Changes:
         rng, client, facts = service.rng, service.client, self._cluster.truth.latest
         key = rng.choice(service.database.keys)
         primary = facts.keys[key].primary
-        number = rng.choice((primary, rng.randint(1, primary)))
+        number = rng.choice(
+            (primary, rng.choice([n for name, n in facts.versions if name == key and n <= primary]))
+        )
         is_suspended = facts.versions[key, number].state is VersionState.SUSPENDED
         grace = timedelta(seconds=rng.choice((0, 2)))
         choices: list[tuple[int, Callable[..., Awaitable[Any]]]] = [

@@ -7,7 +7,7 @@ from qkms_chaos.simulation.cluster.checks.uses import judge_error
 from qkms_chaos.simulation.cluster.workload.service import Service
 from qkms_client import QkmsError
 from qkms_client.aio.watch import AsyncKeyWatch
-from qkms_client.types import KeyEvent
+from qkms_client.types import EventType, KeyEvent
 from qkms_node.service.keys.watch import token
 
 GIVE_UP_S = 3.0
@@ -25,11 +25,13 @@ class Watcher:
         self._delivered = 0
         self._next = 0
         self._waits_since = 0.0
+        self._unreported: set[str] | None = set()  # keys that a new history has yet to report; None: all
 
     @property
     def is_complete(self) -> bool:
         """True if every event so far was delivered."""
-        return self._delivered == len(self._list_expected())
+        is_current = self._after >= self._service.cluster.truth.latest.history and self._unreported == set()
+        return is_current and self._delivered == len(self._list_expected())
 
     async def run(self) -> None:
         """Watches until it is cancelled, and resumes each watch that gives up."""
@@ -59,12 +61,27 @@ class Watcher:
             with suppress(TimeoutError):
                 async with asyncio.timeout(rng.uniform(0, 8)):
                     event = await anext(watch)
-                if event.name.startswith("keys/"):
+                if event.type is EventType.HISTORY_STARTED:
+                    self._unreported = None
+                elif self._unreported != set():
+                    self._resynchronize(event)
+                elif event.name.startswith("keys/"):
                     self._check(event, may_repeat=is_first)
                     is_first = False
                 if self.is_complete and rng.random() < 0.3:
                     await asyncio.sleep(rng.uniform(0, 2 * GIVE_UP_S))
                 self._waits_since = self._runtime.now
+
+    def _resynchronize(self, event: KeyEvent) -> None:
+        """Expects one event for each key of a revision, and then the events after it."""
+        if self._unreported is None:
+            facts = next(f for f in self._service.cluster.truth.history[::-1] if f.revision == event.revision)
+            self._unreported = {f"keys/{key}" for key in facts.keys}
+            self._after, self._delivered, self._next = event.revision, 0, 0
+            self._runtime.reach("a watch continues into a new history")
+        if event.type is not EventType.KEY_UPDATED or event.name not in self._unreported:
+            self._runtime.breach("watch-complete", f"a watch delivered {event} before {sorted(self._unreported)}")
+        self._unreported.discard(event.name)
 
     def _check(self, event: KeyEvent, *, may_repeat: bool) -> None:
         expected, got = self._list_expected(), (event.revision, event.type.name, event.name, event.version)

@@ -14,6 +14,7 @@ from qkms_chaos.simulation.cluster.workload.histories import Histories
 from qkms_chaos.simulation.cluster.workload.service import CONTEXT, Database, Service
 from qkms_chaos.simulation.cluster.workload.watcher import Watcher
 from qkms_client import QkmsError, batch
+from qkms_client.errors import KeyNotFound, VersionLost
 from qkms_node.ledger.keys.records import VersionState
 
 KEYS = ("a", "b", "c")
@@ -116,7 +117,8 @@ class Workload:
         versions, stored = self._cluster.truth.latest.versions, self._database.ciphertexts
         usable = (VersionState.ACTIVE, VersionState.DEACTIVATED)
         chosen = stored if all_of_them else list({(each.key, each.version): each for each in stored}.values())
-        chosen = [each for each in chosen if versions[each.key, each.version].state in usable]
+        states = {at: version.state for at, version in versions.items()}
+        chosen = [each for each in chosen if states.get((each.key, each.version)) in (*usable, None)]
         async with self._cluster.connect(
             OPERATOR, [service.site], revision=self._cluster.operator.revision
         ) as client:
@@ -126,7 +128,9 @@ class Workload:
                 if isinstance(made, QkmsError):
                     self._cluster.runtime.breach("recovers", f"{service.site} does not serve keys/{key}: {made}")
         for each, result in zip(chosen, results, strict=True):
-            if isinstance(result, QkmsError) or result.plaintext != each.plaintext:
+            if (each.key, each.version) not in states and isinstance(result, VersionLost | KeyNotFound):
+                self._cluster.runtime.reach("a ciphertext's version is lost")
+            elif isinstance(result, QkmsError) or result.plaintext != each.plaintext:
                 self._cluster.runtime.breach(
                     "ciphertexts-decrypt",
                     f"{service.site} returns {result} for keys/{each.key}, version {each.version}",

@@ -1,0 +1,118 @@
+"""Losses beyond the fault budget, and the runbooks that recover from them. The services keep running."""
+
+import asyncio
+import io
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+
+from qkms_chaos.simulation.cluster.cluster import Cluster
+from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
+from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
+from qkms_chaos.simulation.cluster.episodes.keys import change_keys
+from qkms_chaos.simulation.cluster.episodes.operators import add_member
+from qkms_chaos.simulation.cluster.episodes.sites import CALL_S
+from qkms_chaos.simulation.cluster.host import Host
+from qkms_client import QkmsError
+from qkms_node.service.cluster import losses
+
+
+async def save_backup(episode: EpisodeContext) -> None:
+    """Saves a backup, if the cluster can."""
+    await episode.run.workload.is_ready.wait()
+    with suppress(QkmsError):
+        await _save(episode)
+
+
+async def _save(episode: EpisodeContext) -> None:
+    file = io.BytesIO()
+    save = episode.cluster.operator.save_backup
+    await save(file.write, passphrase=PASSPHRASE, argon2_memory_kib=8 * 1024, timeout=CALL_S)
+    episode.run.backups.append(file.getvalue())
+
+
+async def restore(episode: EpisodeContext) -> None:
+    """Loses every machine, bootstraps a new cluster, and restores any earlier backup."""
+    cluster, rng = episode.cluster, episode.rng
+    if not episode.run.backups:
+        await cluster.retry(partial(_save, episode))
+    await _make_changes(episode)
+    for host in cluster.hosts.values():
+        _lose(host)
+    cluster.truth.lose_cluster()
+    await asyncio.sleep(rng.uniform(0, episode.seconds))
+    cluster.install_initial(await_restore=rng.random() < 0.7)
+    backup, holders = rng.choice(episode.run.backups), [host.name for host in cluster.holders]
+    history = cluster.truth.latest.history
+    # The operator's own client has seen the lost revisions, unlike the command line.
+    async with cluster.connect(OPERATOR) as operator:
+
+        async def send() -> None:
+            if cluster.truth.latest.history == history:
+                await operator.restore_backup(io.BytesIO(backup), rng.choice(holders), passphrase=PASSPHRASE)
+
+        await cluster.retry(send)
+    cluster.runtime.reach("a backup is restored")
+
+
+async def continue_alone(episode: EpisodeContext) -> None:
+    """Lets one member fall behind, loses all others, continues with that one, and adds machines again."""
+    cluster = episode.cluster
+    survivor = episode.host if episode.host in cluster.holders else cluster.holders[0]
+    if not await cluster.wait_until(lambda: _can_survive(cluster, survivor), 10.0):
+        return
+    with ExitStack() as stack:
+        stack.enter_context(cluster.isolate(survivor.name))
+        await _make_changes(episode)
+        stack.enter_context(survivor.keep_down())
+        survivor.lose_power()
+        lost = [host for host in cluster.hosts.values() if host is not survivor]
+        for host in lost:
+            _lose(host)
+        history = cluster.truth.latest.history
+        cluster.truth.lose_entries()
+        await asyncio.sleep(episode.rng.uniform(0, episode.seconds))
+        await _type_command(cluster, survivor)
+    if not await cluster.wait_until(lambda: cluster.truth.latest.history > history):
+        cluster.runtime.breach("recovers", f"{survivor.name} does not continue alone")
+    cluster.runtime.reach("a survivor continues alone")
+    for _ in lost[: episode.rng.randint(0, 3)]:
+        await add_member(episode)
+
+
+def _can_survive(cluster: Cluster, host: Host) -> bool:
+    """True if the member has the services' keys and every root, also after a restart, and is not alone already."""
+    if host.node is None or cluster.plan.seal == "peers":
+        return False
+    base = host.node.base
+    is_current = base.store.revision == cluster.truth.latest.revision
+    members = set(base.replica.status().configuration.members)
+    return (
+        is_current
+        and members == set(cluster.truth.members) > {host.name}
+        and all(host.holds(root) for root in cluster.truth.roots_in_use)
+    )
+
+
+async def _type_command(cluster: Cluster, host: Host) -> None:
+    async def run() -> None:
+        assert host.config is not None
+        with closing(losses.open_survivor(host.config)) as survivor:
+            losses.continue_alone(host.config, survivor)
+
+    process = cluster.runtime.start_process(host.name)
+    await process.spawn(run())
+    process.kill()
+
+
+async def _make_changes(episode: EpisodeContext) -> None:
+    """Changes keys and the root, which services use and the disaster then loses."""
+    if episode.rng.random() < 0.3:
+        with suppress(QkmsError):
+            await episode.cluster.operator.rotate_root(timeout=CALL_S)
+    await asyncio.gather(change_keys(episode), episode.wait())
+
+
+def _lose(host: Host) -> None:
+    host.config = None
+    host.lose_power()
+    host.replace_disk()
