@@ -26,7 +26,7 @@ def test_backups_are_scheduled_saved_and_checked(tmp_path):
 
     def wait_for_signatures(count):
         def probe():
-            if len(found := sorted(folder.glob("*.signature"))) < count:
+            if len(found := sorted(folder.glob("*.backup.signature"))) < count:
                 raise NotYet(str(found))
 
         wait_for(f"{count} backups", probe, 90)

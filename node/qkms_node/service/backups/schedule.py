@@ -179,7 +179,8 @@ class BackupSchedule:
         await asyncio.to_thread(self._audit.delete_before, min(remaining, default=0), own)
 
     async def _pause(self, series: Series, seconds: float) -> None:
-        await self._store.wait_for(lambda state: read_series(state) != series, seconds)
+        if await self._store.wait_for(lambda state: read_series(state) != series, seconds):
+            self._failure, self._delayed_ms = "", 0  # its reason may be gone, and a large backup takes a while
 
     def _read_series(self) -> Series:
         with self._store.view() as state:
