@@ -119,7 +119,9 @@ spec:
         securityContext: *confined
         volumeMounts:
         - {name: data, mountPath: /var/lib/qkms}
+        # - {name: backups, mountPath: /mnt/backups}  # for [backup] dir: docs/operate/backup.md
       volumes:
+      # - {name: backups, persistentVolumeClaim: {claimName: qkms-backups}}  # ReadWriteMany, on other storage
       - name: founding
         projected:
           defaultMode: 0440
