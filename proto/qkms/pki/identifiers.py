@@ -16,6 +16,7 @@ from OpenSSL import crypto
 
 from qkms import serials
 
+_CLOCK_SKEW_MS = 300_000
 _PEM = re.compile("-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
 
@@ -61,5 +62,8 @@ def generate_renewal_serial(renewed: x509.Certificate) -> int:
     """Returns the serial number of a certificate that continues the lineage of `renewed`."""
     serial = serials.format_serial(renewed.serial_number)
     first_issue_ms = serials.read_first_issue_ms(serial, int(renewed.not_valid_before_utc.timestamp() * 1000))
+    now_ms = time.time_ns() // 1_000_000
+    if first_issue_ms > now_ms + _CLOCK_SKEW_MS:  # forged, so that no revocation by principal would cover it
+        first_issue_ms = now_ms
     lineage = bytes.fromhex(serials.read_lineage(serial))
     return serials.build_serial(lineage, first_issue_ms, secrets.token_bytes(serials.NONCE_BYTES))

@@ -1,6 +1,9 @@
 """Serial numbers carry a lineage, and agree with OpenSSL's spelling."""
 
 import subprocess
+import time
+from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
@@ -35,6 +38,11 @@ def test_renewal_continues_the_lineage_of_a_foreign_certificate(tmp_path):
     assert renewed != known.serial
     assert read_lineage(renewed) == read_lineage(known.serial)
     assert read_first_issue_ms(renewed, 0) == known.first_issue_ms == old.not_valid_before_utc.timestamp() * 1000
+
+
+def test_renewal_does_not_keep_a_first_issue_in_the_future():
+    forged = SimpleNamespace(serial_number=generate_serial(2**47), not_valid_before_utc=datetime.now(UTC))
+    assert read_first_issue_ms(format_serial(generate_renewal_serial(forged)), 0) <= time.time() * 1000
 
 
 def test_identifiers_agree_with_openssl(tmp_path):
