@@ -110,7 +110,7 @@ class CertificateHandlers(Handlers):
             raise InvalidField("stolen_ca", "must name an issuer")
         records = await self._recovery.recover(
             caller.principal,
-            fields.sized("secret", request.secret, 32),
+            request.secret,
             access_fields.principal("principal", request.principal),
             [access_fields.principal("also_revoke", other) for other in request.also_revoke],
             stolen_ca,
