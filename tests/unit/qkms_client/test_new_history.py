@@ -96,3 +96,18 @@ def test_agents_begin_a_rotation_again_whose_session_was_lost(server, monkeypatc
     ):
         until(lambda: a.target.keys)
     assert a.target.keys[-1].key == b.target.keys[-1].key != b.target.keys[0].key
+
+
+def test_a_running_agent_meets_a_restarted_one_at_the_first_attempt_again(server, monkeypatch):
+    """The restarted end finds the first attempt lost and offers it, while the other awaited the second."""
+    monkeypatch.setattr(agent, "POLL_S", 0.05)
+    monkeypatch.setattr(agent, "IDLE_POLL_S", 0.1)
+    clock = Clock()
+    with End(server, "b", "t", Memory(), clock, 20) as b:
+        with End(server, "a", "t", Memory(), clock, 20) as a:
+            until(lambda: a.target.keys)
+        server.lose_data()
+        server.restore(server.backup)
+        with End(server, "a", "t", Memory(), clock, 20) as a:
+            until(lambda: a.target.keys)
+    assert a.target.keys[-1].key == b.target.keys[-1].key != b.target.keys[0].key
