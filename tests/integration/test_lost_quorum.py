@@ -56,6 +56,9 @@ def test_a_survivor_continues_alone_and_the_cluster_grows_again(make_world: Make
             if record.method == "remove_member" and record.principal.endswith(f"/node/{survivor}")
         ]
         assert removed == [f"nodes/{node}" for node in lost]
+        assert {each.selector.principal for each in world.operator.list_revocations()} == {
+            f"spiffe://*/node/{node}" for node in lost
+        }
 
         cluster.add_node(lost[0])
         world.observer.wait_agreement([survivor, lost[0]])
