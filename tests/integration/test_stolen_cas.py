@@ -19,6 +19,8 @@ from walkthrough import read_blocks
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 PAGE = "operate/certificates.md"
+HONEST = (SERVICE, "operator/operator", *(f"node/{node}" for node in NODES))
+THEFT = "2026-03-01T12:00Z"
 OWNERS = (*(f"example/{node}" for node in NODES), "example/operator", "shop")
 
 
@@ -38,16 +40,16 @@ def forge(cluster, name, principal="spiffe://example/operator/operator"):
     return load_profile(folder / "profile.toml")
 
 
-def note_theft(cluster, principals):
-    """Sets THEFT to now, once the inventory has the honest certificates."""
+def note_theft(cluster):
+    """Returns the time, once the inventory has the honest certificates."""
 
     def require_known():
         listed = cluster.shell.run("qkms cert inventory")
-        if missing := [each for each in principals if each not in listed]:
+        if missing := [each for each in HONEST if each not in listed]:
             raise NotYet(f"the inventory lacks {missing}")
 
     wait_for("the inventory", require_known, 60)
-    cluster.shell.run(f"export THEFT={datetime.now(UTC).isoformat()}")
+    return datetime.now(UTC).isoformat()
 
 
 def require_refused(profile):
@@ -90,7 +92,7 @@ def test_a_compromised_signing_node_among_programs_of_the_last_release(tmp_path,
         assert is_under(cluster, "shop/shop.pem", first)
         assert is_under(cluster, "example/operator/operator.pem", first)
         services = cluster.attach(), cluster.attach(old / "python")
-        note_theft(cluster, [SERVICE, "operator/operator", *(f"node/{node}" for node in NODES)])
+        theft = note_theft(cluster)
 
         forged, laundered = forge(cluster, "forged"), forge(cluster, "laundered", SERVICE)
         survivors = {node: forged.endpoints[node] for node in NODES[1:]}
@@ -100,7 +102,7 @@ def test_a_compromised_signing_node_among_programs_of_the_last_release(tmp_path,
         assert renew(laundered)
         assert is_under(cluster, laundered.certificate, "example/ca/intermediates/node-2.pem")
 
-        shell.run(read_blocks(PAGE, "A compromised signing node")[0])
+        shell.run(read_blocks(PAGE, "A compromised signing node")[0].replace(THEFT, theft))
         cluster.kill("node-1")
         require_refused(forged)
         require_refused(laundered)
@@ -121,11 +123,11 @@ def test_a_stolen_key_of_a_root_that_the_last_release_gave_to_nodes(tmp_path, ol
     with open_runbook_cluster(tmp_path, create_with_old_release) as cluster:
         shell, services = cluster.shell, (cluster.attach(), cluster.attach(old / "python"))
         assert "path length 0" in shell.run("qkms cert intermediate node-3 --ca example/ca", status=2)
-        note_theft(cluster, [SERVICE, "operator/operator", *(f"node/{node}" for node in NODES)])
+        theft = note_theft(cluster)
         forged = forge(cluster, "forged")
         assert renew(forged)
 
-        shell.run(read_blocks(PAGE, "A stolen CA key")[0])
+        shell.run(read_blocks(PAGE, "A stolen CA key")[0].replace(THEFT, theft))
         create, give_intermediates = read_blocks(PAGE, "Replace the CA")
         shell.run(create)
         distribute(cluster, "example/ca-2/bundle.pem", *OWNERS, "forged")

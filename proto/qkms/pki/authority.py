@@ -6,7 +6,7 @@
     ca.key            its EC P-256 key, encrypted (PKCS#8)
     ca.passphrase     decrypts ca.key; keep it elsewhere, and give its path when it is needed
     bundle.pem        only while this CA replaces another one: its ca.pem and the other's
-    intermediates/    the latest intermediate of each signing node; its key is on that node
+    intermediates/    NODE.pem, the intermediate whose key is on that node, and NODE.old*.pem, its earlier ones
 
 A CA that exists elsewhere, such as a company's, signs requests instead: `certificate_request`.
 """

@@ -6,6 +6,7 @@ their root, and TLS completes such a chain from there. That adds no trust: the r
 
 import re
 from datetime import timedelta
+from itertools import count
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -57,6 +58,9 @@ def record_intermediate(folder: Path, node_id: str, certificate: x509.Certificat
     """Adds an intermediate to the root's folder, and drops expired ones. Returns its own file. Raises OSError."""
     own = folder / INTERMEDIATES / f"{node_id}.pem"
     own.parent.mkdir(exist_ok=True)
+    if own.exists():  # it stays valid, and may have to be revoked
+        names = (own.with_suffix(f".old{number or ''}.pem") for number in count())
+        own.rename(next(name for name in names if not name.exists()))
     replace_durably(own, to_pem([certificate]), 0o644)
     for file in (folder / CERTIFICATE, folder / BUNDLE):
         if file.exists():

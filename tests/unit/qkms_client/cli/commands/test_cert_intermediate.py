@@ -107,6 +107,7 @@ async def test_a_new_intermediate_has_a_new_key_and_replaces_the_old_one(node):
     _, first, second = read_certificates(Path("ca/ca.pem"))
     assert first.public_key() != second.public_key()
     assert first.subject != second.subject
+    assert read_certificates(Path("ca/intermediates/node-1.old.pem")) == [first]
     assert x509.load_der_x509_certificate((await renew(node, accepts_chain=True)).chain[0]) == second
     assert [path.name for path in Path("pki/node").glob("*-ca.key*")] == ["node-1-ca.key"]
 
@@ -203,6 +204,8 @@ async def test_it_needs_a_permission_and_a_certificate(node):
 
 
 async def test_a_forged_certificate_does_not_escape_by_a_renewal_just_before_the_revocation(node, monkeypatch):
+    assert await node.node.base.store.wait_for(lambda state: cluster_version(state) >= RECOVERY, patient(5))
+    await node.node.base.inventory.flush()
     monkeypatch.setattr(Inventory, "flush", AsyncMock())
     await qkms(node, "intermediate node-1 --ca ca")
     await qkms(node, "intermediate node-2 --ca ca --dir stolen")
@@ -212,7 +215,6 @@ async def test_a_forged_certificate_does_not_escape_by_a_renewal_just_before_the
         (forged.certificate, forged.private_key), stolen.issue(Subject(BOB.uri, "forged")), strict=True
     ):
         file.write_bytes(content)
-    assert await node.node.base.store.wait_for(lambda state: cluster_version(state) >= RECOVERY, patient(5))
     await asyncio.to_thread(renewal.renew, forged)
     await qkms(node, "revoke --issuer ca/intermediates/node-2.pem --keep-known-before 2020-01-01")
     async with AsyncClient(forged) as thief:
