@@ -9,6 +9,7 @@ RARE_STATES = (
     "a node is rebuilt",
     "a member is promoted",
     "a member is removed",
+    "a member is replaced",
     "a backup is restored",
     "a survivor continues alone",
     "a ciphertext's version is lost",

@@ -9,7 +9,7 @@ from qkms_chaos.simulation.cluster.cluster import Cluster
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, PASSPHRASE
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.episodes.keys import change_keys
-from qkms_chaos.simulation.cluster.episodes.operators import add_member
+from qkms_chaos.simulation.cluster.episodes.members import add_member
 from qkms_chaos.simulation.cluster.episodes.sites import CALL_S
 from qkms_chaos.simulation.cluster.host import Host
 from qkms_client import QkmsError

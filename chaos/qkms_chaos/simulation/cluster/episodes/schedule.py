@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
-from qkms_chaos.simulation.cluster.episodes import disasters, keys, machines, network, operators, sites
+from qkms_chaos.simulation.cluster.episodes import disasters, keys, machines, members, network, operators, sites
 from qkms_chaos.simulation.cluster.episodes.context import EpisodeContext
 from qkms_chaos.simulation.cluster.plan import Plan
 
@@ -54,8 +54,9 @@ WORK: Kinds = {
     "rotate-root": (3, operators.rotate_root),
     "set-recovery-key": (0.6, operators.set_recovery_key),
     "transfer-leadership": (0.7, operators.transfer_leadership),
-    "add-member": (1.3, operators.add_member),
-    "remove-member": (1, operators.remove_member),
+    "add-member": (1.3, members.add_member),
+    "remove-member": (1, members.remove_member),
+    "replace-member": (1.3, members.replace_member),
 }
 SITE_WORK: Kinds = {
     "change-links": (1.5, sites.change_links),

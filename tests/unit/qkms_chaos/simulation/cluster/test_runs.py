@@ -17,6 +17,7 @@ from qkms_chaos.simulation.cluster.run import Task, run
 from qkms_chaos.simulation.command import simulate
 from qkms_node.audit.call_log import CallLog
 from qkms_node.ledger import apply
+from qkms_node.ledger.state import State
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger.freshness import Freshness
 from qkms_node.service.ledger.store import LedgerStore
@@ -77,6 +78,10 @@ def lose_count_in_snapshots(monkeypatch):
     monkeypatch.setattr(LedgerStore, "restore", restore_wrongly)
 
 
+def reuse_version_numbers(monkeypatch):
+    monkeypatch.setattr(State, "first_version", 1)
+
+
 def keep_ended_roots(monkeypatch):
     async def erase(*_):
         pass
@@ -102,6 +107,13 @@ def test_an_invariant_notices_a_broken_product(monkeypatch, damage, invariant):
     damage(monkeypatch)
     breaches = (run(Task(seed)).breach for seed in range(60))
     assert any(breach and breach.invariant == invariant for breach in breaches)
+
+
+@pytest.mark.slow
+def test_a_disaster_reveals_reused_version_numbers(monkeypatch):
+    reuse_version_numbers(monkeypatch)
+    breaches = (run(Task(seed)).breach for seed in range(12, 60))
+    assert any(breach and breach.invariant == "histories-differ" for breach in breaches)
 
 
 def test_a_failure_is_shrunk_to_the_episodes_that_it_needs(monkeypatch):
