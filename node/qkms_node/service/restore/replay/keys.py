@@ -58,6 +58,8 @@ class _Trace:
     lost_primary: int = 0
     was_rotated: bool = False
     """Whether the lost primary version came from a plain rotation, which the restore can repeat."""
+    may_stand_in: bool = False
+    """Whether only a lost rotation has deactivated the old primary version."""
     stops: set[str] = field(default_factory=set)
     """Why the lost primary version did not encrypt."""
     unknown_update_ms: int = 0
@@ -211,6 +213,7 @@ class KeyReplay:
 
     def _lose_primary(self, trace: _Trace, number: int, *, was_rotated: bool) -> None:
         key = self._state.keys[trace.key.key_id]
+        trace.may_stand_in = trace.may_stand_in if trace.lost_primary else not key.deactivate_ms
         trace.lost_primary, trace.was_rotated, trace.stops = number, was_rotated, set()
         if key.primary and self._state.versions[key.key_id, key.primary].state is not VersionState.DESTROYED:
             self._note(trace, key.primary)
@@ -220,8 +223,7 @@ class KeyReplay:
         """For a key that was encrypting with a lost version."""
         state, key = self._state, self._state.keys[trace.key.key_id]
         primary = state.versions.get((key.key_id, key.primary))
-        was_deactivated = trace.key.deactivate_ms and trace.key.primary == key.primary
-        if primary is not None and primary.state is VersionState.DEACTIVATED and not was_deactivated:
+        if primary is not None and primary.state is VersionState.DEACTIVATED and trace.may_stand_in:
             key = rules.with_next_rotation(state, replace(key, deactivate_ms=UNSET))
             versions.store(state, key, replace(primary, state=VersionState.ACTIVE))
         if trace.was_rotated and not key.disabled:

@@ -205,6 +205,28 @@ def test_ban_without_detail_is_left_to_the_operator(version, keys):
     assert "repeat that" in texts(findings.unapplied)["policies/ban"]
 
 
+def test_wildcard_does_not_cover_clients_of_another_ca():
+    world = begin()
+    world.do(c.CreatePolicy(request(), "all", "", (RuleRecord(("*",)),)))
+    world.do(c.CreateRole(request(), "all", "", ("*",), ("all",)))
+    backup = save(world)
+    world.do(c.UpdateRole(request(), "all", 0, "", ("shop", "external:x"), ("all",)))
+    assert catch_up(backup, world)[0].roles["all"].principals == ("shop",)
+
+
+@pytest.mark.parametrize("before_backup", [True, False])
+def test_deactivated_version_never_stands_in_for_a_lost_one(before_backup):
+    world = begin()
+    world.create()
+    backup = save(world)
+    world.do(c.DeactivateVersion(request(), "payments", 1))
+    backup = save(world) if before_backup else backup
+    world.rotate(1)
+    restored, findings = catch_up(backup, world)
+    assert not serves(restored, None, Use.PROTECT)
+    assert findings.rotations == {"payments": 1}
+
+
 def test_reversed_withdrawal_is_not_reported():
     world = begin()
     world.create()
