@@ -161,8 +161,8 @@ def test_attaching_vendor_kmes_to_a_running_cluster(shell):
         shell.stop(f"host-{n}")
         shell.run(restart, home)
         shell.wait_until("qkms status", r"^node-\d +\S+ +(leader|follower) ", 3)
-        if n == 1:
-            shell.wait_until("qkms status", "node-1, node-2, node-3: .* below policy require_qkd")
+        for reporter in SITES if n == 1 else ():
+            shell.wait_until("qkms status", rf"\[root-below-policy\] [^:]*node-{reporter}.* require_qkd")
 
     assert_reseeded(shell, 3)
     assert shell.run(use).endswith("secret")
