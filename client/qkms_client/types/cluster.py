@@ -141,7 +141,7 @@ class EpochUse:
 
 @dataclass(frozen=True)
 class NodeStatus:
-    """A node's view of itself. Nodes at the same `revision` have the same `state_digest`.
+    """A node's view of itself. Nodes at the same `applied_index` have the same `state_digest`.
 
     `version`: the node's release. `cluster_version`: the version of commands and records that all members can
     read; 0 if the node runs release 0.1.0-preview. `root`: the active epoch or, while there is none, the last

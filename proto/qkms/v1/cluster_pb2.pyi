@@ -718,7 +718,7 @@ class NodeStatus(_message.Message):
     revision: _builtins.int
     """Revision of the ledger at this node."""
     state_digest: _builtins.bytes
-    """SHA-256 of the ledger state at `revision`; equal on all nodes at the same revision."""
+    """SHA-256 of the ledger state; equal on all nodes at the same `applied_index`."""
     seeding: _builtins.str
     """What the seeding of a new root epoch is waiting for; empty if nothing."""
     key_count: _builtins.int
