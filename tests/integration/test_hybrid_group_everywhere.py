@@ -114,7 +114,12 @@ async def test_clients(world):
     files = world.cluster.authority.issue(Identity("service", "payments"))
     with Wiretap((HOST, world.cluster.layout.node_ports["node-1"].rpc)) as tap:
         profile = Profile(
-            {"node-1": tap.address}, files.ca, files.certificate, files.private_key, timeout_s=patient(15)
+            {"node-1": tap.address},
+            files.ca,
+            files.certificate,
+            files.private_key,
+            timeout_s=patient(15),
+            pin_endpoints=True,
         )
         with Client(profile) as client:
             client.create_key("sync")

@@ -51,6 +51,7 @@ ELSEWHERE = {
     "used by `qkms_client.codec.decode`, which has rows": {"qkms_client.codec.mapping"},
     "constants, or data created by this process": {
         "qkms_client.testing.server",
+        "qkms.endpoints",
         *(
             "qkms.session_ids",
             "qkms_node.keys.identifiers",

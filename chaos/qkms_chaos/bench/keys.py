@@ -10,7 +10,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 import click
@@ -112,7 +112,7 @@ def bench_keys(folder: Path, keys: int, progress: Progress) -> KeysResult:
 
 
 async def _measure(world: World, result: KeysResult, progress: Progress) -> None:
-    profile = load_profile(world.cluster.layout.service_profile("payments"))
+    profile = replace(load_profile(world.cluster.layout.service_profile("payments")), pin_endpoints=True)
     async with AsyncClient(profile) as client, AsyncClient(profile, streams=False) as prober:
         phase = _Phases(prober, result)
         async with phase("idle, no keys"):

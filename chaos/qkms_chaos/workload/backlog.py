@@ -82,7 +82,7 @@ def backlog_trials(
     world: World, nemesis: Nemesis, recorder: Recorder, trials: int, on_progress: OnProgress
 ) -> BacklogRun:
     """Runs the trials. Raises QkmsError, or WaitExpired when there is no working cluster to begin with."""
-    profile = load_profile(world.cluster.layout.service_profile("payments"))
+    profile = replace(load_profile(world.cluster.layout.service_profile("payments")), pin_endpoints=True)
     keys = [f"backlog-{number}" for number in range(WRITERS)]
     for key in keys:
         world.payments.create_key(key)

@@ -69,7 +69,7 @@ def run_faulted(
     also need QKD keys.
     """
     run = FaultedRun()
-    profile = load_profile(world.cluster.layout.service_profile("payments"))
+    profile = replace(load_profile(world.cluster.layout.service_profile("payments")), pin_endpoints=True)
     asyncio.run(create_keys(profile, load, recorder))
     watchers = watchers_of(profile, load, recorder)
     lost_before = _routes_lost(world) if follow_root else 0

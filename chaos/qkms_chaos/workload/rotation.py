@@ -80,7 +80,8 @@ async def rotation_under_load(
     Raises QkmsError, WaitExpired, ProcessDied.
     """
     run = RotationRun(recorder.ops)
-    profile = replace(load_profile(world.cluster.layout.service_profile("payments")), timeout_s=patient(TIMEOUT_S))
+    known = load_profile(world.cluster.layout.service_profile("payments"))
+    profile = replace(known, pin_endpoints=True, timeout_s=patient(TIMEOUT_S))
     rng = random.Random(seed)  # noqa: S311
     await create_keys(profile, LOAD, recorder)
     async with AsyncClient(profile) as client:

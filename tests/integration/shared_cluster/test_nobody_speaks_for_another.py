@@ -185,6 +185,8 @@ def test_no_method_serves_a_member(healthy: World, who: Identity) -> None:
     assert len(refused) > 20
     # Every caller may list the grants given to itself; a member has none.
     assert served.pop("qkms.v1.PolicyService.ListGrants").grants == []
+    # Every caller may learn where the nodes are.
+    assert served.pop("qkms.v1.ClusterService.ListEndpoints").endpoints
     # `qkms-node unseal` uses this call at its own node.
     may_unseal = who == Identity("node", "node-1")
     assert set(served) == ({"qkms.v1.ClusterService.Unseal"} if may_unseal else set())
