@@ -80,6 +80,8 @@ ELSEWHERE = {
         "qkms_client.cli.commands.revocation",
         "qkms_node.cli.recover_admin",
     },
+    "CA files of a node: test_shared": {"qkms_node.config.shared"},
+    "certificates of a profile: verdict/test_credentials": {"qkms_client.verdict.credentials"},
     "the site file: test_site_file": {"qkms_node.service.cluster.site_file"},
     "the member file: test_member_file": {"qkms_node.service.cluster.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.roots.restore"},

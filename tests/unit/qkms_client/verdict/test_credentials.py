@@ -1,0 +1,28 @@
+"""Which of a profile's CAs the verdict looks at."""
+
+from dataclasses import replace
+
+import pytest
+
+from qkms.pki.authority import Authority, Subject
+from qkms_client import Profile, errors
+from qkms_client.verdict.credentials import read_caller
+
+
+@pytest.fixture
+def profile():
+    new, old, unused = (Authority.generate(name) for name in ("example CA 2", "example CA", "unused CA"))
+    certificate, key = sorted(old.issue(Subject("me", "spiffe://example/operator/me")))
+    bundle = new.certificate_pem + unused.certificate_pem + old.certificate_pem
+    return Profile({"node-1": "127.0.0.1:1"}, bundle, certificate, key)
+
+
+def test_the_first_ca_and_the_callers_issuer_count(profile):
+    assert [ca.name for ca in read_caller(profile).cas] == ["CN=example CA 2", "CN=example CA"]
+
+
+@pytest.mark.parametrize("field", ["ca", "certificate"])
+def test_a_damaged_file_is_refused(profile, field):
+    damaged = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    with pytest.raises(errors.ProfileInvalid, match="not a PEM certificate"):
+        read_caller(replace(profile, **{field: damaged}))
