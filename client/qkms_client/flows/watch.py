@@ -16,7 +16,7 @@ from datetime import timedelta
 from qkms.v1 import common_pb2
 from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode, mapping
-from qkms_client.errors import AnswerNotUnderstood, QkmsError, RevisionNotReached, TooStale
+from qkms_client.errors import AnswerNotUnderstood, QkmsError, RevisionNotReached, RootNotReady, TooStale
 from qkms_client.transport.call import Rules, explain_earlier_history, unless_emptied
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
 from qkms_client.transport.methods import method_of
@@ -106,7 +106,8 @@ class WatchState:
 
     def _failed(self, event: Event, error: QkmsError) -> None:
         self._leave(event.time, error)
-        if isinstance(error, RevisionNotReached):  # The node responds, and may be waiting for a restore.
+        if isinstance(error, RevisionNotReached | RootNotReady) and "witness" not in error.metadata:
+            # That is contact: the node responds, and may be waiting for a restore.
             self._lost_at = None
         silent = 0.0 if self._lost_at is None else event.time - self._lost_at
         if verdict(error) is Verdict.REFUSED:

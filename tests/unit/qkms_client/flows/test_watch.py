@@ -190,3 +190,24 @@ def test_a_watch_may_run_forever() -> None:
     lost: list[pb.WatchKeysResponse | e.QkmsError] = [e.Unavailable("lost")] * 500
     stage = Stage([*lost, batch(4)])
     assert stage.play(watch(stage, "after-3", give_up_after=None).batch()) == [4]
+
+
+@pytest.mark.parametrize("error", [e.RevisionNotReached, e.RootNotReady])
+def test_a_watch_does_not_give_up_while_a_cluster_awaits_its_restore(error: type[e.QkmsError]) -> None:
+    stage = Stage([*(error("empty") for _ in range(100)), batch(900)], takes=2.0)
+    assert stage.play(watch(stage, "after-7").batch()) == [900]
+
+
+def test_a_witness_alone_is_no_contact() -> None:
+    stage = Stage([e.RootNotReady("witness", metadata={"witness": "true"}) for _ in range(100)], takes=2.0)
+    with pytest.raises(e.RootNotReady):
+        stage.play(watch(stage, "after-7").batch())
+
+
+def test_a_watch_takes_no_events_from_an_earlier_history() -> None:
+    old, new = batch(8), batch(901)
+    old.header.node_id = "node-1"
+    stage = Stage([old, new])
+    stage.rules.token.history = 900
+    assert stage.play(watch(stage, "after-7").batch()) == [901]
+    assert stage.opened == [("node-1", "after-7"), ("node-2", "after-7")]
