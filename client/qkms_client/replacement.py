@@ -150,8 +150,14 @@ def _begin(cluster: Membership, request: Request, old: Member | None, predecesso
     warnings = list(_list_losses(cluster, old, predecessor, _expect(new, predecessor)))
     if not cluster.is_recorded:
         warnings.append(f"before cluster version 8, {new.id} inherits from the enrolling node, not {request.old}")
-    if predecessor.sae_id not in (predecessor.id, new.sae_id) and not request.sae_id:
-        warnings.append(f"{new.id} gets the SAE id {new.sae_id}, not {predecessor.sae_id}; the KMEs must know it")
+    uses_kme = KME in predecessor.duties or predecessor.sae_id != predecessor.id
+    if uses_kme and new.sae_id != predecessor.sae_id and not request.sae_id:
+        warnings.append(
+            f"{new.id} has the SAE id {new.sae_id}, not {predecessor.sae_id}: register it at the KMEs first, or "
+            f"stop {request.old} and keep its id (qkms cluster replace {request.old} {request.old})"
+        )
+    if new.id == predecessor.id and new.rpc_address != predecessor.rpc_address:
+        warnings.append(f"a profile that lists {new.id} keeps that address; change it to {new.rpc_address}")
     if old is not None and shared:
         why = f"remove {old.id}, which is down, to free its {shared}"
         return step(Action.REMOVE, why, warnings=tuple(warnings))
@@ -217,7 +223,10 @@ def _find_obstacle(cluster: Membership, new: Member) -> str:
     lacks_root = not new.holds_root and any(member.holds_root for member in cluster.members.values())
     lacks_epochs = {epoch for member in running for epoch in member.epochs} - set(new.epochs)
     if not new.witness and (lacks_root or lacks_epochs):
-        return f"{new.id} to get the root, from a node in its site or over a QKD link"
+        ways = (
+            f"its KME knows the SAE id {new.sae_id} (qkms links)" if KME in new.duties else "a member reaches it"
+        )
+        return f"{new.id} to get the root; check that it is unsealed, and that {ways}"
     return ""
 
 

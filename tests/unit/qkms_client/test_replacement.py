@@ -118,6 +118,12 @@ def test_a_mistake_is_refused_before_anything_is_removed(members, request_, erro
         plan(*members, **request_)
 
 
+def test_a_new_sae_id_is_pointed_out_before_the_first_change():
+    assert "register it at the KMEs" in plan(node(1, duties=("kme",)), host="h").warnings[-1]
+    [moved] = plan(node(1, duties=("kme",), connected=False), new="node-1", host="h").warnings
+    assert moved.startswith("a profile that lists node-1")
+
+
 def test_a_spare_learner_becomes_the_successor():
     assert plan(successor(replaces="")).action is Action.ADD
 

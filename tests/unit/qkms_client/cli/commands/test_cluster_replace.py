@@ -49,7 +49,7 @@ def test_a_token_whose_response_is_lost_is_issued_again(run, monkeypatch):
         return calls[-1]
 
     monkeypatch.setattr(Client, "add_member", lose_first_response)
-    output = run("--timeout", str(patient(2))).stdout
+    output = run("--timeout", str(patient(1))).stdout
     assert [call.token in output for call in calls] == [False, True]
 
 
