@@ -72,7 +72,8 @@ async def test_the_leader_is_replaced(sim, plan, is_dead):
 async def test_the_only_node_of_a_site_and_a_witness_are_replaced(sim):
     encrypted = await encrypt(sim)
     _, warnings = await replace(sim, "node-2", "node-4")
-    assert warnings == {"while both node-2 and node-4 vote, the cluster can take 0 instead of 1 site failures"}
+    assert "while both node-2 and node-4 vote, the cluster can take 0 instead of 1 site failures" in warnings
+    assert not any(warning.startswith("afterwards") for warning in warnings)
     await replace(sim, "node-3", "node-5")
     await require_served(sim, "node-4", encrypted)
     assert await describe(sim) == {

@@ -3,6 +3,7 @@
 import tomllib
 
 import pytest
+from msgspec.structs import replace
 from tests.unit.qkms_node.api.test_enrolment import asking, cluster  # noqa: F401
 
 from qkms_dev.cluster.waits import patient
@@ -10,6 +11,7 @@ from qkms_node.config.node import load
 from qkms_node.ledger.commands import ReportSettings
 from qkms_node.ledger.members.records import SettingsRecord
 from qkms_node.pki.csr import make_csr
+from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.setup.join_input import JoinFailed
 
 HSM = '[seal]\nmode = "pkcs11"\nmodule = "/opt/hsm.so"\ntoken_label = "qkms"\n'
@@ -54,3 +56,17 @@ async def test_options_that_give_no_valid_file_can_be_corrected_with_the_same_to
     fields = ["seal.module=/opt/hsm.so", "seal.token_label=7"]
     seal = load(await nodes.join(nodes.fingerprint, token, seal="pkcs11", settings=fields)).seal
     assert (seal.mode, seal.token_label) == ("pkcs11", "7")
+
+
+async def test_a_witness_passes_on_the_settings_of_a_member_that_holds_roots(nodes):
+    await nodes.invite("node-3", witness=True)
+    await nodes.invite("node-4")
+    base = nodes.node.node.base
+    me = replace(base.config.me, id="node-3", witness=True)
+    config = replace(
+        base.config,
+        node=replace(base.config.node, id="node-3"),
+        cluster=replace(base.config.cluster, members=(base.config.me, me)),
+    )
+    inherited = tomllib.loads(SharedConfig(config, base.members, base.store).render_inherited("node-4"))
+    assert (inherited["origin"]["id"], inherited["origin"]["witness"]) == ("node-1", False)
