@@ -88,6 +88,7 @@ def test_all_founders_are_replaced_while_a_service_sees_no_error(tmp_path):
         }
         sections = {"seal": hsm, "metrics": {"listen": listen("10.0.0.1:9400")}, "integrations": integrations}
         edit_config(cluster, "node-1", lambda table: table.update(sections))
+        edit_config(cluster, "node-1", lambda table: table["ca"].update(leaf_lifetime_s=80 * 86_400))
 
     def supply_secrets(output):
         folder = tmp_path / "host-4/node-4"
@@ -106,6 +107,7 @@ def test_all_founders_are_replaced_while_a_service_sees_no_error(tmp_path):
         output = replace_while_joining(cluster, line, "host-4", "node-4", supply_secrets)
         assert output.endswith("node-4 has replaced node-1, as a voter\n"), output
         assert list((tmp_path / "hsm-host-4/tokens").glob("*/*.object")) != []
+        assert f"leaf_lifetime_s = {80 * 86_400}" in (tmp_path / "host-4/node-4/node.toml").read_text()
         assert "qkms_" in shell.run("curl -sS --noproxy '*' http://10.0.0.4:9400/metrics")
 
         # node-2 leads, and the operator interrupts the command.

@@ -102,7 +102,7 @@ def continue_alone(config: Config, *, confirmed: bool) -> str:
             raise NotChanged(_ALONE_WARNING.format(index=log.index, term=log.term, members=members))
         losses.continue_alone(config, survivor)
     lines = [f"{me} is now the only member of {config.cluster.id}. Start it, and then:"]
-    if config.ca is None:
+    if config.ca is None or config.ca.key_file is None:
         lines.append(f"  qkms cert intermediate {me} --ca FOLDER    # unless it signs certificates already")
     lines += [f"  qkms cluster replace {other} {other}" for other in sorted(log.members) if other != me]
     return "\n".join(lines)

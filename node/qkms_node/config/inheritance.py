@@ -20,11 +20,35 @@ import msgspec
 from qkms.fs.redaction import HIDDEN
 from qkms_node.config.node import Config
 
-OWN = frozenset({"node", "cluster", "tls", "ca", "raft.listen", "raft.dial", "rpc.listen", "enrol.address"})
+OWN = frozenset(
+    {
+        "node",
+        "cluster",
+        "tls",
+        "ca.key_file",
+        "ca.passphrase_file",
+        "raft.listen",
+        "raft.dial",
+        "rpc.listen",
+        "enrol.address",
+    }
+)
 """A node becomes a signing node once it runs, with a key of its own."""
 SHARED = ("raft", "root", "access", "audit", "limits")
 """Without their own fields, and without paths, which are inherited."""
-INHERITED = ("seal", "rpc", "qkd", "enrol", "northbound", "integrations", "metrics", "tracing", "log", "backup")
+INHERITED = (
+    "seal",
+    "rpc",
+    "qkd",
+    "ca",
+    "enrol",
+    "northbound",
+    "integrations",
+    "metrics",
+    "tracing",
+    "log",
+    "backup",
+)
 
 DUTIES = {
     "kme": "qkd",

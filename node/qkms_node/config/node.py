@@ -126,6 +126,8 @@ def _check(path: Path, config: Config) -> None:
         raise ConfigError(f"{path}: raft.heartbeat_ms: must be less than a third of election_timeout_min_ms")
     if config.raft.leader_fallback_ms <= config.raft.heartbeat_ms:
         raise ConfigError(f"{path}: raft.leader_fallback_ms: must be greater than heartbeat_ms")
+    if config.ca is not None and (config.ca.key_file is None) is not (config.ca.passphrase_file is None):
+        raise ConfigError(f"{path}: ca.key_file, ca.passphrase_file: give both or neither")
     check_seal(path, config.seal)
     _check_listeners(path, config)
     check_sites(path, config.cluster)

@@ -133,10 +133,10 @@ class TlsSection(Section, frozen=True):
 class CaSection(Section, frozen=True):
     """[ca] signing of certificates, with an intermediate CA under `tls.ca`, or with the key of `tls.ca` itself."""
 
-    key_file: Path
+    key_file: Path | None = None
     """Private key: PKCS#8 PEM, EC P-256, encrypted. The certificate of NAME.key is in NAME-chain.pem beside it,
-    or in `tls.ca`."""
-    passphrase_file: Path
+    or in `tls.ca`. Default: the key that `qkms cert intermediate` has made, if any."""
+    passphrase_file: Path | None = None
     """Passphrase of the key; mode 0600."""
     leaf_lifetime_s: Annotated[int, msgspec.Meta(ge=5, le=825 * 86_400)] = 90 * 86_400
     """Lifetime of the certificates it signs."""

@@ -38,9 +38,9 @@ class CaPaths(Protocol):
     """The section [ca]."""
 
     @property
-    def key_file(self) -> Path: ...
+    def key_file(self) -> Path | None: ...
     @property
-    def passphrase_file(self) -> Path: ...
+    def passphrase_file(self) -> Path | None: ...
 
 
 class NodeCa:
@@ -48,7 +48,8 @@ class NodeCa:
 
     def __init__(self, paths: TlsPaths, section: CaPaths | None) -> None:
         self._trusted = paths.ca
-        self._configured = None if section is None else CaFiles(section.key_file, section.passphrase_file)
+        key, passphrase = (section.key_file, section.passphrase_file) if section else (None, None)
+        self._configured = CaFiles(key, passphrase) if key and passphrase else None
         self._default = CaFiles.beside(paths.private_key)
         if self._configured is not None and self._configured.key == self._default.key:
             self._default = self._configured

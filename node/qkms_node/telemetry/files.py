@@ -27,7 +27,7 @@ class FileState(Collector):
     def __init__(self, config: Config) -> None:
         self._data_dir = config.node.data_dir
         self._chains = [CaFiles.beside(config.tls.private_key).chain]
-        if config.ca is not None:
+        if config.ca is not None and config.ca.key_file and config.ca.passphrase_file:
             self._chains.append(CaFiles(config.ca.key_file, config.ca.passphrase_file).chain)
         kmes = config.qkd.sources if config.qkd is not None else ()
         self._certificates: dict[tuple[str, str], Path] = {

@@ -45,7 +45,7 @@ def test_every_optional_section_that_is_inherited_is_a_duty():
     sections = [field for field in msgspec.structs.fields(Config) if field.name in INHERITED]
     optional = {field.name for field in sections if field.default is None}
     listeners = {name.rpartition(".")[0] for name, _ in SENT if name.endswith(".listen")}
-    assert (optional - {"northbound"}) | listeners <= set(DUTIES.values())
+    assert (optional - {"northbound", "ca"}) | listeners <= set(DUTIES.values())
     assert all(find_type(name) is not None for name in (*DUTIES.values(), *OWN))
 
 
@@ -90,6 +90,11 @@ def test_paths_in_the_folders_of_the_node_become_relative(tmp_path):
     }
     shared = inheritance.select_shared(config)
     assert (shared["raft"], shared["audit"]) == ({"heartbeat_ms": 20}, {"archive_after_days": 3})
+
+
+def test_the_lifetime_of_certificates_is_inherited_without_the_key_that_signs_them(tmp_path):
+    ca = {"key_file": "ca.key", "passphrase_file": "ca.passphrase", "leaf_lifetime_s": 86_400}
+    assert inheritance.select_inherited(parse(tmp_path, ca=ca))["ca"] == {"leaf_lifetime_s": 86_400}
 
 
 @pytest.mark.parametrize(
