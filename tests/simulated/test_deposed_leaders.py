@@ -34,7 +34,7 @@ def count_in_journal(host, text):
 
 @pytest.mark.parametrize("reset", [False, True], ids=["late delivery", "reset"])
 @pytest.mark.parametrize("limits", [{}, LONG_TAIL], ids=["short tail", "tail longer than the majority's log"])
-@simulated(policy="pqc_only", configure=never_step_down, ready=False, **SNAPSHOTS)
+@simulated(policy="pqc_only", configure=never_step_down, ready=False, eager_snapshots=True, **SNAPSHOTS)
 async def test_a_cut_off_leader_acknowledges_nothing_and_no_write_is_lost(sim, limits, reset):
     sim.runtime.patch(wiring, "Limits", partial(wiring.Limits, **limits))
     await wait_for_root(sim)

@@ -161,7 +161,13 @@ PAST_FAULTS: dict[str, PastFault] = {
     "watch-gives-up-after-pause": PastFault(
         "a watch whose caller was busy for long ends at the first lost connection",
         "4c11e2ba",
-        (Edit(f"{CLIENT}/flows/watch.py", "self._lost_at = None", "self._lost_at = event.time"),),
+        (
+            Edit(
+                f"{CLIENT}/flows/watch.py",
+                "= None\n        self._rules.served",
+                "= event.time\n        self._rules.served",
+            ),
+        ),
     ),
     "session-closed-by-faster-peer": PastFault(
         "one end refuses a session that its peer has established and closed",

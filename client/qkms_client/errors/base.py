@@ -45,7 +45,7 @@ class QkmsError(Exception):
     """
 
     default_reason: ClassVar[str] = "UNKNOWN"
-    advice: ClassVar[str] = ""
+    advice: str = ""
     category: ClassVar[Category] = Category.FAULTY
 
     def __init__(

@@ -73,6 +73,6 @@ def check_histories(found: Survey) -> Iterator[Finding]:
             yield Finding(
                 "two-histories",
                 f"the ledgers of {sides} differ at revision {revision}",
-                f"Compare them with qkms-node inspect-journal. Stop the wrong side, {_REBUILD}",
+                f"Compare them (qkms-node inspect-journal). Stop the wrong side, {_REBUILD}",
                 tuple(node for nodes in by_digest.values() for node in nodes),
             )

@@ -33,7 +33,8 @@ def test_actions_equal_those_that_the_node_checks():
         for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)):
             name = getattr(call.func, "attr", getattr(call.func, "id", ""))
             arguments = [constants.get(getattr(each, "id", ""), each) for each in call.args]
-            if name in CHECKS or any(ast.unparse(each).endswith("principal") for each in call.args):
+            is_check = name in CHECKS or any(ast.unparse(each).endswith("principal") for each in call.args)
+            if is_check and name != "principal":  # which validates a field
                 checked |= find_actions(arguments)
                 keyless |= find_actions(arguments[-1:] if name != "change" else arguments)
     assert checked == patterns.ACTIONS

@@ -2,6 +2,7 @@
 
 import atexit
 import os
+import random
 import shutil
 import ssl
 import tempfile
@@ -39,4 +40,5 @@ def _spare_the_seed() -> Patches:
     """Only the first run of a process creates certificates, so that must not use up its random bytes."""
     patches = Patches()
     patches.patch(os, "urandom", ssl.RAND_bytes)
+    patches.patch(random, "_urandom", ssl.RAND_bytes)
     return patches

@@ -37,7 +37,7 @@ class BackupHandlers(Handlers):
             first = header is None
             header = header or self._headers.make(LINEARIZABLE)
             yield pb.BackupResponse(
-                header=header if first else None, data=data, last=signature is not None, signature=signature
+                header=header if first else None, data=data, last=signature is not None, signature=signature or b""
             )
 
 

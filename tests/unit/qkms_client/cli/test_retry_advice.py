@@ -64,7 +64,7 @@ CASES = {
 # These need other members, or a name from an answer, and are repeated like the rest; or have tests below.
 NOT_HERE = {
     *("cluster promote", "cluster remove", "cluster transfer", "cluster add"),
-    *("grant revoke", "token revoke", "keys import", "sites link", "sites unlink"),
+    *("cert revoke", "grant revoke", "token revoke", "keys import", "sites link", "sites unlink"),
 }
 
 

@@ -1,12 +1,13 @@
 """The invariants of a simulated cluster. Each breach names one of `INVARIANTS`."""
 
 INVARIANTS = {
-    "ciphertexts-decrypt": "every ciphertext, also from a lease, decrypts until its version is withdrawn",
+    "ciphertexts-decrypt": "every ciphertext, also from a lease, decrypts until its version is withdrawn or lost",
     "staleness-bound": "every result follows from a revision that the call may see",
     "errors-are-true": "so does every final error",
     "linearizable": "the history of each key passes the checks of `qkms_chaos.checking`",
     "one-effect": "a request has at most one effect, and none if it was refused",
     "watch-complete": "a watch delivers every event in order, and gives up only after its time",
+    "histories-differ": "a new history reuses no revision, and no version number for other material",
     "sessions-agree": "both ends of a session get the same keys",
     "ledgers-agree": "all nodes get the same outcomes and the same state",
     "qkd-key-once": "no QKD key or pad is used twice",
