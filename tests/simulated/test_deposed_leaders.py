@@ -34,7 +34,7 @@ def count_in_journal(host, text):
 
 @pytest.mark.parametrize("reset", [False, True], ids=["late delivery", "reset"])
 @pytest.mark.parametrize("limits", [{}, LONG_TAIL], ids=["short tail", "tail longer than the majority's log"])
-@simulated(policy="pqc_only", configure=never_step_down, ready=False, eager_snapshots=True, **SNAPSHOTS)
+@simulated(policy="pqc_only", configure=never_step_down, ready=False, **SNAPSHOTS)
 async def test_a_cut_off_leader_acknowledges_nothing_and_no_write_is_lost(sim, limits, reset):
     sim.runtime.patch(wiring, "Limits", partial(wiring.Limits, **limits))
     await wait_for_root(sim)
@@ -56,7 +56,8 @@ async def test_a_cut_off_leader_acknowledges_nothing_and_no_write_is_lost(sim, l
     await waiting
     await proposals.check()
     assert not [name for name in proposals.applied if name.startswith("doomed")]
-    assert count_events(sim, old, "consensus.snapshot_installed") > installed
+    if reset:  # otherwise, the successor's entries may all be waiting in the connection
+        assert count_events(sim, old, "consensus.snapshot_installed") > installed
 
 
 @simulated(policy="pqc_only", configure=never_step_down, **SNAPSHOTS)
