@@ -61,6 +61,8 @@ class Requests:
             response.ClearField("replayed")
             if method == "RevokeCertificates":
                 response.impact.CopyFrom(first.impact)  # assessed again
+            if method == "Enrol":
+                response.inherited_config = first.inherited_config  # that of the node that is asked
             assert response == first, method
 
 
