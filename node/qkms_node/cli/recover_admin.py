@@ -20,6 +20,7 @@ import tomli_w
 from qkms.fs.atomic import replace_durably, write_durably
 from qkms.fs.pem import read_pem
 from qkms.pki.authority import Authority, Subject
+from qkms.pki.chains import to_pem
 from qkms.pki.development import MAX_COMMON_NAME
 from qkms.pki.identifiers import read_identifiers, split_certificates
 from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
@@ -81,7 +82,7 @@ def command(
     stolen_ca = _select_ca(issuer, keep)
     authority = _prepare_issue(config, principal, folder) if folder else None
     try:
-        revocations = _revoke(config, principal, others, stolen_ca)
+        revocations = _revoke(config, principal, others, stolen_ca, authority)
     except BaseException:
         if folder is not None:
             folder.rmdir()
@@ -151,11 +152,20 @@ def _prepare_issue(config: Config, principal: str, folder: Path) -> Authority:
 
 
 def _revoke(
-    config: Config, principal: str, others: Sequence[str], stolen_ca: pb.CertificateSelector | None
+    config: Config,
+    principal: str,
+    others: Sequence[str],
+    stolen_ca: pb.CertificateSelector | None,
+    authority: Authority | None,
 ) -> Sequence[pb.Revocation]:
+    cas = split_certificates(to_pem([authority.certificate, *authority.issuers])) if authority else []
     secret, proof = secrets.token_bytes(32), proof_file(config)
     request = pb.RecoverAdministratorRequest(
-        secret=secret, principal=principal, also_revoke=others, stolen_ca=stolen_ca
+        secret=secret,
+        principal=principal,
+        also_revoke=others,
+        stolen_ca=stolen_ca,
+        new_issuers=[read_identifiers(ca).key_hash for ca in cas],
     )
     with _connect(config, config.tls.certificate, config.tls.private_key, "the recovery") as stub:
         replace_durably(proof, hashlib.sha256(secret).digest(), 0o644)  # the node may run as another user

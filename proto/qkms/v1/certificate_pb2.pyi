@@ -478,6 +478,7 @@ class RecoverAdministratorRequest(_message.Message):
     PRINCIPAL_FIELD_NUMBER: _builtins.int
     ALSO_REVOKE_FIELD_NUMBER: _builtins.int
     STOLEN_CA_FIELD_NUMBER: _builtins.int
+    NEW_ISSUERS_FIELD_NUMBER: _builtins.int
     secret: _builtins.bytes
     """The 32 bytes that the caller has written into the node's data folder."""
     principal: _builtins.str
@@ -490,6 +491,10 @@ class RecoverAdministratorRequest(_message.Message):
     def stolen_ca(self) -> Global___CertificateSelector:
         """A CA with whose key the thief makes certificates, to revoke first: `issuer`, perhaps with `keep_known_before`."""
 
+    @_builtins.property
+    def new_issuers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The CAs above the certificate that the caller will issue, each as an `issuer`. None may be revoked."""
+
     def __init__(
         self,
         *,
@@ -497,10 +502,11 @@ class RecoverAdministratorRequest(_message.Message):
         principal: _builtins.str = ...,
         also_revoke: _abc.Iterable[_builtins.str] | None = ...,
         stolen_ca: Global___CertificateSelector | None = ...,
+        new_issuers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["stolen_ca", b"stolen_ca"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["also_revoke", b"also_revoke", "principal", b"principal", "secret", b"secret", "stolen_ca", b"stolen_ca"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["also_revoke", b"also_revoke", "new_issuers", b"new_issuers", "principal", b"principal", "secret", b"secret", "stolen_ca", b"stolen_ca"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -114,6 +114,7 @@ class CertificateHandlers(Handlers):
             access_fields.principal("principal", request.principal),
             [access_fields.principal("also_revoke", other) for other in request.also_revoke],
             stolen_ca,
+            request.new_issuers,
         )
         return pb.RecoverAdministratorResponse(
             header=self._headers.make(), revocations=map(_encode_revocation, records)

@@ -21,7 +21,7 @@ from qkms_node.audit.trail import trail
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.access.patterns import any_matches
-from qkms_node.ledger.certificates.matching import read_node_id
+from qkms_node.ledger.certificates.matching import find_revoked_issuer, read_node_id
 from qkms_node.ledger.certificates.records import RevocationRecord, Selector
 from qkms_node.ledger.commands import Request, RevokeCertificates
 from qkms_node.pki.csr import node_uri
@@ -66,7 +66,13 @@ class AdministratorRecovery:
         self._freshness = freshness
 
     async def recover(
-        self, caller: str, secret: bytes, principal: str, others: Sequence[str], stolen_ca: Selector | None
+        self,
+        caller: str,
+        secret: bytes,
+        principal: str,
+        others: Sequence[str],
+        stolen_ca: Selector | None,
+        new_issuers: Sequence[str],
     ) -> list[RevocationRecord]:
         """Revokes a stolen CA, the certificates of `others`, and then the administrator's. Raises QkmsError."""
         config, node_id = self._config, self._config.node.id
@@ -89,6 +95,12 @@ class AdministratorRecovery:
             for each in selectors:
                 if obstacle := assess(state, self._revocations.fix_times(state, each), None, ()).obstacle:
                     raise QkmsError("REVOCATION_UNSAFE", f"nothing was revoked: {obstacle}")
+            if find_revoked_issuer(state, new_issuers) or (stolen_ca and stolen_ca.issuer in new_issuers):
+                raise QkmsError(
+                    "REVOCATION_UNSAFE",
+                    f"nothing was revoked: the new certificate would come from the revoked CA of {node_id}; "
+                    "use another signing node, or leave out --dir",
+                )
         selectors += [Selector(principal=each) for each in (*others, principal)]
         records = [await self._revoke(caller, selector) for selector in selectors]
         log.warning("access.administrator_recovered", principal=principal, also_revoked=list(others))
