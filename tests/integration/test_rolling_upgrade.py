@@ -3,12 +3,14 @@
 import json
 import subprocess
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from tests.integration.conftest import MakeWorld
 
 import released
+from qkms_client import CertificateSelector, Client, errors
 from qkms_client.types import Grade
 from qkms_dev.cluster.config import overlay_file
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
@@ -109,6 +111,14 @@ def rotate_under(world, leader):
     return root
 
 
+def require_no_revocations_yet(world, nodes):
+    profile = world.operator.profile
+    for node in nodes:
+        pinned = replace(profile, endpoints={node: profile.endpoints[node]}, pin_endpoints=True)
+        with Client(pinned) as client, pytest.raises(errors.UpgradeRequired, match="release"):
+            client.revoke_certificates(CertificateSelector(serial="01"), dry_run=True, timeout=patient(2))
+
+
 @pytest.mark.parametrize("network", ["one-link", pytest.param("mesh", marks=pytest.mark.soak)])
 def test_roots_rotate_during_the_upgrade_to_sites(make_world, before_sites, network):
     topology = parse_topology(read_example(network)) if network != "mesh" else None
@@ -123,6 +133,7 @@ def test_roots_rotate_during_the_upgrade_to_sites(make_world, before_sites, netw
             for node in (first, linked):
                 release.upgrade(world, node)
                 assert rotate_under(world, linked).path == ()
+            require_no_revocations_yet(world, (first, second))
             release.upgrade(world, second)
             wait_version(world)
             sites = {tuple(n for n in members if n in world.nodes) for members in layout.sites.values()}

@@ -64,6 +64,8 @@ def _call(
     try:
         return (yield from call(rules, request, response, timeout=timeout, **options))
     except QkmsError as error:
+        if "required_version" in error.metadata:
+            raise UpgradeRequired(error.message) from error
         if error.reason != "UNIMPLEMENTED":
             raise
         raise UpgradeRequired(

@@ -105,7 +105,9 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     client_cas = TrustedCas(vault.client_ca) if vault and vault.client_ca else frozenset[str]()
     tokens = Tokens(guard, store, proposer, freshness, now_ms, TrustedCas(config.tls.ca), client_cas)
 
-    revocations = Revocations(config.access.admin, guard, base.inventory, store, proposer, freshness, now_ms)
+    revocations = Revocations(
+        config.access.admin, guard, base.inventory, store, proposer, base.versions, freshness, now_ms
+    )
     recovery = AdministratorRecovery(config, base.members, revocations, base.inventory, store, proposer, freshness)
 
     return Api(

@@ -129,7 +129,7 @@ def revoke(
         _show_result(result, dry_run)
     for risk in result.impact.risks:
         warn(risk)
-    if not result.impact.revoked_count:
+    if not (result.impact.revoked_count or result.impact.remaining or path):
         warn("the inventory has no such certificate; check the name with qkms cert inventory")
 
 

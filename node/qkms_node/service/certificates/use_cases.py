@@ -22,6 +22,7 @@ from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.certificates.impact import Impact, assess
 from qkms_node.service.certificates.inventory import Inventory
+from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
 from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
@@ -45,6 +46,7 @@ class Revocations:
         inventory: Inventory,
         store: LedgerStore,
         proposer: Proposer,
+        versions: ClusterVersions,
         freshness: Freshness,
         now_ms: Callable[[], int],
     ) -> None:
@@ -53,6 +55,7 @@ class Revocations:
         self._inventory = inventory
         self._store = store
         self._proposer = proposer
+        self._versions = versions
         self._freshness = freshness
         self._now_ms = now_ms
 
@@ -61,6 +64,7 @@ class Revocations:
     ) -> tuple[Outcome, Impact]:
         """Revokes, or only assesses the revocation. Raises QkmsError, such as REVOCATION_UNSAFE."""
         await admit(self._guard, self._freshness, LINEARIZABLE, command.request.principal, "certificates.revoke")
+        self._versions.check(command)  # a dry run too
         await self._inventory.flush()
         with self._store.view() as state:
             selector = self.fix_times(state, command.selector)
@@ -120,7 +124,7 @@ class Revocations:
         with self._store.view() as state:
             record = state.certificates.get(reported.id.fingerprint)
             if record is None:
-                raise InvalidField("certificate", "has expired by the leader's clock")
+                raise InvalidField("certificate", "has expired by the leader's clock, or the inventory is full")
             return _view(state, record)
 
 

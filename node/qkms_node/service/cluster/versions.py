@@ -54,6 +54,7 @@ class ClusterVersions:
             "NOT_COMMITTED",
             f"nothing was written: this needs cluster version {wanted}, and the cluster has {current}: {way}",
             retry_after_s=RETRY_AFTER_S,
+            required_version=wanted,
         )
 
     def warnings(self) -> list[str]:
