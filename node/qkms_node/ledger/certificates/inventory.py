@@ -1,14 +1,15 @@
 """Rules for the inventory: the certificates that nodes have issued, met, or been told of, until they expire.
 
 Like the memory of requests, it changes without a new revision or an audit record: it only notes what the call logs
-show. At a limit, a certificate that the cluster has issued replaces the one that expires first. One that a node
-has only met is left out, so that nobody can push others out by presenting many.
+show. At a limit, a renewal replaces an earlier certificate of its lineage, and any other is left out. So nobody
+can push out an honest certificate, or the record that ties a renewed forgery to the stolen CA.
 """
 
 from msgspec.structs import replace
 
 from qkms.access_patterns import EXTERNAL
-from qkms_node.ledger.certificates.records import CertificateRecord, Source
+from qkms_node.ledger.certificates.matching import find_revocation
+from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord
 from qkms_node.ledger.commands import Outcome, RecordCertificates, ReportedCertificate
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.state import State
@@ -17,6 +18,7 @@ MAX_CERTIFICATES = 50_000
 MAX_EXTERNAL = 25_000
 """Of those, how many may come from the listeners' own CAs."""
 MAX_CERTIFICATES_OF_ONE = 1_000
+MAX_REVOKED = 100
 PRUNED_AT_ONCE = 500
 
 
@@ -38,33 +40,64 @@ def find_member_certificate(state: State, node_id: str) -> CertificateRecord | N
     return max(own, key=lambda record: (record.in_use_ms, record.id.fingerprint), default=None)
 
 
+def find_first_issuers(state: State, certificate: CertificateId) -> tuple[str, ...]:
+    """Those of a certificate without a known predecessor: it may descend from any of its lineage under its CA."""
+    relatives = (
+        each for each in state.certificates.list_lineage(certificate) if each.id.issuers == certificate.issuers
+    )
+    return tuple(sorted({*certificate.issuers, *(issuer for each in relatives for issuer in each.first_issuers)}))
+
+
+def forget_revoked(state: State) -> None:
+    """Removes the revoked certificates if they are many: a thief may have filled the inventory for years."""
+    table = state.certificates
+    revoked = [key for key, record in table.items() if not record.in_use_ms and find_revocation(state, record.id)]
+    for fingerprint in revoked if len(revoked) > MAX_REVOKED else ():
+        del table[fingerprint]
+
+
 def _record(state: State, node_id: str, reported: ReportedCertificate) -> None:
     table, certificate = state.certificates, reported.id
-    predecessor, record = table.get(reported.renews), table.get(certificate.fingerprint)
-    if record is None:
-        if not _make_room(state, reported):
-            return
-        record = CertificateRecord(
-            certificate, reported.expire_ms, reported.source, node_id, state.time_ms, certificate.issuers
-        )
+    predecessor, known = table.get(reported.renews), table.get(certificate.fingerprint)
+    if reported.renews and predecessor is None and not reported.is_own:
+        return  # where it came from is unknown
+    record = known or CertificateRecord(
+        certificate,
+        reported.expire_ms,
+        reported.source,
+        node_id,
+        state.time_ms,
+        find_first_issuers(state, certificate),
+    )
     # Its first use may be reported before its issue.
     record = replace(record, source=max(record.source, reported.source))
     if predecessor is not None:
         record = replace(record, known_ms=predecessor.known_ms, first_issuers=predecessor.first_issuers)
     if reported.is_own:
         record = replace(record, node_id=node_id, in_use_ms=state.time_ms)
-    table[certificate.fingerprint] = record
+    has_room = known is not None or not _is_full(state, certificate.principal)
+    if has_room or (predecessor is not None and _evict_for(state, record)) or reported.is_own:
+        table[certificate.fingerprint] = record
 
 
-def _make_room(state: State, reported: ReportedCertificate) -> bool:
-    table, principal = state.certificates, reported.id.principal
-    if principal.startswith(EXTERNAL) and table.counts["external"][True] >= MAX_EXTERNAL:
-        return False
-    rivals = table.by_principal.get(principal, [])
-    if len(rivals) < MAX_CERTIFICATES_OF_ONE and len(table) < MAX_CERTIFICATES:
-        return True
-    if reported.source is Source.FIRST_USE and not reported.is_own:
-        return False
-    _, fingerprint = (rivals or table.by_expiry)[0]
-    del table[fingerprint]
-    return True
+def _is_full(state: State, principal: str) -> bool:
+    table = state.certificates
+    return (
+        len(table) >= MAX_CERTIFICATES
+        or len(table.by_principal.get(principal, ())) >= MAX_CERTIFICATES_OF_ONE
+        or (principal.startswith(EXTERNAL) and table.counts["external"][True] >= MAX_EXTERNAL)
+    )
+
+
+def _evict_for(state: State, renewal: CertificateRecord) -> bool:
+    """Removes a record of the lineage that tells no more than its renewal does; returns False if there is none."""
+    redundant = [
+        (each.expire_ms, each.id.fingerprint)
+        for each in state.certificates.list_lineage(renewal.id)
+        if (each.known_ms, each.first_issuers) == (renewal.known_ms, renewal.first_issuers)
+        and (renewal.in_use_ms or not each.in_use_ms)
+        and (not each.has_moved or (each.id.issuers == renewal.id.issuers and each.expire_ms <= renewal.expire_ms))
+    ]
+    if redundant:
+        del state.certificates[min(redundant)[1]]
+    return bool(redundant)

@@ -5,7 +5,7 @@ few look-ups, however many revocations there are.
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from urllib.parse import quote, unquote
 
 import msgspec
@@ -45,9 +45,10 @@ def key_of(selector: Selector) -> str:
     return f"issuer/{selector.issuer}" if selector.issuer else f"principal/{selector.principal}"
 
 
-def covers(state: State, selector: Selector, certificate: CertificateId) -> bool:
-    """Whether a revocation with this selector covers the certificate."""
-    return key_of(selector) in _list_keys(certificate) and not _is_spared(state, selector, certificate)
+def any_covers(state: State, selectors: Mapping[str, Selector], certificate: CertificateId) -> bool:
+    """Whether a revocation with one of these selectors, which are given by their keys, covers the certificate."""
+    found = (selectors[key] for key in _list_keys(certificate) if key in selectors)
+    return any(not _is_spared(state, selector, certificate) for selector in found)
 
 
 def find_revocations(state: State, certificate: CertificateId) -> Iterator[RevocationRecord]:

@@ -67,3 +67,8 @@ class CertificateRecord(Record, frozen=True):
     known_ms: int
     first_issuers: tuple[str, ...]
     in_use_ms: int = 0
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether renewals took it out from under a CA, so that only this record ties it to that CA."""
+        return not set(self.first_issuers) <= set(self.id.issuers)

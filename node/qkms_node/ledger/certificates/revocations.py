@@ -1,33 +1,57 @@
 """Rules for revocations. No command removes one, and their number has no limit."""
 
+from collections.abc import Mapping
+
 from qkms_node.ledger.access.audit import record_effect
 from qkms_node.ledger.access.records import TokenRecord
-from qkms_node.ledger.certificates.matching import covers, key_of, node_principal
+from qkms_node.ledger.certificates.inventory import find_member_certificate, forget_revoked
+from qkms_node.ledger.certificates.matching import any_covers, find_revocation, key_of, node_principal
 from qkms_node.ledger.certificates.records import RevocationRecord, Selector
 from qkms_node.ledger.commands import Outcome, Request, RevokeCertificates
+from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
+from qkms_node.ledger.members.joining import drop_token
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.state import State
 
 
 @applies(RevokeCertificates)
 def revoke_certificates(state: State, command: RevokeCertificates) -> Outcome:
-    """Adds a revocation, unless an earlier one of its kind covers as much."""
+    """Adds a revocation, unless an earlier one of its kind covers as much. Ends logins and join tokens."""
     record = RevocationRecord(command.selector, command.reason, command.request.principal, state.time_ms)
+    selectors = find_selectors(state, command.selector)
+    invited = list_ended_invitations(state, selectors)
     if not add_revocation(state, record):
         return Outcome(
             state.revision, note="already revoked", revocation=state.revocations[key_of(record.selector)]
         )
-    for selector in list_selectors(state, command.selector)[1:]:
+    for selector in list(selectors.values())[1:]:
         _revoke_too(state, selector, "renewed from a certificate of a revoked CA", command.request)
+    for node_id in invited:
+        drop_token(state, node_id)
+    forget_revoked(state)
     return Outcome(state.revision + 1, changed=True, revocation=record)
 
 
 def revoke_member(state: State, node_id: str, request: Request) -> None:
     """Revokes the certificates that a removed member has now. One that it gets by joining again is valid."""
     if cluster_version(state) >= RECOVERY:
-        selector = Selector(principal=node_principal(node_id), issued_before_ms=state.time_ms)
+        # The ledger's time stands still during `continue-alone`, but lost entries may have enrolled the member.
+        alone = (each for each in state.histories.values() if each.cause is HistoryCause.CONTINUED_ALONE)
+        now_ms = max([state.time_ms, *(each.start_ms for each in alone if each.base_ms == state.time_ms)])
+        selector = Selector(principal=node_principal(node_id), issued_before_ms=now_ms)
         _revoke_too(state, selector, "removed from the cluster", request)
+
+
+def revoke_predecessors(state: State, request: Request) -> None:
+    """After a restore under the same CA, revokes the certificates of the lost nodes whose ids members now have."""
+    for node_id in sorted(state.members):
+        if (own := find_member_certificate(state, node_id)) is None:
+            continue
+        known = (state.certificates[key].id for _, key in state.certificates.by_principal[own.id.principal])
+        if any(each.first_issue_ms < own.id.first_issue_ms for each in known):
+            selector = Selector(principal=node_principal(node_id), issued_before_ms=own.id.first_issue_ms)
+            _revoke_too(state, selector, "lost before a restore", request)
 
 
 def add_revocation(state: State, record: RevocationRecord) -> bool:
@@ -38,22 +62,42 @@ def add_revocation(state: State, record: RevocationRecord) -> bool:
         return False
     state.revocations[key] = record
     state.access_revision = state.revision + 1
-    for token in [token for token in state.tokens.values() if ends_token(state, record.selector, token)]:
-        del state.tokens[token.token_id]
+    for token_id in list_ended_logins(state, {key: record.selector}):
+        del state.tokens[token_id]
     return True
 
 
-def ends_token(state: State, selector: Selector, token: TokenRecord) -> bool:
-    """Whether a revocation ends a token. Logins from before cluster version 8 do not name their certificate."""
-    if not token.is_login:
-        return False
-    return (
-        covers(state, selector, token.certificate) if token.certificate else token.principal == selector.principal
-    )
+def list_ended_logins(state: State, selectors: Mapping[str, Selector]) -> list[str]:
+    """The ids of the logins that revocations with these selectors end."""
+    logins, principals = state.tokens.logins, {each.principal for each in selectors.values()}
+    are_lineages = all(each.serial and each.principal for each in selectors.values())
+
+    def is_ended(token: TokenRecord) -> bool:
+        # Logins from before cluster version 8 do not name their certificate.
+        return (
+            any_covers(state, selectors, token.certificate) if token.certificate else token.principal in principals
+        )
+
+    owners = sorted(principals if are_lineages else logins)
+    return [name for owner in owners for _, name in logins.get(owner, ()) if is_ended(state.tokens[name])]
 
 
-def list_selectors(state: State, selector: Selector) -> list[Selector]:
-    """The selector, then those of the lineages that left a revoked CA by renewal, and are not to be kept."""
+def list_ended_invitations(state: State, selectors: Mapping[str, Selector]) -> list[str]:
+    """The nodes with an unused join token from a principal that is about to lose a known certificate.
+
+    Such a token would give a thief a node's certificate, and with it the root.
+    """
+
+    def loses_certificate(principal: str) -> bool:
+        known = (state.certificates[key].id for _, key in state.certificates.by_principal.get(principal, ()))
+        return any(any_covers(state, selectors, each) and not find_revocation(state, each) for each in known)
+
+    unused = (token for token in state.join_tokens.values() if not token.csr_hash)
+    return sorted(token.node_id for token in unused if token.invited_by and loses_certificate(token.invited_by))
+
+
+def find_selectors(state: State, selector: Selector) -> dict[str, Selector]:
+    """By key: the selector, then those of the lineages that left its CA by renewal, and are not to be kept."""
     moved = (
         Selector(serial=record.id.serial, principal=record.id.principal)
         for _, record in (sorted(state.certificates.items()) if selector.keep_known_before_ms else ())
@@ -61,7 +105,7 @@ def list_selectors(state: State, selector: Selector) -> list[Selector]:
         and selector.issuer not in record.id.issuers
         and record.known_ms >= selector.keep_known_before_ms
     )
-    return [selector, *{key_of(each): each for each in moved}.values()]
+    return {key_of(each): each for each in (selector, *moved)}
 
 
 def _revoke_too(state: State, selector: Selector, reason: str, request: Request) -> None:

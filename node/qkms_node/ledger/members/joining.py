@@ -12,6 +12,7 @@ import hmac
 from msgspec.structs import replace
 
 from qkms_node.ledger.commands import Outcome, RedeemToken
+from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.ledger.members.records import JoinTokenRecord
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.schedule import cancel
@@ -23,9 +24,11 @@ FORGET = "forget_token"
 MEMORY_MS = 24 * 3600 * 1000
 
 
-def invite(state: State, node_id: str, token_hash: bytes, ttl_ms: int) -> None:
+def invite(state: State, node_id: str, token_hash: bytes, ttl_ms: int, principal: str) -> None:
     """Stores a join token for a node, replacing any earlier one."""
     token = JoinTokenRecord(node_id, token_hash, state.time_ms + ttl_ms)
+    if cluster_version(state) >= RECOVERY:
+        token = replace(token, invited_by=principal)
     drop_token(state, node_id)
     state.join_tokens[node_id] = token
     state.schedule(token.expire_ms + MEMORY_MS, FORGET, node_id)
@@ -43,8 +46,8 @@ def check_token(state: State, node_id: str, token_hash: bytes, csr_hash: bytes, 
     if token is None or not hmac.compare_digest(token.token_hash, token_hash):
         raise Refusal(
             "JOIN_TOKEN_INVALID",
-            f"this token is not valid for {node_id}: it was given for another node, or replaced by a newer one; "
-            "ask the operator for one (qkms cluster add)",
+            f"this token is not valid for {node_id}: it was given for another node, replaced by a newer one, "
+            "or cancelled by a revocation; ask the operator for one (qkms cluster add)",
             node_id=node_id,
         )
     if token.csr_hash:

@@ -53,6 +53,7 @@ class JoinTokenRecord(Record, frozen=True):
     """A one-time join token of one node. Only its SHA-256 (32 bytes) is stored, never the token itself.
 
     Once used, `csr_hash` is the SHA-256 of the request that used it and `certificate` (DER) the response.
+    `invited_by`: the principal that created it, from cluster version 8 on.
     """
 
     node_id: str
@@ -60,6 +61,7 @@ class JoinTokenRecord(Record, frozen=True):
     expire_ms: int
     csr_hash: bytes = b""
     certificate: bytes = b""
+    invited_by: str | UnsetType = UNSET
 
 
 class HandoverRecord(Record, frozen=True):

@@ -83,7 +83,7 @@ def add_member(state: State, command: AddMember) -> Outcome:
         if command.replaces and known.replaces != command.replaces:
             state.members[known.node_id] = member = replace(known, replaces=command.replaces)
     if command.token_hash:
-        invite(state, member.node_id, command.token_hash, command.token_ttl_ms)
+        invite(state, member.node_id, command.token_hash, command.token_ttl_ms, command.request.principal)
     elif known == member:
         return Outcome(state.revision, note="already a member", member=known)
     return Outcome(state.revision + 1, changed=True, member=member)

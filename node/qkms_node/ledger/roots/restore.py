@@ -16,7 +16,7 @@ from collections.abc import Container
 import msgspec
 from msgspec.structs import replace
 
-from qkms_node.ledger.certificates.revocations import add_revocation
+from qkms_node.ledger.certificates.revocations import add_revocation, revoke_predecessors
 from qkms_node.ledger.commands import FinishRestore, Outcome, RestorePart
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.history.rules import start_history
@@ -128,6 +128,7 @@ def finish_restore(state: State, command: FinishRestore) -> Outcome:
     if command.now_ms is not msgspec.UNSET:
         _merge(state, backup)
         start_history(state, HistoryCause.BACKUP_RESTORED, command.now_ms, backup.revision, backup.time_ms)
+        revoke_predecessors(state, command.request)
     state.access_revision = state.revision + 1
     state.restores.become({record.restore_id: replace(record, commitments={}, finished=True)})
     state.restore_parts.clear()

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from qkms.access_patterns import EXTERNAL
 from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.certificates.inventory import find_member_certificate
-from qkms_node.ledger.certificates.matching import covers, find_revocation, read_node_id
+from qkms_node.ledger.certificates.matching import any_covers, find_revocation, read_node_id
 from qkms_node.ledger.certificates.records import CertificateId, CertificateRecord, Selector
-from qkms_node.ledger.certificates.revocations import ends_token, list_selectors
+from qkms_node.ledger.certificates.revocations import find_selectors, list_ended_invitations, list_ended_logins
 from qkms_node.ledger.state import State, voters
 
 
@@ -26,10 +26,10 @@ class Impact:
 
 def assess(state: State, selector: Selector, caller: CertificateId | None, admins: tuple[str, ...]) -> Impact:
     """The impact of a revocation that `caller` requests. `admins`: the patterns of `access.admin`."""
-    selectors = list_selectors(state, selector)
+    selectors = find_selectors(state, selector)
 
     def is_covered(certificate: CertificateId | None) -> bool:
-        return certificate is not None and any(covers(state, each, certificate) for each in selectors)
+        return certificate is not None and any_covers(state, selectors, certificate)
 
     revoked: list[CertificateRecord] = []
     valid: list[CertificateRecord] = []
@@ -56,17 +56,19 @@ def assess(state: State, selector: Selector, caller: CertificateId | None, admin
     if selector.serial and len(principals) > 1:
         risks.append(f"{len(principals)} principals have that serial number; name the principal too")
 
-    tokens = [token for token in state.tokens.values() if not any(ends_token(state, s, token) for s in selectors)]
+    ended = set(list_ended_logins(state, selectors))
+    invited = state.join_tokens.keys() - list_ended_invitations(state, selectors)
     created = [
         f"tokens/{token.token_id}"
-        for token in tokens
-        if (is_covered(token.certificate) if token.certificate else token.issuer in principals)
+        for token in state.tokens.values()
+        if token.token_id not in ended
+        and (is_covered(token.certificate) if token.certificate else token.issuer in principals)
     ]
     return Impact(
         revoked=revoked,
         remaining=[r for r in valid if r.id.principal in principals or selector.issuer in _list_issuers(r)],
-        ended_logins=len(state.tokens) - len(tokens),
-        leftovers=[*_list_leftovers(state, principals), *sorted(created)],
+        ended_logins=len(ended),
+        leftovers=[*_list_leftovers(state, principals, invited), *sorted(created)],
         risks=risks,
         obstacle=_explain_lost_quorum(voters(state), members, lost),
     )
@@ -85,9 +87,9 @@ def _has_admin(admins: tuple[str, ...], principals: Iterable[str]) -> bool:
     return any(any_matches(admins, each) and not each.startswith(EXTERNAL) for each in principals)
 
 
-def _list_leftovers(state: State, principals: set[str]) -> Iterator[str]:
-    """The ledger does not know who created a join token, and a thief can get one for any member."""
-    yield from sorted(f"joinTokens/{node_id}" for node_id in state.join_tokens)
+def _list_leftovers(state: State, principals: set[str], invited: set[str]) -> Iterator[str]:
+    """Lists every join token that stays: a thief can get one for any member, and may have used it."""
+    yield from sorted(f"joinTokens/{node_id}" for node_id in invited)
     yield from sorted(f"members/{m.node_id}" for m in state.members.values() if m.added_by in principals)
     yield from sorted(f"grants/{g.grant_id}" for g in state.grants.values() if g.grantor in principals)
 

@@ -1,7 +1,8 @@
 """Reports the certificates that this node issues, meets and uses itself to the ledger's inventory.
 
 Reports wait in memory and go out together, so that neither a handshake nor a renewal waits for a quorum. One that
-is lost with the process is made up for at the certificate's next use. Only a renewal under another CA waits.
+is lost with the process is made up for at the certificate's next use. Only a renewal that hides the CA
+of its first certificate waits.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ from qkms_node.access.identity import certificate_principal
 from qkms_node.access.revocations import RevocationCheck, describe_refusal, identify_chain
 from qkms_node.config.node import Config
 from qkms_node.errors import QkmsError, Unidentified
-from qkms_node.ledger.certificates.inventory import find_member_certificate
+from qkms_node.ledger.certificates.inventory import find_first_issuers, find_member_certificate
 from qkms_node.ledger.certificates.records import CertificateId, Source
 from qkms_node.ledger.commands import RecordCertificates, ReportedCertificate
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
@@ -84,20 +85,32 @@ class Inventory:
     ) -> None:
         """Notes a certificate that renews `old`, which expires at `expires_s`. Raises QkmsError.
 
-        One that leaves the old CA is recorded at once. A revocation of that CA then either finds it in the
-        inventory, or came earlier and refuses the caller here.
+        One whose lineage has left a CA is recorded at once, or refused. A revocation of that CA then either finds
+        it in the inventory, or came earlier and refuses the caller here.
         """
         reported = self.describe(certificates, Source.RENEWED)
         if reported is None or old is None:
             return
-        reported = replace(reported, renews=old.fingerprint)
+        reports = (
+            ReportedCertificate(old, int(expires_s * 1000), Source.FIRST_USE),
+            replace(reported, renews=old.fingerprint),
+        )
         with self._store.view() as state:
-            can_record = cluster_version(state) >= RECOVERY
-        if not can_record or set(old.issuers) <= set(reported.id.issuers):
-            self._note(reported)
+            has_moved = not set(find_first_issuers(state, old)) <= set(reported.id.issuers)
+            must_wait = has_moved and cluster_version(state) >= RECOVERY
+        if not must_wait:
+            self.note_use(old, expires_s)
+            self._note(reports[1])
             return
-        await self.record(ReportedCertificate(old, int(expires_s * 1000), Source.FIRST_USE), reported)
+        await self.record(*reports)
         self._revocations.require_valid(old)
+        with self._store.view() as state:
+            if reported.id.fingerprint not in state.certificates:
+                raise QkmsError(
+                    "CA_NOT_HERE",
+                    f"{self._node_id} cannot renew the certificate of another CA: the inventory has no room for "
+                    f"{old.principal}; ask an operator to revoke the certificates that it does not need",
+                )
 
     async def record(self, *reports: ReportedCertificate) -> None:
         """Writes to the inventory now. Raises QkmsError."""

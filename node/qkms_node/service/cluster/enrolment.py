@@ -5,8 +5,7 @@ authorisation, so the forwarding node need not be trusted. For a renewal, the ow
 sign. For a token, the order is: check request and token, sign, then record token and certificate in one log entry.
 If the ledger refuses the entry, the certificate is not issued.
 
-Every client may renew its own certificate, unless a rule denies it the action `certificates.renew`: so an operator
-ends a stolen one.
+Every client may renew its own certificate, unless a rule denies it the action `certificates.renew`.
 """
 
 import hashlib

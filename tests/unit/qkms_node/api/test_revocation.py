@@ -14,15 +14,17 @@ from tests.unit.qkms_node.api.test_outdated_ledger import isolate, lag, reason
 from eventually import eventually
 from ledger_world import request
 from local_node import ALICE, BOB, local_node
-from qkms.pki.authority import Subject
+from qkms.pki.authority import Authority, Subject
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.pki.identifiers import read_identifiers, split_certificates
+from qkms.pki.leaf import generate_key
 from qkms.v1 import certificate_pb2, certificate_pb2_grpc
 from qkms_client import AsyncClient, AuditChain, CertificateSelector, CertificateSource, Rule, errors, linearizable
 from qkms_client.transport import renewal
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import CaSection, LimitsSection
 from qkms_node.ledger import commands
+from qkms_node.ledger.certificates import inventory
 from qkms_node.ledger.certificates.records import Selector
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.service.certificates.administrator import proof_file
@@ -164,9 +166,10 @@ async def test_leftovers_are_listed(node):
             "accomplice", actions=["crypto.decrypt"], keys=["cards"], ttl=timedelta(hours=1)
         )
         await thief.add_member("node-9", "127.0.0.9:1", "127.0.0.9:2")
+    await node.admin.add_member("node-8", "127.0.0.8:1", "127.0.0.8:2")
     await node.admin.create_token("honest", ttl=timedelta(hours=1))
     impact = (await node.admin.revoke_certificates(CertificateSelector(principal=BOB.uri))).impact
-    assert impact.leftovers == ("joinTokens/node-9", "members/node-9", grant.name, token.record.name)
+    assert impact.leftovers == ("joinTokens/node-8", "members/node-9", grant.name, token.record.name)
 
 
 @pytest.mark.parametrize(
@@ -235,6 +238,24 @@ async def test_renewal_needs_no_quorum_and_enters_the_inventory_later(node, tmp_
     await eventually(are_both_known)
 
 
+async def test_renewal_that_leaves_its_ca_is_recorded_or_refused(node, tmp_path, monkeypatch):
+    root, profile = node.authority.authority, issue(node, BOB, tmp_path / "forged")
+    key = generate_key()
+    stolen = Authority(key, root.trusted, [root.sign_intermediate(key.public_key(), "node-2")])
+    for path, content in zip(
+        (profile.certificate, profile.private_key), stolen.issue(Subject(BOB.uri, "bob")), strict=True
+    ):
+        path.write_bytes(content)
+    with monkeypatch.context() as patch:
+        patch.setattr(inventory, "MAX_CERTIFICATES_OF_ONE", 0)
+        with pytest.raises(errors.QkmsError, match="inventory has no room"):
+            await renew(profile)
+    for count in (2, 3):  # the second renewal stays under the root
+        await renew(profile)
+        with node.node.base.store.view() as state:
+            assert len(state.certificates.by_principal[BOB.uri]) == count
+
+
 async def recover(node, caller=NODE, secret=SECRET, principal=ALICE.uri, **fields):
     async with node.channel(caller) as channel:
         asked = certificate_pb2.RecoverAdministratorRequest(secret=secret, principal=principal, **fields)
@@ -283,6 +304,16 @@ async def test_recovery_can_revoke_a_stolen_ca(node, tmp_path):
     prove(node)
     await recover(node, stolen_ca=stolen_ca | {"keep_known_before": datetime.now(UTC) + timedelta(hours=1)})
     assert [await is_served(each) for each in (known, forged, node.profile())] == [True, False, False]
+
+
+async def test_recovery_does_not_leave_the_administrator_with_a_revoked_ca(node):
+    issuer = "1" * 64
+    prove(node)
+    assert await reason(recover(node, stolen_ca={"issuer": issuer}, new_issuers=[issuer])) == "REVOCATION_UNSAFE"
+    await node.admin.revoke_certificates(CertificateSelector(issuer=issuer))
+    prove(node)
+    assert await reason(recover(node, new_issuers=[issuer])) == "REVOCATION_UNSAFE"
+    assert await is_served(node.profile())
 
 
 async def test_revoked_node_cannot_recover_and_says_so(node):

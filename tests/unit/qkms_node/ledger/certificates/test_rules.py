@@ -13,6 +13,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates import inventory
 from qkms_node.ledger.certificates.matching import find_revocation, find_revoked_issuer, format_name, parse_name
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
+from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.members.cluster_version import RECOVERY, required_version
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.store.snapshot import restore, snapshot
@@ -36,6 +37,13 @@ def revoke(world, **selector):
     return world.do(c.RevokeCertificates(request(), Selector(**selector)))
 
 
+def form_cluster(version=RECOVERY):
+    world = seeded()
+    world.do(c.BootstrapMembers(tuple(MemberRecord(n, n, n, n, MemberRole.VOTER) for n in ("node-1", "node-2"))))
+    world.do(c.RaiseVersion(version))
+    return world
+
+
 def list_audited(world):
     records = map(fields_of, world.state.audit)
     return [parse_name(each["resource"]) for each in records if each["method"] == "revoke_certificates"]
@@ -43,9 +51,7 @@ def list_audited(world):
 
 @pytest.mark.parametrize("version", [RECOVERY - 1, RECOVERY])
 def test_removal_revokes_the_member_from_version_8(version):
-    world = seeded()
-    world.do(c.BootstrapMembers(tuple(MemberRecord(n, n, n, n, MemberRole.VOTER) for n in ("node-1", "node-2"))))
-    world.do(c.RaiseVersion(version))
+    world = form_cluster(version)
     old = certificate("old", NODE_2, first_issue_ms=world.time_ms)
     assert world.do(c.RemoveMember(request(), "node-2")).changed
     rejoined = certificate("new", NODE_2, first_issue_ms=world.time_ms)
@@ -161,13 +167,74 @@ def test_limits_of_the_inventory(monkeypatch):
         monkeypatch.setattr(inventory, name, limit)
     world, known = seeded(), {}
 
-    def add(name, principal, source=Source.FIRST_USE):
-        known[name] = certificate(name, principal)
-        report(world, known[name], source)
+    def add(name, principal, source=Source.FIRST_USE, renews="", **fields):
+        known[name] = certificate(name, principal, family=renews)
+        report(world, known[name], source, renews=renews and known[renews].fingerprint, **fields)
         return " ".join(name for name, one in known.items() if one.fingerprint in world.state.certificates)
 
     assert [add("b", "bob"), add("a1", "alice"), add("a2", "alice"), add("a3", "alice")][-1] == "b a1 a2"
-    assert add("a4", "alice", Source.RENEWED) == "b a2 a4"
-    assert [add("x1", "external:kmip/1"), add("x2", "external:kmip/2")][-1] == "b a2 a4 x1"
-    assert add("c1", "carol") == "b a2 a4 x1"
-    assert add("c2", "carol", Source.REGISTERED) == "a2 a4 x1 c2"
+    assert add("a4", "alice", Source.RENEWED, "a2") == "b a1 a4"
+    assert add("a5", "alice", Source.RENEWED, "a3") == "b a1 a4"
+    assert [add("x1", "external:kmip/1"), add("x2", "external:kmip/2")][-1] == "b a1 a4 x1"
+    assert add("c", "carol", Source.REGISTERED) == "b a1 a4 x1"
+    assert add("n", NODE_2, is_own=True) == "b a1 a4 x1 n"
+
+
+def renew(world, old, name, issuer, **fields):
+    new = certificate(name, issuer=issuer, family="forged")
+    report(world, new, Source.RENEWED, renews=old.fingerprint, **fields)
+    return new
+
+
+def test_flood_of_renewals_neither_hides_a_forgery_nor_displaces_the_owner(monkeypatch):
+    monkeypatch.setattr(inventory, "MAX_CERTIFICATES_OF_ONE", 4)
+    world, honest, latest = seeded(), certificate("honest"), certificate("forged")
+    report(world, honest)
+    theft_ms = world.time_ms + 1
+    report(world, latest)
+    latest = laundered = renew(world, latest, "laundered", OTHER)
+    for number in range(10):
+        latest = renew(world, latest, f"flood {number}", STOLEN)
+    revoke(world, issuer=STOLEN, keep_known_before_ms=theft_ms)
+    assert find_revocation(world.state, laundered)
+    assert not find_revocation(world.state, honest)
+
+
+def test_forgery_whose_renewal_was_never_reported_stays_tied_to_its_ca():
+    world, forged = seeded(), certificate("forged")
+    theft_ms = world.time_ms
+    report(world, forged, lifetime_ms=100)
+    renew(world, forged, "laundered", OTHER, lifetime_ms=100)
+    unreported = certificate("unreported", issuer=OTHER, family="forged")
+    report(world, unreported)
+    world.do(c.RecordCertificates("node-1", ()), later_ms=200)
+    revoke(world, issuer=STOLEN, keep_known_before_ms=theft_ms)
+    assert find_revocation(world.state, unreported)
+
+
+def test_revocation_frees_a_flooded_inventory():
+    world, honest = seeded(), certificate("honest", "bob")
+    report(world, honest)
+    for number in range(inventory.MAX_REVOKED + 1):
+        report(world, certificate(f"forged {number}"))
+    revoke(world, principal="alice", issued_before_ms=world.time_ms)
+    assert list(world.state.certificates) == [honest.fingerprint]
+
+
+def test_continuing_alone_revokes_what_lost_entries_have_enrolled():
+    world = form_cluster()
+    lost_ms, now_ms = world.time_ms + 1_000, world.time_ms + 2_000
+    world.do(c.StartHistory(request(), "node-1", HistoryCause.CONTINUED_ALONE, now_ms), later_ms=0)
+    world.do(c.RemoveMember(request(), "node-2"), later_ms=0)
+    assert find_revocation(world.state, certificate("lost", NODE_2, first_issue_ms=lost_ms))
+    assert not find_revocation(world.state, certificate("rejoined", NODE_2, first_issue_ms=now_ms))
+
+
+def test_unused_join_tokens_of_a_revoked_certificate_end():
+    world, stolen = form_cluster(), certificate("stolen")
+    report(world, stolen)
+    for node, principal in (("unused", "alice"), ("used", "alice"), ("honest", "bob")):
+        world.do(c.AddMember(request(principal=principal), node, node, node, node, bytes(32), 10**6))
+    world.do(c.RedeemToken(request(), "used", bytes(32), b"request", b"certificate"))
+    revoke(world, serial=stolen.serial)
+    assert set(world.state.join_tokens) == {"used", "honest"}

@@ -7,6 +7,7 @@ from ledger_world import HOUR_MS, request, seeded
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
+from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.store.snapshot import snapshot
 
 ISSUER = "ab" * 32
@@ -47,3 +48,17 @@ def test_revocations_of_both_stay_and_known_certificates_stay_known():
         assert find_revocation(target.state, CertificateId("f2", "0B", principal, issued_ms, ()))
     assert not find_revocation(target.state, SHOP)
     assert find_revocation(target.state, CertificateId("f3", "0C", "shop", 5, (ISSUER,)))
+
+
+@pytest.mark.parametrize("keeps_its_files", [False, True])
+def test_lost_node_cannot_pass_for_the_new_one_with_its_id(keeps_its_files):
+    source, target, principal = begin(8, "saved"), begin(8, "own"), "spiffe://example/node/node-1"
+    lost = CertificateId("f1", "0A", principal, 5, (ISSUER,))
+    new = lost if keeps_its_files else CertificateId("f2", "0B", principal, 6, (ISSUER,))
+    for world, own in ((source, lost), (target, new)):
+        world.do(c.BootstrapMembers((MemberRecord("node-1", "a", "b", "c", MemberRole.VOTER),)))
+        reported = c.ReportedCertificate(own, world.time_ms + HOUR_MS, Source.FIRST_USE, is_own=True)
+        world.do(c.RecordCertificates("node-1", (reported,)))
+    restore(source, target, target.time_ms)
+    assert not find_revocation(target.state, new)
+    assert keeps_its_files or find_revocation(target.state, lost)
