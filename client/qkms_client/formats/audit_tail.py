@@ -2,7 +2,7 @@
 
 A source is a file, an export, or a folder that nodes have written: their own audit folder, an archive, or the
 copies beside scheduled backups. Such files overlap, may end in a torn line, and may belong to other chains. After
-`continue-alone`, two branches continue one head; the one that ends later counts.
+`continue-alone`, two branches continue one head; the one that ends later counts. A restore begins another chain.
 """
 
 import gzip
@@ -37,6 +37,7 @@ class _File:
     is_required: bool
     ends: Sequence[Head] = ()
     lines: list[bytes] = field(default_factory=list)
+    last: bytes = b""
 
 
 def read_tail(sources: Sequence[Path], start: Head, until: datetime | None = None) -> AuditTail:
@@ -47,19 +48,23 @@ def read_tail(sources: Sequence[Path], start: Head, until: datetime | None = Non
     files = [file for source in sources for file in _list_files(source)]
     distinct: dict[bytes, bytes] = {}
     for file in files:
-        file.lines = [distinct.setdefault(line, line) for line in _read_lines(file.path, start.length)]
+        for line in _read_lines(file.path):
+            if file.lines or number_of(line) >= max(start.length, 1):
+                file.lines.append(distinct.setdefault(line, line))
+            file.last = line
     chain, linked = _follow_branches(start, list(distinct))
     if until is not None:
         limit_ms = round(until.timestamp() * 1000)
         if chain and _read_time(chain[-1]) + 1 >= limit_ms:  # damage beyond the limit does not matter
             return AuditTail(list(takewhile(lambda line: _read_time(line) < limit_ms, chain)), [])
-    warnings = [warning for file in files for warning in _check_file(file, start, chain, linked)]
+    for file in files:
+        _check_file(file, start, chain, linked)
     if not linked:
         raise ExportInvalid(
             f"nothing in {', '.join(map(str, sources))} continues the backup's audit log, which ends with record "
             f"{start.length}; give another log, or restore without one (--no-audit)"
         )
-    return AuditTail(chain, warnings)
+    return AuditTail(chain, list(_list_warnings(files, start, chain, linked)))
 
 
 def _list_files(source: Path) -> list[_File]:
@@ -71,14 +76,12 @@ def _list_files(source: Path) -> list[_File]:
     return [_File(path, is_required=False) for path in sorted(found) if not path.name.startswith(f"{CALLS}-")]
 
 
-def _read_lines(path: Path, first: int) -> Iterator[bytes]:
-    """Yields the lines from the first one with the number `first` or higher, without a torn last one."""
-    has_begun = False
+def _read_lines(path: Path) -> Iterator[bytes]:
+    """Yields the lines, without a torn last one."""
     try:
         with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as file:
             while line := file.readline(MAX_LINE_BYTES):
-                has_begun = has_begun or number_of(line) >= max(first, 1)
-                if has_begun and line.strip() and line.endswith((b"\n", b'"}')):
+                if line.strip() and line.endswith((b"\n", b'"}')):
                     yield line.rstrip(b"\r\n")
     except (OSError, EOFError, zlib.error) as error:
         raise ExportInvalid(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
@@ -106,8 +109,8 @@ def _follow_branches(start: Head, lines: list[bytes]) -> tuple[list[bytes], set[
     return chain[::-1], linked | parents.keys()
 
 
-def _check_file(file: _File, start: Head, chain: list[bytes], linked: set[bytes]) -> Iterator[str]:
-    """Raises ExportInvalid if the file shows that the chain goes on; yields a warning if it only may."""
+def _check_file(file: _File, start: Head, chain: list[bytes], linked: set[bytes]) -> None:
+    """Raises ExportInvalid if the file shows that the chain goes on."""
     length, end_ms = start.length + len(chain), _read_time(chain[-1]) if chain else 0
     is_ours = any(line in linked for line in file.lines)
     rest = takewhile(lambda line: line not in linked, reversed(file.lines))
@@ -125,8 +128,23 @@ def _check_file(file: _File, start: Head, chain: list[bytes], linked: set[bytes]
             f"{file.path}: record {length + 1} is missing or altered. The log is intact "
             f"{intact if chain else 'only up to the backup'}. Nothing has changed"
         )
-    if any(_read_time(line) > end_ms for line in beyond):
-        yield f"{file.path} has later records that were not replayed: of another cluster, or after a gap"
+
+
+def _list_warnings(files: list[_File], start: Head, chain: list[bytes], linked: set[bytes]) -> Iterator[str]:
+    """Names the records that are left out, although they may have withdrawn something."""
+    if forked := [line for line in linked.difference(chain) if number_of(line) > start.length]:
+        end = _format_time(max(map(_read_time, forked)))
+        yield (
+            f"the audit log forks after record {min(map(number_of, forked)) - 1}, as after continue-alone; "
+            f"{len(forked)} records of the branch that ends earlier, at {end}, are not replayed"
+        )
+    end_ms = max(map(_read_time, chain[-1:] or linked))
+    if later := [file for file in files if _read_time(file.last) > end_ms and file.last not in linked]:
+        last = max(later, key=lambda file: _read_time(file.last))
+        yield (
+            f"{last.path} has later records, up to {_format_time(_read_time(last.last))}, that are not replayed: "
+            "they follow another restore or a gap, or are of another cluster"
+        )
 
 
 def _link(head: Head, line: bytes) -> Head | None:

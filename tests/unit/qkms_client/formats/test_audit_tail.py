@@ -44,7 +44,20 @@ def test_branch_that_ends_later_counts(tmp_path):
     survivor = extend(LINES[:6], 1, 100)
     write(tmp_path / "lost.jsonl", LINES)
     write(tmp_path / "survivor.jsonl", survivor)
-    assert read_tail([tmp_path], START).lines == survivor[4:]
+    tail = read_tail([tmp_path], START)
+    assert tail.lines == survivor[4:]
+    [warning] = tail.warnings
+    assert "forks after record 6, as after continue-alone; 4 records" in warning
+    assert not read_tail([tmp_path], head_of(survivor[-1])).warnings
+
+
+def test_shorter_log_of_a_later_restore_is_reported(tmp_path):
+    restored = extend([], 2, 100)
+    write(tmp_path / "first.jsonl", LINES)
+    write(tmp_path / "second.jsonl", restored)
+    [warning] = read_tail([tmp_path], START).warnings
+    assert "second.jsonl has later records, up to 1970-01-01T00:01:41" in warning
+    assert not read_tail([tmp_path], head_of(restored[-1])).warnings
 
 
 @pytest.mark.parametrize(
