@@ -185,6 +185,11 @@ def test_recovery_key_and_backups():
     assert with_backup(NOW, DAY, "the folder is missing") == ["backup-failing"]
 
 
+def test_missing_backup_after_a_recovery_names_the_history():
+    [finding] = judge(everywhere(three(), backup=BackupStatus(), history=10**15), NOW, CALLER).findings
+    assert finding.message == "no backup of the new history is known"
+
+
 def test_what_older_nodes_do_not_report_is_no_warning():
     assert names(everywhere(three(), backup=BackupStatus(), cluster_version=5)) == []
     assert names(everywhere(three(), backup=None, settings={})) == names(at("n2", three(), settings={})) == []
