@@ -36,7 +36,7 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
         "algorithm",
         "state",
         "primary",
-        "versions",
+        "newest",
         "created",
         "next rotation",
         "required grade",
