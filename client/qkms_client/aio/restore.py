@@ -11,7 +11,7 @@ from qkms_client.aio.runner import AsyncRunner
 from qkms_client.errors import UpgradeRequired
 from qkms_client.flows.restore import Restoring
 from qkms_client.formats.audit_tail import read_tail
-from qkms_client.formats.backup_file import OpenedBackup, open_backup
+from qkms_client.formats.backup_file import OpenedBackup, is_made_before, open_backup
 from qkms_client.types.arguments import Octets
 from qkms_client.types.restore import RestoreReport
 from qkms_client.types.roots import RestoreResult
@@ -81,7 +81,10 @@ class AsyncRestoreCalls(AsyncRunner):
     ) -> OpenedBackup:
         if until is not None and (not audit or until.tzinfo is None):
             raise ValueError("audit_until needs audit, and a time zone")
-        return await self._compute(open_backup, file, None if passphrase is None else bytes(passphrase), shares)
+        backup = await self._compute(open_backup, file, None if passphrase is None else bytes(passphrase), shares)
+        if until is not None and not is_made_before(backup.info, until):
+            raise ValueError("the backup has changes from after audit_until; restore an older one")
+        return backup
 
     async def _report(
         self,

@@ -8,6 +8,7 @@ file with the key.
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from typing import BinaryIO
 
 from google.protobuf.message import DecodeError
@@ -57,6 +58,11 @@ class OpenedBackup(Redacted):
 def read_info(file: BinaryIO) -> BackupInfo:
     """Reads the header of a backup without verifying it. Raises BackupInvalid."""
     return _info(_header(file)[0])
+
+
+def is_made_before(info: BackupInfo, time: datetime | None) -> bool:
+    """Whether a backup is free of the changes from `time` on; without a time, every backup is."""
+    return time is None or (info.create_time is not None and info.create_time < time)
 
 
 def open_backup(file: BinaryIO, passphrase: bytes | None, shares: Sequence[str]) -> OpenedBackup:

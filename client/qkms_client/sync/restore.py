@@ -11,7 +11,7 @@ from qkms.audit import Head
 from qkms_client.errors import UpgradeRequired
 from qkms_client.flows.restore import Restoring
 from qkms_client.formats.audit_tail import read_tail
-from qkms_client.formats.backup_file import OpenedBackup, open_backup
+from qkms_client.formats.backup_file import OpenedBackup, is_made_before, open_backup
 from qkms_client.sync.runner import Runner
 from qkms_client.types.arguments import Octets
 from qkms_client.types.restore import RestoreReport
@@ -82,7 +82,10 @@ class RestoreCalls(Runner):
     ) -> OpenedBackup:
         if until is not None and (not audit or until.tzinfo is None):
             raise ValueError("audit_until needs audit, and a time zone")
-        return self._compute(open_backup, file, None if passphrase is None else bytes(passphrase), shares)
+        backup = self._compute(open_backup, file, None if passphrase is None else bytes(passphrase), shares)
+        if until is not None and not is_made_before(backup.info, until):
+            raise ValueError("the backup has changes from after audit_until; restore an older one")
+        return backup
 
     def _report(
         self,

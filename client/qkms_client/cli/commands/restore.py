@@ -10,6 +10,7 @@ import click
 from qkms.cli.parameters import STREAM, DiskPath
 from qkms.pki.backup_signature import locate_signature
 from qkms_client.cli import options, secrets
+from qkms_client.cli.backup_choice import choose_backup, find_audit_copy
 from qkms_client.cli.backup_input import open_seekable, read_backup_secret
 from qkms_client.cli.commands.audit import TimeType
 from qkms_client.cli.commands.backup_check import check_file, load_cas
@@ -18,16 +19,13 @@ from qkms_client.cli.failure import REFUSED
 from qkms_client.cli.holders import list_holders
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, warn
-from qkms_client.errors import BackupInvalid
-from qkms_client.formats.backup_file import read_info
+from qkms_client.formats.backup_file import is_made_before, read_info
 from qkms_client.types.restore import RestoreReport
-from qkms_client.types.roots import BackupInfo, RestoreResult
+from qkms_client.types.roots import RestoreResult
 
 STEP_S = 60.0
 """Default time limit of each step: the nodes may have only just started."""
 PROGRESS_S = 2.0
-AUDIT_FOLDER = "audit"
-"""Beside scheduled backups."""
 OLDER_NODE = (
     "runs an older release: tokens are not restored, services must be restarted, the numbers of lost versions "
     "will be used again, and whatever was destroyed, compromised or banned since the backup works again"
@@ -43,9 +41,9 @@ OLDER_NODE = (
     type=DiskPath(exists=True),
     metavar="PATH",
     help="The audit log after the backup: an export, an archive, or a file of records; may be repeated. "
-    "Default: the folder `audit` beside FILE.",
+    "Default: the nodes' copy in the folder `audit` beside FILE.",
 )
-@click.option("--audit-until", type=TimeType(), help="Replay only the records before this time.")
+@click.option("--audit-until", type=TimeType(), help="Restore the state just before this time.")
 @click.option("--no-audit", is_flag=True, help="Replay nothing, although there is a folder `audit` beside FILE.")
 @click.option(
     "--renew-tokens", is_flag=True, help="Give issued tokens that have expired since the backup their TTL again."
@@ -77,11 +75,12 @@ def restore(
       qkms backup restore /mnt/backups --dry-run
       qkms backup restore /mnt/backups --share-file share-1.txt --share-file share-2.txt
     """
-    is_folder = file != STREAM and Path(file).is_dir()
-    file = _choose_backup(Path(file)) if is_folder else file
+    if is_folder := file != STREAM and Path(file).is_dir():
+        file = str(choose_backup(Path(file), audit_until))
+        print_lines(f"using the newest backup{' before that time' if audit_until else ''}, {file}", err=True)
     if no_audit and audit:
         raise click.UsageError("--no-audit cannot be combined with --audit")
-    if not audit and not no_audit and file != STREAM and _has_records(beside := Path(file).parent / AUDIT_FOLDER):
+    if not audit and not no_audit and file != STREAM and (beside := find_audit_copy(Path(file))):
         print_lines(f"using the audit log in {beside}", err=True)
         audit = (beside,)
     if audit_until and not audit:
@@ -89,6 +88,8 @@ def restore(
     if file != STREAM and Path(file).is_file():
         _check_signature(settings, Path(file), is_chosen=is_folder)
     with open_seekable(file) as source, settings.client() as client:
+        if not is_made_before(read_info(source), audit_until):
+            raise click.UsageError(f"{file} has changes from after --audit-until; restore an older backup")
         passphrase, shares = read_backup_secret(source, passphrase_file, share_files)
         node = node or list_holders(client, settings.timeout)[0]
         outcome = (client.plan_restore if dry_run else client.restore_backup)(
@@ -113,30 +114,6 @@ def _check_signature(settings: Settings, file: Path, *, is_chosen: bool) -> None
         checked = check_file(file, locate_signature(file), load_cas(settings, None))
         if not checked.intact:
             warn(f"nothing proves that a node wrote {file}: {checked.problem}")
-
-
-def _choose_backup(folder: Path) -> str:
-    """The newest backup by its header. Passing over a damaged one could restore an older state unnoticed."""
-    found: dict[Path, BackupInfo] = {}
-    for path in sorted(folder.glob("*.backup")):
-        try:
-            with path.open("rb") as file:
-                found[path] = read_info(file)
-        except (OSError, BackupInvalid) as error:
-            raise click.UsageError(f"{path} cannot be read: {error}; name the backup to restore") from None
-    if len(clusters := sorted({info.cluster_id for info in found.values()})) > 1:
-        raise click.UsageError(f"{folder} has backups of {' and '.join(clusters)}; name the backup to restore")
-    # The new cluster may have saved one while it was still empty.
-    times = {path: info.create_time for path, info in found.items() if info.key_count and info.create_time}
-    if not times:
-        raise click.UsageError(f"{folder} has no file *.backup with keys; name the backup to restore")
-    newest = max(times, key=times.__getitem__)
-    print_lines(f"using the newest backup, {newest}", err=True)
-    return str(newest)
-
-
-def _has_records(folder: Path) -> bool:
-    return any(folder.glob("*.jsonl"))
 
 
 def _build_progress() -> Callable[[str, int, int], None]:

@@ -1,0 +1,28 @@
+"""A folder stands for its newest backup, unless that could be the wrong one."""
+
+import click
+import pytest
+
+from qkms.crypto.backup import preamble
+from qkms.v1 import cluster_pb2 as pb
+from qkms_client.cli.backup_choice import choose_backup
+
+
+def write(folder, histories):
+    """One backup an hour, each of the given history."""
+    for hour, history in enumerate(histories, start=1):
+        header = pb.BackupHeader(cluster_id="example", history=history, key_count=1)
+        header.create_time.FromSeconds(hour * 3_600)
+        (folder / f"{hour}.backup").write_bytes(preamble(header.SerializeToString()))
+
+
+def test_newest_of_successive_histories_is_chosen(tmp_path):
+    write(tmp_path, [0, 0, 7, 9, 9])
+    assert choose_backup(tmp_path, None).name == "5.backup"
+
+
+@pytest.mark.parametrize("histories", [[0, 7, 0], [0, 7, 0, 7]])
+def test_histories_that_ran_side_by_side_are_refused(tmp_path, histories):
+    write(tmp_path, histories)
+    with pytest.raises(click.UsageError, match=f"are {len(histories)}.backup and {len(histories) - 1}.backup"):
+        choose_backup(tmp_path, None)
