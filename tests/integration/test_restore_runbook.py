@@ -3,11 +3,13 @@
 import json
 import re
 import shutil
+import ssl
 import sys
 from contextlib import ExitStack, closing
 from datetime import timedelta
 from pathlib import Path
 
+import httpx
 import pytest
 from tests.integration.shared_cluster.test_vault_server_unseals import Vault
 
@@ -33,6 +35,17 @@ def configure(cluster, *, backups=""):
         section = f'\n[integrations.vault]\nlisten = "10.0.0.{number}:8200"\n{backups}'
         with (cluster.folder / "example" / node / "node.toml").open("a") as file:
             file.write(cluster.shell.localize(section))
+
+
+def call_vault(cluster, path, pair="", token=""):
+    """Calls the Vault listener of node-1, with the files `pair`.pem and .key, or a token."""
+    context = ssl.create_default_context(cafile=cluster.folder / "shop/ca.pem")
+    if pair:
+        context.load_cert_chain(*(cluster.folder / f"{pair}.{suffix}" for suffix in ("pem", "key")))
+    url = cluster.shell.localize(f"https://10.0.0.1:8200/v1/{path}")
+    headers = {"X-Vault-Token": token} if token else {}
+    response = httpx.post(url, headers=headers, verify=context, trust_env=False, timeout=patient(15))
+    return response.json()
 
 
 def start_vault(cluster, cleanup):
@@ -72,6 +85,7 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path, tmp_path_facto
         kms.rotate_key("letters")
         kms.rotate_key(KEY)
         services = cluster.attach(), cluster.attach(old_python)
+        logins = [call_vault(cluster, "auth/cert/login", pair)["auth"] for pair in ("shop/shop", "thief/thief")]
         shares = "\n".join(kms.init_recovery(3, 2).texts[:2])
         shell.wait_until(f"ls {backups}/*.backup | head -1", r"\.backup$")
 
@@ -82,6 +96,9 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path, tmp_path_facto
         shell.run(f"qkms cert revoke --principal {THIEF}")
         kms.create_key("newest")
         shell.wait_until(f"cat {backups}/audit/* | grep -m1 keys/newest; true", "create_key")
+        rehearsal = shell.run(f"qkms backup restore {backups} --dry-run", typed=shares, status=REFUSED)
+        assert "To do by hand" not in rehearsal, "the nodes that still run are not to be revoked"
+        shutil.copytree(tmp_path / "example/node-1", tmp_path / "stolen", ignore=shutil.ignore_patterns("data"))
         for node in NODES:
             cluster.kill(node)
             shutil.rmtree(tmp_path / "example" / node)
@@ -102,10 +119,17 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path, tmp_path_facto
 
         wait_for("the services to reach the empty cluster", require_waiting, 90)
         planned = json.loads(shell.run(f"{dry_run} --json 2>/dev/null", typed=shares))
-        assert (planned["refusal"], planned["restored"]["tokens"], planned["unapplied"]) == ("", 1, [])
+        assert (planned["refusal"], planned["restored"]["tokens"]) == ("", 2)
+        assert [each["name"] for each in planned["unapplied"]] == [f"nodes/{node}" for node in NODES]
         output = shell.run(restore, typed=shares)
         assert {each["name"] for each in planned["lost"]} == {"keys/newest", f"keys/{KEY}/versions/{lost_version}"}
         assert all(each["name"] in output for each in (*planned["applied"], *planned["lost"]))
+        assert "revoked" not in str(call_vault(cluster, "auth/cert/login", "stolen/node"))
+        for command in re.findall("`(qkms cert revoke .*)`", output):
+            shell.run(command)
+        assert "revoked" in str(call_vault(cluster, "auth/cert/login", "stolen/node"))
+        found = [call_vault(cluster, "auth/token/lookup-self", token=each["client_token"]) for each in logins]
+        assert ["data" in each for each in found] == [True, False]
 
         for service in services:
             assert service.wait_until_served()["version"] > lost_version + 1_000

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
+from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
@@ -11,12 +12,13 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.ledger.access.tokens import expiry_after
-from qkms_node.ledger.certificates.matching import find_revocation, format_name
-from qkms_node.ledger.certificates.records import CertificateId
+from qkms_node.ledger.certificates.matching import covers, find_revocation, format_name
+from qkms_node.ledger.certificates.records import CertificateId, Selector
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.members.cluster_version import RECOVERY
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import Refusal, State
+from qkms_node.pki.csr import node_uri
 from qkms_node.service.restore.replay.findings import Finding, Findings
 from qkms_node.service.restore.replay.records import Tail
 from qkms_node.service.restore.replay.run import replay
@@ -33,7 +35,7 @@ NEVER_RESTORED = ("members", "sites and links", "node.toml", "audit logs", "keys
 class Target:
     """The cluster that is restored into, and who does it. `access_records`: its policies, roles and tenants.
 
-    `certificates`: those of the caller and the members.
+    `certificates`: those of the caller and the members. `voters`: the nodes that confirm staged versions.
     """
 
     config: Config
@@ -43,6 +45,7 @@ class Target:
     recovery_set: str
     access_records: int
     certificates: tuple[CertificateId, ...]
+    voters: tuple[str, ...]
 
 
 def plan_restore(
@@ -52,6 +55,8 @@ def plan_restore(
     findings = Findings() if tail is None else replay(backup, tail.kept, target.now_ms)
     if target.version >= RECOVERY:
         _settle_tokens(backup, target.now_ms, findings, renews=renew_tokens)
+        _stage_again(backup, target.voters)
+        _note_lost_members(backup, header.create_time.seconds, target, findings)
     _note_pending_versions(backup, target.now_ms, findings)
     report = pb.RestoreReport(
         cluster_id=header.cluster_id,
@@ -101,10 +106,33 @@ def _settle_tokens(backup: State, now_ms: int, findings: Findings, *, renews: bo
             findings.lost.append(Finding(name, f"expired, was for {token.principal}{hint}", token.expire_ms))
 
 
+def _stage_again(backup: State, voters: tuple[str, ...]) -> None:
+    """The backup's voters are gone, so the new ones confirm the versions that are not validated yet."""
+    backup.unconfirmed.become({})
+    for key in backup.keys.values():
+        version = backup.versions.get((key.key_id, key.staged))
+        if version is not None and version.staging is not None and not version.staging.validate_ms:
+            staging = replace(version.staging, voters=voters, confirmed={})
+            backup.versions[key.key_id, key.staged] = replace(version, staging=staging)
+            backup.unconfirmed[key.key_id, key.staged] = staging.revision
+
+
+def _note_lost_members(backup: State, backup_s: int, target: Target, findings: Findings) -> None:
+    """Their certificates let them act as new nodes of the same id. Not revoked here: they may yet be reused."""
+    before = datetime.fromtimestamp(backup_s + 1, UTC)
+    for node_id in sorted(backup.members):
+        principal = node_uri(target.config.tls.trust_domain, node_id)
+        selector = Selector(principal=principal, issued_before_ms=(backup_s + 1) * 1000)
+        if not any(covers(backup, selector, certificate) for certificate in target.certificates):
+            command = f"qkms cert revoke --principal {principal} --issued-before {before:%Y-%m-%dT%H:%M:%SZ}"
+            text = f"revoke the lost node: `{command}`"
+            findings.unapplied.append(Finding(f"nodes/{node_id}", text, target.now_ms))
+
+
 def _note_pending_versions(backup: State, now_ms: int, findings: Findings) -> None:
     for (key_id, number), version in backup.versions.items():
         if version.state is VersionState.PRE_ACTIVATION:
-            text = "staged, and may have been in use since; activate or abort it"
+            text = "staged, and may have been in use since; validate and activate it, or abort it"
             findings.unapplied.append(Finding(f"keys/{key_id}/versions/{number}", text, version.create_ms))
         if version.state is VersionState.DESTROY_SCHEDULED and version.destroy_ms <= now_ms:
             text = "erased right after the restore: its grace period has ended"

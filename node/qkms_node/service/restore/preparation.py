@@ -25,6 +25,7 @@ from qkms_node.ledger.roots.restore import require_empty, require_restorable
 from qkms_node.ledger.state import Refusal
 from qkms_node.ledger.store.references import missing_record
 from qkms_node.ledger.store.snapshot import SnapshotRejected, restore, snapshot
+from qkms_node.service.cluster.members import Members
 from qkms_node.service.cluster.versions import ClusterVersions
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
@@ -164,7 +165,8 @@ class Preparation:
             members = filter(None, (find_member_certificate(state, node_id) for node_id in state.members))
             in_use = tuple(filter(None, (certificate, *(record.id for record in members))))
             version, recovery_set = cluster_version(state), present_set(state)
-            target = Target(self._config, principal, self._now_ms(), version, recovery_set, own, in_use)
+            voters = Members(self._config).custodians(state)
+            target = Target(self._config, principal, self._now_ms(), version, recovery_set, own, in_use, voters)
             try:
                 require_empty(state)
             except Refusal as refusal:

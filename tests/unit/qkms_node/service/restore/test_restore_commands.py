@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+import shutil
 import subprocess
 import sys
 from contextlib import asynccontextmanager
@@ -17,14 +18,17 @@ import tomli_w
 from eventually import eventually
 from ledger_world import request
 from local_node import ALICE, BOB, local_node
+from qkms.pki.backup_signature import locate_signature
 from qkms_client import AsyncClient
 from qkms_client import errors as e
 from qkms_dev.cluster.waits import patient
 from qkms_node.api.caller import Caller
-from qkms_node.config.sections import ClusterSection
+from qkms_node.cli import archive_audit
+from qkms_node.config.sections import AuditSection, ClusterSection
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.certificates.records import Selector
-from qkms_node.ledger.commands import RevokeCertificates
+from qkms_node.ledger.commands import DisableKey, EnableKey, RevokeCertificates
+from qkms_node.service.keys.voters import Voters
 from qkms_node.service.restore import commit, preparation
 
 SECRET = b"a long passphrase for backups"
@@ -103,6 +107,95 @@ async def test_dry_run_reports_and_restore_applies_an_export(tmp_path, monkeypat
         with pytest.raises(e.VersionDestroyed):
             await kms.decrypt("payments", old)
         assert (await kms.encrypt("payments", b"x")).version > 1_000
+        assert "VERSIONS" not in (await run(target, "keys", "get", "payments")).stdout, "it has two, not millions"
+
+
+async def test_restore_to_a_time_needs_an_earlier_backup(tmp_path):
+    (folder := tmp_path / "backups").mkdir()
+    restore = ("backup", "restore", "--dry-run", "--passphrase-file", "-", "--audit", tmp_path / "export")
+    async with open_cluster(tmp_path) as (_, kms):
+        await kms.create_key("payments")
+        (folder / "before.backup").write_bytes((await save(kms)).getvalue())
+        until = datetime.now(UTC)
+        await kms.compromise_version("payments", 1, reason="by mistake")
+        (folder / "after.backup").write_bytes((late := await save(kms)).getvalue())
+        await run(tmp_path, "audit", "export", tmp_path / "export")
+        chosen = await run(tmp_path, *restore, folder, "--audit-until", until)
+        assert "key versions: ACTIVE 1" in chosen.stdout, chosen.stderr
+        named = await run(tmp_path, *restore, folder / "after.backup", "--audit-until", until)
+        assert (named.returncode, "restore an older backup" in named.stderr) == (2, True)
+        with pytest.raises(ValueError, match="restore an older one"):
+            await kms.plan_restore(late, "node-1", passphrase=SECRET, audit=[folder], audit_until=until)
+
+
+async def test_wrong_signature_warns_and_an_export_beside_the_backup_is_ignored(tmp_path):
+    file, other = tmp_path / "keys.backup", tmp_path / "other.backup"
+    async with open_cluster(tmp_path / "source") as (_, kms):
+        await run(tmp_path / "source", "audit", "export", tmp_path / "audit")
+        await kms.create_key("payments")
+        for path in (file, other):
+            await run(tmp_path / "source", "backup", "save", path, "--passphrase-file", "-")
+        restore = ("backup", "restore", file, "--passphrase-file", "-")
+        assert "nothing proves" not in (await run(tmp_path / "source", *restore, "--dry-run")).stderr
+        shutil.copy(locate_signature(other), locate_signature(file))
+        assert "nothing proves" in (await run(tmp_path / "source", *restore, "--dry-run")).stderr
+    async with open_cluster(tmp_path / "target"):
+        done = await run(tmp_path / "target", *restore)
+        assert (done.returncode, "no audit log was given" in done.stderr) == (0, True), done.stderr
+
+
+async def test_thousands_of_records_are_replayed_from_an_archive(tmp_path):
+    async with open_cluster(tmp_path / "source", audit=AuditSection(rotate_bytes=4_096)) as (node, kms):
+        for key in ("payments", "busy"):
+            await kms.create_key(key)
+        file = await save(kms)
+        for count, kind in enumerate((DisableKey, EnableKey) * 1_600):
+            await node.node.base.proposer.execute(kind(request(), "busy"))
+            if count == 1_500:
+                await kms.compromise_version("payments", 1, reason="stolen")
+        archive_audit.run(node.config, tmp_path / "archive", 0)
+    async with open_cluster(tmp_path / "target") as (_, kms):
+        report = (await kms.restore_backup(file, "node-1", passphrase=SECRET, audit=[tmp_path / "archive"])).report
+        assert report.audit.records > 1_900
+        assert report.versions == {"ACTIVE": 1, "COMPROMISED": 1}
+
+
+async def test_version_staged_for_other_voters_is_activated_or_aborted(tmp_path, monkeypatch):
+    async with open_cluster(tmp_path / "source") as (_, kms):
+        with monkeypatch.context() as patch:
+            patch.setattr(Voters, "list_asked", lambda _: ("a", "b", "c"))
+            for key in ("kept", "dropped"):
+                await kms.create_key(key, max_staleness=timedelta(milliseconds=100))
+                await kms.stage_version(key)
+        file = await save(kms)
+    async with open_cluster(tmp_path / "target") as (node, kms):
+        report = (await kms.restore_backup(file, "node-1", passphrase=SECRET)).report
+        assert {each.name for each in report.unapplied} >= {"keys/kept/versions/2", "keys/dropped/versions/2"}
+        await kms.abort_version("dropped", 2)
+        await kms.validate_version("kept", 2, timeout=patient(5))
+        await kms.activate_version("kept", 2)
+        assert (await kms.encrypt("kept", b"x")).version == 2
+
+        async def is_at_rest():
+            with node.node.base.store.view() as state:
+                return not state.unconfirmed and set(state.versions.counts["epoch"]) == {state.active_epoch} != {1}
+
+        await eventually(is_at_rest)
+
+
+async def test_cluster_with_older_members_restores_without_replay_or_history(tmp_path, monkeypatch):
+    monkeypatch.setattr("qkms_node.service.cluster.versions.SUPPORTED", 5)
+    async with open_cluster(tmp_path / "source") as (_, kms):
+        await kms.create_key("payments")
+        await kms.create_token("vault", ttl=timedelta(hours=1))
+        file = await save(kms)
+    async with open_cluster(tmp_path / "target") as (_, kms):
+        with pytest.raises(e.BackupNotAccepted, match="need cluster version 8"):
+            await kms.restore_backup(file, "node-1", passphrase=SECRET, renew_tokens=True)
+        report = (await kms.restore_backup(file, "node-1", passphrase=SECRET)).report
+        assert any("services must be restarted" in warning for warning in report.warnings)
+        assert (report.restored["tokens"], [token async for token in kms.list_tokens()]) == (0, [])
+        assert (await kms.rotate_key("payments")).version.version == 2
 
 
 async def test_log_of_another_cluster_changes_nothing(tmp_path):
