@@ -117,7 +117,7 @@ def check_recovery(found: Survey, now: datetime, max_backup_age: timedelta | Non
     interval = min((report.interval for report in reports if report.interval), default=None)
     limit = max_backup_age or (2 * interval + _BACKUP_SLACK if interval else MAX_BACKUP_AGE)
     if last is None:
-        since = " of the new history" if found.reference.header.history else ""
+        since = " of the new history" if found.reference.header and found.reference.header.history else ""
         yield Finding("no-backup", f"no backup{since} is known", advice)
     elif now - last > limit:
         message = f"the newest backup is {describe_duration(now - last)} old, from {last:%Y-%m-%d %H:%M} UTC"
