@@ -191,10 +191,11 @@ def load_profile(path: str | Path | None = None) -> Profile:
 def reload_profile(profile: Profile) -> Profile:
     """Returns the profile with the changes of its file; the same object if there are none. Raises ProfileInvalid.
 
-    A field that the program has replaced keeps its value. A file that has been deleted changes nothing.
+    A field that the program has replaced keeps its value. A file that has been deleted changes nothing, nor does
+    one in a folder that the program may no longer enter.
     """
     source = profile._source
-    if source is None or stamp(source.path) == source.stamp or not source.path.exists():
+    if source is None or stamp(source.path) == source.stamp or not os.path.exists(source.path):  # noqa: PTH110
         return profile
     new = load_profile(source.path)
     names = (each.name for each in fields(profile) if each.compare)

@@ -1,10 +1,11 @@
 """Runs flows with grpc.aio, in one event loop at a time."""
 
 import asyncio
+import threading
 import time
 from collections import defaultdict, deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, ParamSpec, TypeVar
@@ -300,14 +301,23 @@ class AsyncRunner(ClientState):
             lock.release()
 
     async def _probe(self, address: str, timeout: float, node: str) -> None:
-        """Uses a thread of its own: those of the event loop may be busy for long, for example with files."""
-        thread = ThreadPoolExecutor(1, "qkms-probe")
-        try:
-            await asyncio.get_running_loop().run_in_executor(
-                thread, self._credentials.probe, address, timeout, node
-            )
-        finally:
-            thread.shutdown(wait=False)
+        """Uses a thread of its own: those of the event loop may be busy for long, for example with files.
+
+        The program's exit would wait for the thread of an executor, and so for every address that is silent.
+        """
+        credentials, done = self._credentials, Future[None]()
+        done.set_running_or_notify_cancel()
+
+        def probe() -> None:
+            try:
+                credentials.probe(address, timeout, node)
+            except Exception as error:
+                done.set_exception(error)
+            else:
+                done.set_result(None)
+
+        threading.Thread(target=probe, name="qkms-probe", daemon=True).start()
+        await asyncio.wrap_future(done)
 
     def _record(self, endpoint: str, event: Event) -> Event:
         """After a failed connection, checks the node's certificate again before the next one: it may have a new

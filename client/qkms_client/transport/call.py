@@ -168,8 +168,11 @@ def call(
     timeout: float | None = None,
     consistency: Consistency | None = None,
     only: str | None = None,
+    hurried: bool = False,
 ) -> Flow[Response]:
     """Makes one logical call, which returns a `response`; `only` pins it to a node. Raises QkmsError.
+
+    `hurried`: raises NotSent early if that node accepts no connection.
 
     A mutation without a definite response raises OutcomeUnknown if any of its attempts
     may have taken effect, whatever the last attempt returned.
@@ -205,10 +208,13 @@ def call(
         left = (deadline - now) / 2 if attempts < nodes else deadline - now
         limit = min(left, rules.attempt_timeout * 2 ** (slow // nodes))
         failover_timeout = rules.pace.failover_timeout(method) if rules.pace and fail_fast else limit
-        connect = max(CONNECT_S, limit * CONNECT_SHARE) if nodes > 1 else limit
+        connect = max(CONNECT_S, limit * CONNECT_SHARE) if nodes > 1 or hurried else limit
         send = Send(choice.endpoint, method, request, min(limit, failover_timeout), connect)
-        if method.mutation and only is None and rules.token.current is not None:
-            event = yield from _send_within_history(rules, send, now)
+        # Nodes of the old history may run on, and would apply a mutation.
+        current = rules.token.current if method.mutation and only is None else None
+        history = current is not None and choice.endpoint not in current
+        if history or (rules.directory is not None and not rules.directory.is_confirmed(choice.endpoint)):
+            event = yield from _check_and_send(rules, send, now, history=history)
         else:
             event = yield send
         begun, now = now, event.time
@@ -241,6 +247,9 @@ def call(
         if (not isinstance(last, _NO_RESPONSE) or isinstance(last, Rejected)) and not _is_from_witness(last):
             reported = last
         if isinstance(last, CertificateExpired) or (nodes == 1 and _is_from_witness(last)):
+            break
+        # The first refused connection may be that of a channel from before the node's restart.
+        if hurried and isinstance(last, NotSent) and (timed_out or attempts > 1):
             break
         match verdict(last):
             case Verdict.REFUSED:
@@ -308,24 +317,31 @@ def is_unimplemented(error: QkmsError | None) -> bool:
     return error is not None and error.reason == "UNIMPLEMENTED"
 
 
-def _send_within_history(rules: Rules, send: Send, now: float) -> Flow[Event]:
-    """Sends a mutation only to a node that has responded in the new history: those of the old may run on."""
-    if send.endpoint not in (rules.token.current or ()):
-        request = cluster_pb2.ListEndpointsRequest()
-        event = yield replace(send, method=method_of(request, cluster_pb2.ListEndpointsResponse), request=request)
-        if event.response is not None and not rules.saw(send.endpoint, _header(event.response)):
-            return Event(event.time, error=explain_earlier_history(rules, send.endpoint))
-        if event.error is not None and not isinstance(event.error, PermissionDenied):
-            return Event(event.time, error=NotSent(event.error.message))
-        send = replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now)))
-    return (yield send)
+def _check_and_send(rules: Rules, send: Send, now: float, *, history: bool) -> Flow[Event]:
+    """Sends once the node has named the right cluster and, with `history`, has responded in the new one."""
+    request, name = cluster_pb2.ListEndpointsRequest(), send.endpoint
+    event = yield replace(send, method=method_of(request, cluster_pb2.ListEndpointsResponse), request=request)
+    error, response = event.error, event.response
+    if isinstance(error, NotSent):
+        return event
+    if error is not None and not (
+        isinstance(error, PermissionDenied) or (is_unimplemented(error) and not history)
+    ):
+        return Event(event.time, error=NotSent(error.message))
+    cluster_id = response.cluster_id if isinstance(response, cluster_pb2.ListEndpointsResponse) else ""
+    if rules.directory is not None and not rules.directory.confirm(name, cluster_id):
+        problem = f"a node of the cluster {cluster_id} has the address of {name}; correct it in the profile"
+        return Event(event.time, error=Rejected(problem))
+    if history and response is not None and not rules.saw(name, _header(response)):
+        return Event(event.time, error=explain_earlier_history(rules, name))
+    return (yield replace(send, timeout=max(MIN_ATTEMPT_S, send.timeout - (event.time - now))))
 
 
 def explain_earlier_history(rules: Rules, endpoint: str) -> QkmsError:
     """The error for a response from an earlier history."""
     return _OtherHistory(
         f"{endpoint} is not in the history {rules.token.history}, which this client has seen; a node from before "
-        "a restore or continue-alone must be stopped"
+        "a restore or continue-alone must be stopped; if that history was a drill or a mistake, restart the client"
     )
 
 

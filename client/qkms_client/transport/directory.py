@@ -2,7 +2,7 @@
 
 Pure. A name is a key of the profile's `endpoints`, or the id of another member. The profile's address for a name
 always wins, and its names need not be node ids: one may stand for a load balancer. A member that the profile lacks
-gets calls only after that very node has responded at its advertised address.
+gets calls only after that very node, of the same cluster, has responded at its advertised address.
 """
 
 import random
@@ -54,6 +54,7 @@ class Directory:
         self._round_trips: dict[str, float] = {}
         self._lots: dict[str, float] = {}
         self._outdated: set[str] = set()
+        self._confirmed: set[str] = set()
         self._first = ""
         self._has_raced = False
         self.arrange()
@@ -89,6 +90,22 @@ class Directory:
             return node
         aliases = (name for name in self.configured if self._identify(name) == node)
         return next(aliases, node if node in self.members else None)
+
+    def is_confirmed(self, name: str) -> bool:
+        """Whether the node under a name may get calls: it is the profile's, or has named the right cluster."""
+        return name in self.configured or name in self._confirmed
+
+    def confirm(self, name: str, cluster_id: str) -> bool:
+        """Records the cluster that a node names; empty if it does not say. Returns False for another cluster.
+
+        Two clusters may share a CA, node ids and private addresses.
+        """
+        if name in self.configured or not cluster_id or self.cluster_id in ("", cluster_id):
+            self._confirmed.add(name)
+            return True
+        self.forget(name)
+        self.arrange()
+        return False
 
     def start_race(self) -> list[str]:
         """The names to try for the first connection, the likeliest first. Only the first caller gets any."""
@@ -147,6 +164,7 @@ class Directory:
         """Forgets which node responds under a name, and how soon. Takes effect with `arrange`."""
         self._round_trips.pop(name, None)
         self._responders.pop(name, None)
+        self._confirmed.discard(name)
         self._first = "" if self._first == name else self._first
 
     def draw_again(self) -> None:

@@ -127,10 +127,7 @@ class Follower:
                 if isinstance(event.error, Rejected):
                     directory.forget(name)
                 return None
-            if name not in directory.configured and directory.cluster_id not in ("", response.cluster_id):
-                directory.forget(name)  # Two clusters may share a CA, node ids and private addresses.
-                return None
-            if not rules.saw(name, response.header):
+            if not directory.confirm(name, response.cluster_id) or not rules.saw(name, response.header):
                 return None
             directory.record_members(read_endpoints(response), response.header.revision, response.cluster_id)
         return min(times)

@@ -33,7 +33,7 @@ class MemberFile:
             pass
         except (OSError, ValueError, RecursionError) as error:
             log.info("%s is ignored: %s", path, error)
-        self._saved = directory.hash
+        self._saved, self._saved_id = directory.hash, directory.cluster_id
 
     @property
     def is_writable(self) -> bool:
@@ -41,11 +41,12 @@ class MemberFile:
         return os.access(self._path.parent, os.W_OK)
 
     def encode_changes(self) -> bytes | None:
-        """Returns the new content, once after each change of the members."""
-        if self._saved == self._directory.hash:
+        """Returns the new content, once after each change of the members, or of the cluster at their addresses."""
+        directory = self._directory
+        if self._saved == directory.hash and self._saved_id in ("", directory.cluster_id):
             return None
-        self._saved = self._directory.hash
-        return json.dumps(dump_members(self._directory), indent=2).encode() + b"\n"
+        self._saved, self._saved_id = directory.hash, directory.cluster_id
+        return json.dumps(dump_members(directory), indent=2).encode() + b"\n"
 
     def write(self, content: bytes) -> None:
         """Replaces the file, or logs why not."""

@@ -1,11 +1,15 @@
 """Both clients follow scripted members over real TLS: whom they trust, what they remember, and their profile."""
 
 import asyncio
+import errno
 import gc
+import json
 import logging
 import os
 import pickle
 import socket
+import subprocess
+import sys
 import threading
 import weakref
 from dataclasses import replace
@@ -133,6 +137,79 @@ async def test_only_the_advertised_node_gets_calls(cluster, advertised, open_sdk
     assert {path for path, _ in cluster.nodes["node-2"].calls} <= (
         {f"/qkms.v1.{LIST}"} if impostor == "another cluster" else set()
     )
+
+
+async def test_a_remembered_or_named_member_of_another_cluster_gets_no_calls(
+    cluster, advertised, kind, open_sdk, tmp_path, monkeypatch
+):
+    end_at_once(monkeypatch)
+    path = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml")
+    advertised.change(node_1=cluster.endpoints["node-1"], node_2=cluster.endpoints["node-2"])
+    advertised.cluster_ids["node-2"] = "other"
+    first = Sdk(load_profile(path), kind)
+    await find_server(first)
+    with pytest.raises(errors.Unavailable, match="a node of the cluster other has the address of node-2"):
+        await first("seal", "node-2", timeout=patient(1))
+    await first.close()
+    await cluster.stop("node-1")
+    with pytest.raises(errors.Unavailable):
+        await open_sdk(load_profile(path))("create_key", "k", timeout=patient(1))
+    assert {path for path, _ in cluster.nodes["node-2"].calls} == {f"/qkms.v1.{LIST}"}
+
+
+@pytest.mark.parametrize("left", ["another cluster", "damage"])
+async def test_a_member_file_from_before_is_corrected(cluster, advertised, kind, tmp_path, monkeypatch, left):
+    end_at_once(monkeypatch)
+    path = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml")
+
+    async def run():
+        sdk = Sdk(load_profile(path), kind)
+        await sdk("list_nodes")
+        await sdk.close()
+        return json.loads(path.with_suffix(".toml.members").read_text())["cluster_id"]
+
+    assert await run() == "test"
+    advertised.cluster_ids = dict.fromkeys(cluster.nodes, "new")
+    if left == "damage":
+        path.with_suffix(".toml.members").write_bytes(b'{"profile": \xff')
+    assert await run() == "new"
+
+
+EXITING = """
+import asyncio, contextlib, sys
+from qkms_client import AsyncClient
+
+async def main():
+    async with AsyncClient.from_profile(sys.argv[1]) as kms:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(kms.status(), 0.5)
+
+asyncio.run(main())
+"""
+
+
+async def test_the_exit_of_a_program_waits_for_no_silent_address(cluster, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        endpoints = {"node-1": f"127.0.0.1:{silent.getsockname()[1]}"}
+        profile = replace(cluster.profile(), endpoints=endpoints, timeout_s=3_600, attempt_timeout_s=3_600)
+        command = [sys.executable, "-c", EXITING, write_profile(profile, tmp_path / "profile.toml")]
+        await asyncio.to_thread(subprocess.run, command, check=True, timeout=patient(15))
+
+
+async def test_a_client_continues_if_it_may_no_longer_look_for_its_profile(
+    cluster, advertised, open_sdk, tmp_path, monkeypatch
+):
+    """As in a service that gives up its privileges after the start."""
+    path, stat = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml"), os.stat
+
+    def deny(name, **options):  # File modes would not stop root.
+        if str(name) == str(path):
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return stat(name, **options)
+
+    sdk = open_sdk(load_profile(path))
+    monkeypatch.setattr(os, "stat", deny)
+    assert await find_server(sdk) == "node-1"
 
 
 @pytest.mark.parametrize("name", ["node-1", "balancer"])
