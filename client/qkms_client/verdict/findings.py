@@ -9,18 +9,18 @@ CRITICAL = ("no-response", "two-histories", "no-quorum", "no-keys")
 """Names of findings that cannot be ignored."""
 
 _OF_NODES = {
-    "root-below-policy": r"below policy|passed without QKD",
+    "root-below-policy": r"^root epoch \d+ (.*below policy|passed without QKD)",
     "certificate-expiring": r"^the certificate ",
     "ca-expiring": r"^the CA of \S+ expires",
     "cannot-sign": r"^\S+ cannot sign: ",
-    "certificate-revoked": r" was revoked on ",
+    "certificate-revoked": r"^(the CA of )?certificate .* was revoked on ",
     "may-not-vote": MAY_NOT_VOTE,
-    "clock": r"this node's clock",
-    "disk-space": r"data disk has only",
+    "clock": r"^(this node's clock|the ledger's time|no majority of the voters' clocks) ",
+    "disk-space": r"^this node's data disk has only ",
     "ledger-filling": r"^the ledger holds ",
     "upgrade-pending": r"^cluster version \d+ stays",
     "access-pattern": r"^access\.|^(policies|roles|tenants)/|patterns match nothing",
-    "root-policy": r"root\.policy",
+    "root-policy": r"^root\.policy: ",
 }
 """Nodes of every release report their warnings as text. The first pattern that matches names one."""
 

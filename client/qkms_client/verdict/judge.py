@@ -21,6 +21,7 @@ from qkms_client.verdict.members import (
     MemberState,
     Responses,
     Survey,
+    awaits_restore,
     compute_time_left,
     get_staleness_bound,
     has_quorum,
@@ -182,6 +183,8 @@ def _list_outages(found: Survey, voters: set[str], voting: set[str]) -> Iterator
     elif not any(member.serves for member in found.members):
         if attempt := describe_attempt(found.reference):
             yield Finding("no-keys", attempt, "See the nodes' notes, and qkms links")
+        elif awaits_restore(found.reference):
+            yield Finding("no-keys", "the cluster waits for its backup", "Restore it (docs/operate/backup.md)")
         else:
             advice = "Unseal or repair a node. If none has the root, run qkms recovery open"
             yield Finding("no-keys", "every node is down, sealed, without the root or unable to audit", advice)

@@ -1,7 +1,7 @@
 """Combines the nodes' own views into one state for each member. Pure."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import Enum
 
@@ -17,6 +17,8 @@ MAX_BEHIND = 1_000
 """The same in log entries, for a member that only the leader reports on."""
 MAY_NOT_VOTE = "it votes once it has caught up"
 """Part of the warning of a voter whose disk may lack entries."""
+AWAITS_RESTORE = "serves no keys until a backup is restored"
+"""Part of the warning of a node with `cluster.await_restore`."""
 _STALENESS_BOUND = "limits.default_max_staleness_ms"
 _DEFAULT_BOUND_MS = 30_000
 
@@ -73,6 +75,8 @@ def survey(responses: Responses) -> Survey | None:
     }
     others = {node: status for node, status in responded.items() if node not in statuses}
     members = tuple(_assess(member, reference, statuses, others) for member in reference.members)
+    if awaits_restore(reference):
+        members = tuple(replace(member, serves=False) for member in members)
     return Survey(reference, statuses, others, members)
 
 
@@ -80,6 +84,11 @@ def has_quorum(status: NodeStatus) -> bool:
     """Whether a node has a leader, and a quorum has confirmed its state just now."""
     header = status.header
     return bool(header and header.leader_known and header.staleness is not None and header.staleness <= MAX_LAG)
+
+
+def awaits_restore(status: NodeStatus) -> bool:
+    """Whether a node refuses calls for keys until a backup is restored."""
+    return any(AWAITS_RESTORE in warning for warning in status.warnings)
 
 
 def get_history(status: NodeStatus) -> int:
