@@ -17,6 +17,7 @@ class Retirement:
 
     `disabled`: since when. `due`: when another call can schedule the destruction, if none has needed it.
     `wanted`: calls refused since then because they needed a disabled version of this key, at the nodes in `asked`.
+    `unreached`: members that the profile lacks and that did not respond; they may have refused such calls too.
     """
 
     version: KeyVersion
@@ -24,3 +25,4 @@ class Retirement:
     due: datetime | None = None
     wanted: tuple[AuditRecord, ...] = ()
     asked: tuple[str, ...] = ()
+    unreached: tuple[str, ...] = ()

@@ -19,15 +19,17 @@ class AsyncClusterCalls(AsyncRunner):
     async def status_of_all(self, *, timeout: float | None = None) -> dict[str, NodeStatus | QkmsError]:
         """Returns the status of every node in the profile and of every other member, or the error of its call.
 
-        `timeout` applies to each node; the default is the time limit of one attempt.
+        `timeout` applies to each node. The default is the time limit of one attempt, and a third of it for the
+        connection to a node that the profile lacks, or that its peers do not reach either.
         """
         limit = self.profile.attempt_timeout_s if timeout is None else timeout
+        hurried = timeout is None
 
         async def fetch(node: str) -> NodeStatus | QkmsError:
-            if not nodes[node]:
+            if not nodes.get(node, True):
                 return Unavailable(f"{node} has been added, but has not joined yet")
             try:
-                return await self.status(node, timeout=limit)
+                return await self._run(flows.status(self._rules, node, limit, hurried=hurried))
             except QkmsError as error:
                 return error
 
@@ -35,6 +37,8 @@ class AsyncClusterCalls(AsyncRunner):
         while True:  # A status may name further members.
             nodes = await self._run(flows.list_known_nodes(self._rules))
             new = [node for node in nodes if node not in found]
+            if not new and hurried:
+                new, hurried = flows.list_overdue(found, self.endpoints), False
             if not new:
                 return {node: found[node] for node in nodes}
             results = [result async for result in self._in_order(fetch, new, len(new))]

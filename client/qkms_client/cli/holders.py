@@ -1,6 +1,7 @@
-"""Finds the nodes that hold roots, for commands that witnesses have no part in."""
+"""Chooses the nodes for commands that visit them all."""
 
-from qkms_client.errors import QkmsError
+from qkms_client.cli.output import warn
+from qkms_client.errors import DeadlineExceeded, QkmsError, Unavailable
 from qkms_client.sync.client import Client
 
 
@@ -12,3 +13,24 @@ def list_holders(client: Client, timeout: float | None) -> list[str]:
         return list(client.endpoints)
     witnesses, nodes = {member.id for member in members if member.witness}, client.list_nodes(timeout=timeout)
     return [node for node in nodes if node not in witnesses] or nodes
+
+
+def is_out_of_reach(client: Client, node: str, response: object) -> bool:
+    """Whether a member that the profile lacks gave no response. That fails no command: it may be behind NAT."""
+    return node not in client.endpoints and isinstance(response, Unavailable | DeadlineExceeded)
+
+
+def drop_unreachable(client: Client, nodes: list[str], timeout: float | None, effect: str) -> list[str]:
+    """Returns the nodes without those that are out of reach, unless all are. `effect`: for the warning."""
+    if set(nodes) <= set(client.endpoints):
+        return nodes
+    found = client.status_of_all(timeout=timeout)
+    reached = [node for node in nodes if not is_out_of_reach(client, node, found.get(node))] or nodes
+    for node in (node for node in nodes if node not in reached):
+        warn_out_of_reach(node, effect, found[node])
+    return reached
+
+
+def warn_out_of_reach(node: str, effect: str, error: object) -> None:
+    """Warns that a command goes on without this member."""
+    warn(f"{node} {effect}: it does not respond; if it runs, put its address into your profile ({error})")

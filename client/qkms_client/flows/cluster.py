@@ -1,5 +1,6 @@
 """Cluster: status of nodes, QKD links, and the root."""
 
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from qkms.v1 import cluster_pb2 as pb
@@ -8,14 +9,25 @@ from qkms_client.codec import decode
 from qkms_client.errors import OutcomeUnknown, QkmsError
 from qkms_client.transport.call import Rules, call, learn_members
 from qkms_client.transport.flow import Flow, Pause
+from qkms_client.transport.status import NotSent
 from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
 
 
-def status(rules: Rules, node: str | None, timeout: float | None) -> Flow[NodeStatus]:
-    """GetStatus of one node, or of any healthy one."""
-    response = yield from call(rules, pb.GetStatusRequest(), pb.GetStatusResponse, timeout=timeout, only=node)
+def status(rules: Rules, node: str | None, timeout: float | None, *, hurried: bool = False) -> Flow[NodeStatus]:
+    """GetStatus of one node, or of any healthy one. `hurried`: see `call`."""
+    request = pb.GetStatusRequest()
+    response = yield from call(rules, request, pb.GetStatusResponse, timeout=timeout, only=node, hurried=hurried)
     rules.record_members(response.status.members, response.header, response.status.cluster_id)
     return decode.node_status(response.status, decode.header(response.header))
+
+
+def list_overdue(found: Mapping[str, NodeStatus | QkmsError], configured: Collection[str]) -> list[str]:
+    """The profile's nodes that accepted no connection, although a peer reaches them or nobody has responded."""
+    statuses = [each for each in found.values() if isinstance(each, NodeStatus)]
+    running = {member.id for each in statuses for member in each.members if member.connected and not member.silent}
+    return [
+        node for node in configured if isinstance(found.get(node), NotSent) and (node in running or not statuses)
+    ]
 
 
 def list_nodes(rules: Rules, timeout: float | None, *, witnesses: bool = True) -> Flow[list[str]]:

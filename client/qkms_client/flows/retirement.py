@@ -6,7 +6,7 @@ Each call reads the state from the cluster and takes the next step if it is due,
 from datetime import datetime, timedelta
 
 from qkms.v1 import key_pb2 as pb
-from qkms_client.errors import AuditUnavailable, VersionIsPrimary, VersionNotFound
+from qkms_client.errors import AuditUnavailable, DeadlineExceeded, Unavailable, VersionIsPrimary, VersionNotFound
 from qkms_client.flows.audit import audit_filter, audit_page
 from qkms_client.flows.cluster import list_nodes
 from qkms_client.flows.keys import change_version, get_key, list_versions
@@ -46,15 +46,32 @@ def retire_version(
         disable = pb.DisableVersionRequest(request_id=request_ids[0], name=current.name)
         disabled = yield from change_version(rules, disable, pb.DisableVersionResponse, timeout)
         return Retirement(disabled, now, now + quiet)
-    nodes = tuple((yield from list_nodes(rules, timeout, witnesses=False)))  # services may call any of them
+    members = yield from list_nodes(rules, timeout, witnesses=False)  # services may call any of them
+    unreached = yield from _list_unreached(rules, members, timeout)
+    nodes = tuple(node for node in members if node not in unreached)
     since = yield from _find_disable_time(rules, nodes, name, timeout)
     wanted = yield from _list_refused_calls(rules, nodes, parent, since, timeout)
     if wanted or now < since + quiet:
-        return Retirement(current, since, since + quiet, wanted, nodes)
+        return Retirement(current, since, since + quiet, wanted, nodes, unreached)
     yield from _require_all_calls(rules, nodes, name, since, timeout)
     destroy = pb.DestroyVersionRequest(request_id=request_ids[1], name=current.name)
     scheduled = yield from change_version(rules, destroy, pb.DestroyVersionResponse, timeout)
-    return Retirement(scheduled, since, since + quiet, (), nodes)
+    return Retirement(scheduled, since, since + quiet, (), nodes, unreached)
+
+
+def _list_unreached(rules: Rules, members: list[str], timeout: float | None) -> Flow[tuple[str, ...]]:
+    """The members that the profile lacks and that do not respond, as behind a firewall. Raises if that is all."""
+    configured = members if rules.directory is None else rules.directory.configured
+    anything = audit_filter("", "", "", "", "", None, None)
+    unreached: list[str] = []
+    for node in (node for node in members if node not in configured):
+        try:
+            yield from audit_page(rules, AuditChain.CALLS, anything, node, "", 1, timeout or rules.attempt_timeout)
+        except (Unavailable, DeadlineExceeded):
+            if len(unreached) == len(members) - 1:
+                raise
+            unreached.append(node)
+    return tuple(unreached)
 
 
 def _find_disable_time(rules: Rules, nodes: tuple[str, ...], name: str, timeout: float | None) -> Flow[datetime]:

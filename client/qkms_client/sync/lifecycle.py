@@ -240,7 +240,8 @@ class LifecycleCalls(Runner):
         Before the first call, rotate the key and rewrap all data under the version. The first call disables the
         version; `enable_version` reverts that. After `quiet`, if no member has refused a call that
         needed it, the next call schedules the destruction with the cluster's grace period; `restore_version`
-        reverts that. Requires `audit.query`. Raises VersionIsPrimary.
+        reverts that. A member that the profile lacks and that does not respond is left out: check `unreached`.
+        Requires `audit.query`. Raises VersionIsPrimary.
         """
         ids = (new_request_id(None), new_request_id(None))
         flow = retirement.retire_version(self._rules, key, version, quiet, datetime.now(UTC), ids, timeout)

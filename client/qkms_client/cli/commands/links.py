@@ -9,6 +9,7 @@ from qkms.cli.parameters import Duration
 from qkms_client.cli import options
 from qkms_client.cli.commands.links_watch import watch_links
 from qkms_client.cli.failure import UNAVAILABLE
+from qkms_client.cli.holders import drop_unreachable
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table
 from qkms_client.errors import QkmsError
@@ -116,7 +117,12 @@ def collect_from_nodes(
 ) -> tuple[list[Found], bool]:
     """Calls one node or all; returns the results and whether any responded. Raises the error of `node`."""
     found: list[Found] = []
-    asked = [node] if node is not None else client.list_nodes(timeout=settings.timeout)
+    if node is None:
+        asked = drop_unreachable(
+            client, client.list_nodes(timeout=settings.timeout), settings.timeout, "is left out"
+        )
+    else:
+        asked = [node]
     failed = 0
     for each in asked:
         try:

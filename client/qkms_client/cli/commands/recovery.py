@@ -8,7 +8,7 @@ from qkms.cli.parameters import DiskPath
 from qkms_client.cli import options, secrets
 from qkms_client.cli.effects import effects
 from qkms_client.cli.failure import exit_code, explanation
-from qkms_client.cli.holders import list_holders
+from qkms_client.cli.holders import drop_unreachable, list_holders
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.output_files import FileOutput, Outputs
@@ -124,7 +124,8 @@ def open_(settings: Settings, share_files: tuple[str, ...], nodes: tuple[str, ..
     recovered: dict[str, list[int]] = {}
     failures: list[QkmsError] = []
     with settings.client() as client:
-        for node in nodes or list_holders(client, settings.timeout):
+        holders = [] if nodes else list_holders(client, settings.timeout)
+        for node in nodes or drop_unreachable(client, holders, settings.timeout, "is left out"):
             try:
                 recovered[node] = list(client.open_recovery(node, texts, timeout=settings.timeout))
             except QkmsError as error:

@@ -11,7 +11,7 @@ from qkms.fs.passphrases import (
 )
 from qkms_client.cli import options, secrets
 from qkms_client.cli.failure import exit_code
-from qkms_client.cli.holders import list_holders
+from qkms_client.cli.holders import drop_unreachable, is_out_of_reach, list_holders, warn_out_of_reach
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import plain, print_json, table
 from qkms_client.errors import QkmsError, UnsealRejected
@@ -38,6 +38,8 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
 
     The node stays sealed across restarts until you unseal it. It keeps replicating, and refuses calls that
     need a key with SEALED. Sealing needs no quorum.
+
+    With --all, a member that your profile lacks and that does not respond causes only a warning.
     """
     with settings.client() as client:
         responses: dict[str, Response] = {}
@@ -46,6 +48,11 @@ def seal(settings: Settings, node: str | None, everywhere: bool, even_if_last: b
                 responses[each] = client.seal(each, even_if_last=even_if_last, timeout=_limit(settings, client))
             except QkmsError as error:
                 responses[each] = error
+    missed = [
+        each for each, response in responses.items() if everywhere and is_out_of_reach(client, each, response)
+    ]
+    for each in missed if len(missed) < len(responses) else ():
+        warn_out_of_reach(each, "MAY STILL SERVE KEYS", responses.pop(each))
     _show(settings, responses)
 
 
@@ -67,6 +74,8 @@ def unseal(settings: Settings, node: str | None, everywhere: bool, secret_file: 
     """
     with settings.client() as client:
         nodes = _nodes(settings, client, node, everywhere)
+        if everywhere:
+            nodes = drop_unreachable(client, nodes, settings.timeout, "may still be sealed")
         seals = _fetch_seals(client, nodes, _limit(settings, client))
         content = _read_secret(seals.values(), secret_file)
         attempts = {each: _list_attempts(content, seals.get(each)) for each in nodes}

@@ -7,7 +7,7 @@ import click
 from qkms.printable import escape_controls
 from qkms_client.cli import options
 from qkms_client.cli.options import Settings
-from qkms_client.cli.output import print_json
+from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.periods import Period
 from qkms_client.retirement import QUIET, Retirement
 from qkms_client.types import VersionState
@@ -39,6 +39,11 @@ def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
     """
     with settings.client() as client:
         done = client.retire_version(key, version, quiet=timedelta(seconds=quiet), timeout=settings.timeout)
+    for node in done.unreached:
+        warn(
+            f"{node} was not asked whether a call needed the version: it does not respond; if it runs, put its "
+            f"address into your profile, and check: qkms audit query calls --node {node} --code VERSION_DISABLED"
+        )
     if settings.json:
         print_json(done)
     else:

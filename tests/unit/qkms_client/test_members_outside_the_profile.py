@@ -1,0 +1,121 @@
+"""Commands that visit all members go on without one that the profile lacks; status does not wait for it."""
+
+import asyncio
+import json
+import socket
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from click.testing import CliRunner
+from tests.unit.qkms_client.conftest import Sdk, header, write_profile
+
+from qkms.pki.development import Identity
+from qkms.v1 import audit_pb2, key_pb2
+from qkms.v1 import cluster_pb2 as pb
+from qkms_client import NodeStatus, errors
+from qkms_client.cli.main import main
+from qkms_client.transport import call
+from qkms_dev.cluster.waits import patient
+
+COMMANDS = {
+    "ClusterService/Seal": ("seal", "--all"),
+    "ClusterService/Unseal": ("unseal", "--all"),
+    "KeyService/DestroyVersion": ("keys", "retire", "a", "1"),
+}
+
+
+@pytest.fixture
+def connected(cluster):
+    """Scripts the nodes. Returns the members that their peers reach."""
+    reached = set(cluster.nodes)
+    disabled = audit_pb2.AuditRecord(number=1)
+    disabled.time.FromDatetime(datetime.now(UTC) - timedelta(days=2))
+    old = key_pb2.KeyVersion(name="keys/a/versions/1", version=1, state=key_pb2.SUSPENDED)
+
+    def describe(name):
+        members = [
+            pb.Member(id=node, rpc_address=address, joined=True, holds_root=True, connected=node in reached)
+            for node, address in cluster.endpoints.items()
+        ]
+        return pb.GetStatusResponse(header=header(node=name), status=pb.NodeStatus(node_id=name, members=members))
+
+    def query(request, _):
+        return audit_pb2.QueryAuditResponse(records=[disabled] * (request.chain == audit_pb2.MUTATIONS))
+
+    for name, node in cluster.nodes.items():
+        node.on("ClusterService/GetStatus", pb.GetStatusRequest, lambda *_, name=name: describe(name))
+    cluster.on_all("AuditService/QueryAudit", audit_pb2.QueryAuditRequest, query)
+    for module, method, fields in (
+        (pb, "ClusterService/Seal", {"seal": pb.SealStatus(sealed=True)}),
+        (pb, "ClusterService/Unseal", {}),
+        (key_pb2, "KeyService/GetKey", {"key": key_pb2.Key(name="keys/a", primary_version=2)}),
+        (key_pb2, "KeyService/ListVersions", {"versions": [old]}),
+        (key_pb2, "KeyService/DestroyVersion", {"version": old}),
+    ):
+        request, response = (getattr(module, method.split("/")[1] + kind) for kind in ("Request", "Response"))
+        cluster.on_all(method, request, lambda *_, made=response(**fields): made)  # noqa: B008
+    return reached
+
+
+def select(cluster, *nodes, **fields):
+    return replace(cluster.profile(), endpoints={node: cluster.endpoints[node] for node in nodes}, **fields)
+
+
+@pytest.mark.parametrize("method", COMMANDS)
+@pytest.mark.parametrize("in_profile", [False, True])
+async def test_an_unreachable_member_fails_a_command_only_if_the_profile_has_it(
+    cluster, connected, tmp_path, method, in_profile
+):
+    path = write_profile(select(cluster, "node-1", *["node-3"] * in_profile), tmp_path / "profile.toml")
+    await cluster.stop("node-3")
+    words = ["--profile", str(path), *COMMANDS[method], "--json", "--timeout", str(patient(0.5))]
+    done = await asyncio.to_thread(CliRunner().invoke, main, words)
+    assert done.exit_code == (4 if in_profile else 0), done.output
+    assert ("qkms: warning: node-3 " in done.stderr) is not in_profile
+    if in_profile:
+        return
+    result = json.loads(done.stdout)
+    if "retire" in words:
+        assert (result["asked"], result["unreached"], cluster.total(method)) == (
+            ["node-1", "node-2"],
+            ["node-3"],
+            1,
+        )
+    else:
+        assert (list(result), cluster.total(method)) == (["node-1", "node-2"], 2)
+
+
+async def test_a_named_member_that_is_unreachable_fails_the_command(cluster, connected, tmp_path):
+    path = write_profile(select(cluster, "node-1"), tmp_path / "profile.toml")
+    await cluster.stop("node-3")
+    words = ["--profile", str(path), "seal", "--node", "node-3", "--timeout", str(patient(0.5))]
+    assert (await asyncio.to_thread(CliRunner().invoke, main, words)).exit_code == 4
+
+
+@pytest.mark.parametrize("in_profile", [False, True])
+@pytest.mark.parametrize("fault", ["dead", "silent"])
+async def test_status_does_not_wait_for_a_node_that_is_down_or_not_in_the_profile(
+    cluster, connected, kind, monkeypatch, fault, in_profile
+):
+    monkeypatch.setattr(call, "CONNECT_SHARE", patient(0.5) / 3_600)
+    await cluster.stop("node-3")
+    connected -= {"node-3"} if in_profile else set()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        if fault == "silent":
+            cluster.nodes["node-3"].address = f"127.0.0.1:{silent.getsockname()[1]}"
+        sdk = Sdk(select(cluster, "node-1", *["node-3"] * in_profile, attempt_timeout_s=3_600), kind)
+        try:
+            found = await asyncio.wait_for(sdk("status_of_all"), patient(15))
+        finally:
+            await sdk.close()
+    assert isinstance(found.pop("node-3"), errors.Unavailable)
+    assert [type(each) for each in found.values()] == [NodeStatus] * 2
+
+
+async def test_status_waits_for_a_node_of_the_profile_that_its_peers_reach(cluster, connected, sdk):
+    await cluster.stop("node-3")
+    asking = asyncio.ensure_future(sdk("status_of_all"))
+    await asyncio.sleep(0.5)
+    await cluster.serve("node-3", cluster.authority.issue(Identity("node", "node-3")))
+    assert isinstance((await asking)["node-3"], NodeStatus)
