@@ -12,7 +12,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.ledger.access.tokens import expiry_after
-from qkms_node.ledger.certificates.matching import covers, find_revocation, format_name
+from qkms_node.ledger.certificates.matching import any_covers, find_revocation, format_name, key_of
 from qkms_node.ledger.certificates.records import CertificateId, Selector
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.members.cluster_version import RECOVERY
@@ -123,7 +123,7 @@ def _note_lost_members(backup: State, backup_s: int, target: Target, findings: F
     for node_id in sorted(backup.members):
         principal = node_uri(target.config.tls.trust_domain, node_id)
         selector = Selector(principal=principal, issued_before_ms=(backup_s + 1) * 1000)
-        if not any(covers(backup, selector, certificate) for certificate in target.certificates):
+        if not any(any_covers(backup, {key_of(selector): selector}, each) for each in target.certificates):
             command = f"qkms cert revoke --principal {principal} --issued-before {before:%Y-%m-%dT%H:%M:%SZ}"
             text = f"revoke the lost node: `{command}`"
             findings.unapplied.append(Finding(f"nodes/{node_id}", text, target.now_ms))
