@@ -49,7 +49,7 @@ def check_members(found: Survey, responses: Responses, caller: Caller) -> Iterat
             yield Finding("node-sealed", message, f"Run qkms unseal --node {node}", (node,))
         elif _lacks_root(found, node, member.condition):
             message = f"{node} lacks the active root and serves no keys"
-            advice = "It gets the root from its peers: check qkms links. If none has it, run qkms recovery open"
+            advice = "It gets the root from its peers (see qkms links); if none has it, run qkms recovery open"
             yield Finding("node-without-root", message, advice, (node,))
     for node, status in sorted(found.others.items()):
         if not has_other_history(status, found.reference):
@@ -87,14 +87,14 @@ _ADVICE = {
 
 
 def check_signers(found: Survey, caller: Caller) -> Iterator[Finding]:
-    """Yields a finding if no node renews certificates, although the cluster has a CA of its own."""
+    """Yields a finding if no node renews certificates, although the cluster has intermediates or its own CA."""
     # Nodes without a cluster version do not say whether they sign, nor do peers say it of a member.
     if any(status.signs or not status.cluster_version for status in found.statuses.values()):
         return
     if any(member.condition is Condition.UNREACHED for member in found.members):
         return
     own_ca = re.compile(rf"CN={re.escape(found.reference.cluster_id[:_MAX_NAME])} CA( \d+)?")
-    if any(own_ca.fullmatch(ca.name) for ca in caller.cas):
+    if caller.has_intermediates or any(own_ca.fullmatch(ca.name) for ca in caller.cas):
         yield Finding(
             "no-signing-node",
             "no running node can sign certificates, so none is renewed and no node can join",

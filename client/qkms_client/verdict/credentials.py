@@ -6,6 +6,7 @@ from datetime import datetime
 from cryptography import x509
 
 from qkms.crypto.unreadable import UNREADABLE
+from qkms.pki.authority import is_node_intermediate
 from qkms.pki.chains import find_issuers
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
@@ -22,12 +23,16 @@ class Certificate:
 
 @dataclass(frozen=True)
 class Caller:
-    """`endpoints`: the nodes in its profile. `renews`: its client renews `certificate`. `cas`: those in use."""
+    """`endpoints`: the nodes in its profile. `renews`: its client renews `certificate`. `cas`: those in use.
+
+    `has_intermediates`: its files hold the intermediate of a signing node, under whatever root.
+    """
 
     endpoints: tuple[str, ...] = ()
     certificate: Certificate | None = None
     renews: bool = False
     cas: tuple[Certificate, ...] = ()
+    has_intermediates: bool = False
 
 
 def read_caller(profile: Profile) -> Caller:
@@ -39,9 +44,11 @@ def read_caller(profile: Profile) -> Caller:
         # A bundle may hold CAs that nobody here uses. The first one issues the cluster's next certificates.
         used = dict.fromkeys([trusted[0], *find_issuers(chain[0], [*trusted, *chain[1:]])])
         cas = tuple(_describe(ca.subject.rfc4514_string(), ca) for ca in used)
+        has_intermediates = any(map(is_node_intermediate, [*trusted, *chain[1:]]))
     except UNREADABLE:
         raise ProfileInvalid(f"{profile.ca} or {profile.certificate} is not a PEM certificate") from None
-    return Caller(tuple(profile.endpoints), _describe(str(profile.certificate), chain[0]), profile.renew, cas)
+    own = _describe(str(profile.certificate), chain[0])
+    return Caller(tuple(profile.endpoints), own, profile.renew, cas, has_intermediates)
 
 
 def _describe(name: str, certificate: x509.Certificate) -> Certificate:

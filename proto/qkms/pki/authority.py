@@ -11,6 +11,7 @@
 A CA that exists elsewhere, such as a company's, signs requests instead: `certificate_request`.
 """
 
+import re
 import secrets
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -254,6 +255,14 @@ def create_successor(folder: Path, present: bytes) -> Authority:
     except UNREADABLE:
         uris = []
     return Authority.create(folder, f"{base[:58]} {int(number) + 1}", to_pem([old, *intermediates]), uris)
+
+
+def is_node_intermediate(certificate: x509.Certificate) -> bool:
+    """Whether `sign_intermediate` made it, as its name and path length show. Raises UNREADABLE."""
+    issuer = certificate.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
+    prefix = str(issuer[0].value) if issuer else certificate.issuer.rfc4514_string()
+    named = re.fullmatch(rf"{re.escape(prefix[:28])} \S+ [0-9a-f]{{6}}", common_name_of(certificate))
+    return named is not None and count_levels_below(certificate) == 1
 
 
 def has_expired(certificate: x509.Certificate) -> bool:

@@ -3,8 +3,10 @@
 from dataclasses import replace
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from tests.unit.qkms_client.verdict.test_judge import everywhere, names, three
 
-from qkms.pki.authority import Authority, Subject
+from qkms.pki.authority import Authority, Subject, to_pem
 from qkms_client import Profile, errors
 from qkms_client.verdict.credentials import read_caller
 
@@ -19,6 +21,15 @@ def profile():
 
 def test_the_first_ca_and_the_callers_issuer_count(profile):
     assert [ca.name for ca in read_caller(profile).cas] == ["CN=example CA 2", "CN=example CA"]
+
+
+def test_a_missing_signing_node_is_reported_under_a_company_root_only_if_nodes_have_intermediates():
+    root = Authority.generate("Example Corporation Root Certification Authority")
+    certificate, key = sorted(root.issue(Subject("me", "spiffe://example/operator/me")))
+    intermediate = root.sign_intermediate(ec.generate_private_key(ec.SECP256R1()).public_key(), "n1")
+    for added, expected in (([], False), ([intermediate], True)):
+        caller = read_caller(Profile({"n1": "127.0.0.1:1"}, to_pem([root.certificate, *added]), certificate, key))
+        assert ("no-signing-node" in names(everywhere(three(), signs=False), caller)) is expected
 
 
 @pytest.mark.parametrize("field", ["ca", "certificate"])
