@@ -7,16 +7,24 @@ import signal
 
 import pytest
 from click.testing import CliRunner
-from tests.integration.test_member_runbooks import site  # noqa: F401
 
 from qkms_client.cli.main import main
 from qkms_dev.cluster.waits import NotYet, wait_for
+from runbook_cluster import open_runbook_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
-def test_status_from_health_to_two_histories(site):  # noqa: F811
-    def status(*arguments, profile=site.profile):
+@pytest.fixture
+def site(tmp_path):
+    with open_runbook_cluster(tmp_path) as cluster:
+        yield cluster
+
+
+def test_status_from_health_to_two_histories(site):
+    operator = site.folder / "example/operator/profile.toml"
+
+    def status(*arguments, profile=operator):
         return CliRunner().invoke(main, ["--profile", str(profile), "status", *arguments])
 
     def expect(code, first_line, *findings, **where):
@@ -38,25 +46,25 @@ def test_status_from_health_to_two_histories(site):  # noqa: F811
     )
     assert status("--check", "--ignore", "no-quorum").exit_code == 2
     (site.folder / "shares").mkdir()
-    site.typed("qkms recovery init --shares 3 --threshold 2 --out-dir shares")
-    site.typed("qkms backup save keys.backup")
+    site.shell.run("qkms recovery init --shares 3 --threshold 2 --out-dir shares")
+    site.shell.run("qkms backup save keys.backup")
     expect(0, f"OK: {works} 1 node failure")
     assert list(json.loads(status("--json").stdout)) == ["node-1", "node-2", "node-3"]
     assert json.loads(status("--json", "--verdict").stdout)["node_failures"] == 1
 
-    pinned = site.profile.with_name("pinned.toml")
-    pinned.write_text("pin_endpoints = true\n" + re.sub(r'(?m)^"?node-[23].*\n', "", site.profile.read_text()))
+    pinned = operator.with_name("pinned.toml")
+    pinned.write_text("pin_endpoints = true\n" + re.sub(r'(?m)^"?node-[23].*\n', "", operator.read_text()))
     assert "connected to its peers" in expect(0, f"OK: {works} 1 node failure", profile=pinned)
 
-    os.kill(site.nodes["node-3"].pid, signal.SIGSTOP)
+    os.kill(site.shell.servers["example/node-3"].pid, signal.SIGSTOP)
     expect(10, f"WARNING: {works} 0 node failures", "node-down", profile=pinned)
-    site.nodes["node-3"].kill()
-    site.nodes["node-2"].kill()
+    site.kill("node-3")
+    site.kill("node-2")
     expect(4, "CRITICAL: writes have stopped", "no-quorum", "node-down", "node-down")
 
-    site.nodes["node-1"].kill()
-    site.typed("qkms-node continue-alone --config example/node-1/node.toml --yes")
+    site.kill("node-1")
+    site.shell.run("qkms-node continue-alone --config example/node-1/node.toml --yes")
     for node in ("node-1", "node-2"):
-        site.nodes[node].start()
+        site.start(node)
     shown = expect(1, "CRITICAL: the nodes have two histories", "two-histories", "no-backup")
     assert "history: a node continued alone at " in shown
