@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 from tests.integration.test_bootstrap import first_port
-from tests.integration.test_member_runbooks import Site
+from tests.integration.typed_site import Site
 
 from qkms_client import Client, load_profile
 from qkms_client.cli.main import main

@@ -103,7 +103,7 @@ async def rate_limited(node, subject, action):
     limited = Rule((action,), rate_limit=RateLimit(per_minute=1, burst=1))
     # Buckets go by the name of the rule, so each action gets a policy of its own.
     policy = action.replace("_", "-")
-    others = sorted(ACTIONS - {action})
+    others = sorted(ACTIONS - {action, "backup.save"})  # which would allow a backup without the limit
     await node.admin.create_policy(policy, [limited, *(Rule(tuple(others[at::4])) for at in range(4))])
     await node.admin.update_role("bob", principals=[BOB.uri], policies=[policy])
     with suppress(QkmsError):

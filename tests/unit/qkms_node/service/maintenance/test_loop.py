@@ -14,12 +14,16 @@ import pytest
 from local_node import local_node
 from qkms_client import AsyncClient
 from qkms_node.ledger.access.records import TokenRecord
+from qkms_node.ledger.certificates.records import CertificateRecord
 from qkms_node.ledger.commands import AdvanceTime, encode_command
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.queues import Queue
 from qkms_node.service.maintenance.loop import _mark, supervise
 
-HINTS = typing.get_type_hints(State) | {"tokens": dict[str, TokenRecord]}
+HINTS = typing.get_type_hints(State) | {
+    "tokens": dict[str, TokenRecord],
+    "certificates": dict[str, CertificateRecord],
+}
 
 
 def absurd(kind: Any) -> Any:
