@@ -62,7 +62,7 @@ def plan_step(cluster: Membership, request: Request) -> ReplacementStep:
     """Returns the next step. Raises MemberNotFound, MemberExists and UpgradeRequired if there can be none."""
     old, new = cluster.members.get(request.old), cluster.members.get(request.new)
     if request.old == request.new:
-        old, new = (None, new) if new is not None and new.replaces else (old, None)
+        old, new = (None, new) if new is not None and new.replaces == new.id else (old, None)
     predecessor = old if old is not None and old.role else cluster.former.get(request.old, old)
     if predecessor is None:
         return _finish_unrecorded(request, new)
@@ -218,7 +218,8 @@ def _find_obstacle(cluster: Membership, new: Member) -> str:
     if not new.joined or (cluster.is_recorded and not new.seal_mode):
         return f"{new.id} to join and start"
     if not (new.connected and new.acting_role):
-        return f"{new.id} to connect"
+        again = f"; if it is lost again, first run qkms cluster remove {new.id}" if new.replaces == new.id else ""
+        return f"{new.id} to connect{again}"
     running = [member for member in cluster.members.values() if member.connected]
     lacks_root = not new.holds_root and any(member.holds_root for member in cluster.members.values())
     lacks_epochs = {epoch for member in running for epoch in member.epochs} - set(new.epochs)

@@ -141,3 +141,14 @@ def test_before_cluster_version_8_the_steps_follow_from_the_roles():
     voter = replace(new, role=VOTER, acting_role=VOTER)
     assert plan(voter, **old_cluster).action is Action.REMOVE
     assert plan_step(Membership({"node-4": voter}), Request("node-1", "node-4")).action is Action.DONE
+
+
+def test_a_node_that_once_replaced_another_can_return_under_its_id():
+    dead = successor(VOTER, connected=False, site="")
+    assert plan(dead, former=[node(1)], old="node-4").action is Action.REMOVE
+
+
+def test_a_node_that_is_lost_after_its_return_names_the_way_on():
+    members = {m.id: m for m in (node(2), node(1, replaces="node-1", connected=False))}
+    step = plan_step(Membership(members, {"node-1": node(1)}), Request("node-1", "node-1"))
+    assert (step.action, "qkms cluster remove node-1" in step.description) == (Action.WAIT, True)
