@@ -13,11 +13,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 import msgspec
 
-from qkms.fs.redaction import HIDDEN
+from qkms.fs.redaction import HIDDEN, may_be_secret
 from qkms_node.config.node import Config
 
 OWN = frozenset(
@@ -166,9 +165,6 @@ def _export(value: Any, config: Config) -> Any:
 
 
 def _hide_credentials(url: str) -> str:
-    """A user name, password or query may be a credential."""
-    try:
-        parts = urlsplit(url)
-    except ValueError:
-        return f"https://{HIDDEN}"
-    return f"https://{HIDDEN}" if "@" in parts.netloc or parts.query or parts.fragment else url
+    """A user name, password, query or random part of the path may be a credential."""
+    is_suspect = any(sign in url for sign in "@?#") or any(map(may_be_secret, url.split("/")[3:]))
+    return f"https://{HIDDEN}" if is_suspect else url

@@ -102,6 +102,8 @@ def test_the_lifetime_of_certificates_is_inherited_without_the_key_that_signs_th
     [
         {"seal": {"mode": "passphrase", "secret_file": "hunter2"}},
         {"tracing": {"endpoint": "https://user:hunter2@traces.example"}},
+        {"tracing": {"endpoint": "https://user:1/hunter2@traces.example"}},
+        {"tracing": {"endpoint": "https://traces.example/ingest/hunter2QxZtLmNpRvWyKdFbHs"}},
         {"qkd": {"kmes": [{"kme_id": "a", "telemetry": [{"url": "https://kme.example/?token=hunter2"}]}]}},
     ],
 )
