@@ -13,7 +13,7 @@ from qkms_node.cli.options import PATH, NodeCommand
 from qkms_node.config.inheritance import DUTIES, list_duties, look_up
 from qkms_node.setup.join import join, review_config
 from qkms_node.setup.join_config import JoinOptions
-from qkms_node.setup.join_inherit import Inherited
+from qkms_node.setup.join_inherit import Inherited, list_references
 
 _FROM_RECORD = "Default: the address in the member record."
 
@@ -98,8 +98,12 @@ def _describe(inherited: Inherited, config: Path) -> Iterator[str]:
         yield f"  {'seal':<10} {seal['mode']}"
         for duty in list_duties(settings):
             yield f"  {duty:<10} {_summarize(look_up(settings, DUTIES[duty]))}"
+        missing = {str(need) for need in inherited.needs}
+        for name, value in list_references(settings, config.parent):
+            if value not in missing:
+                yield f"  {'uses':<10} {value}  ({name})"
     for duty, needs in inherited.waiting_needs.items():
-        files = " and ".join(str(need.path) for need in needs)
+        files = " and ".join(map(str, needs))
         yield f"Left out: {duty}. To use it, supply {files}, and uncomment its section in {config.name}."
     if seal["mode"] == "pkcs11":
         yield f"This machine needs the PKCS #11 token {seal['token_label']}; the node creates its key there."
@@ -111,7 +115,7 @@ def _describe(inherited: Inherited, config: Path) -> Iterator[str]:
             yield f"The node starts sealed. Give it its {secret}: qkms-node unseal --config {config}"
     if inherited.needs:
         yield "Supply these before the node starts; secrets and keys need mode 0600:"
-        yield from (f"  {need.path}  ({need.field})" for need in inherited.needs)
+        yield from (f"  {need}  ({need.field})" for need in inherited.needs)
 
 
 def _summarize(value: Any) -> str:

@@ -14,6 +14,7 @@ replaced: this brings back a node whose certificate has expired. A missing [qkd]
 """
 
 import json
+import re
 import socket
 import ssl
 import tomllib
@@ -47,7 +48,7 @@ from qkms_node.config.site_checks import find_site_warnings
 from qkms_node.pki.csr import make_csr
 from qkms_node.pki.tls_files import TlsFilesInvalid, TlsPaths, recover_replacement, replace_pair
 from qkms_node.setup.join_config import NAMES, JoinOptions, parse_inheritance, render_config
-from qkms_node.setup.join_inherit import Inherited, list_own_folders
+from qkms_node.setup.join_inherit import Inherited, Need, list_own_folders
 from qkms_node.setup.join_input import (
     JoinFailed,
     SharedConfig,
@@ -238,7 +239,7 @@ def _install(
     except TlsFilesInvalid as error:
         raise JoinFailed(str(error)) from None
     except ConfigError as error:
-        if inherited is None or not any(f"file {need.path} does not" in str(error) for need in inherited.needs):
+        if inherited is None or not any(_is_caused_by(error, need) for need in inherited.needs):
             if inherited is not None and (options.settings or options.seal or options.without):
                 config.unlink()
                 raise JoinFailed(
@@ -249,6 +250,12 @@ def _install(
         is_complete = False
     (options.folder / "join.json").unlink(missing_ok=True)
     return Joined(config, inherited, is_complete)
+
+
+def _is_caused_by(error: ConfigError, need: Need) -> bool:
+    if need.path is not None and str(need.path) in str(error):
+        return True
+    return f": {need.field}: " in re.sub(r"\[\d+\]", "", str(error))
 
 
 def _add_kmes(config: Path, options: JoinOptions, shared: SharedConfig) -> None:

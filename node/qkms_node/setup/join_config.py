@@ -95,7 +95,7 @@ def render_config(
             table[name] = table.get(name, {}) | fields
     text = tomli_w.dumps(table)
     for duty, sections in inherited.waiting.items():
-        files = " and ".join(str(need.path) for need in inherited.waiting_needs[duty])
+        files = " and ".join(map(str, inherited.waiting_needs[duty]))
         advice = f"{inherited.origin} also has this. To use it, supply {files}, and uncomment:\n"
         text += "\n" + textwrap.indent(advice + tomli_w.dumps(sections), "# ")
     return text, inherited

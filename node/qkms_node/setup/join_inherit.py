@@ -1,6 +1,7 @@
 """Adapts the settings that a node inherits to its machine, and lists what the operator has to supply."""
 
 import copy
+import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path, PurePath
@@ -9,6 +10,7 @@ from typing import Any
 import msgspec
 
 from qkms.addresses import split_address
+from qkms.fs.paths import configured_path
 from qkms.fs.redaction import HIDDEN
 from qkms_node.config.inheritance import (
     DATA_DIR,
@@ -31,10 +33,16 @@ KME_FIELDS = ("kme_id", "kmes", *SOURCE_FIELDS)
 
 @dataclass(frozen=True)
 class Need:
-    """A file or folder that the configuration names in `field`, and that does not exist yet."""
+    """A file or folder that the configuration names in `field`, and that does not exist yet.
+
+    Without `path`, the field is a URL that the cluster has withheld.
+    """
 
     field: str
-    path: Path
+    path: Path | None = None
+
+    def __str__(self) -> str:
+        return str(self.path or "the URL, which may hold a credential")
 
 
 @dataclass
@@ -97,6 +105,11 @@ def inherit(
 def _select(inheritance: Inheritance, me: Member, choices: Choices, *, has_kmes: bool) -> Table:
     """Drops what the new node must not take over, whatever the cluster sent."""
     settings = copy.deepcopy(inheritance.settings)
+    unfit = DUTIES.keys() - WITNESS_DUTIES if me.witness else set()
+    if choices.kmes is None and not has_kmes:
+        unfit.add("kme")
+    for duty in {*choices.without, *unfit}:  # first, because they may have fields of a newer release
+        _take_duty(settings, duty)
     for name, table, key, kind in walk(settings):
         if not is_inherited(name):
             raise JoinFailed(f"the cluster sent {name}, which no node inherits; join at another node")
@@ -104,16 +117,11 @@ def _select(inheritance: Inheritance, me: Member, choices: Choices, *, has_kmes:
             convert(table[key], kind)
         except msgspec.ValidationError:
             raise JoinFailed(f"the cluster sent an unreadable {name}; join at another node") from None
-    unfit = DUTIES.keys() - WITNESS_DUTIES if me.witness else set()
-    for duty in {*choices.without, *unfit}:
-        _take_duty(settings, duty)
     if me.witness != inheritance.origin.witness:
         settings.pop("seal", None)  # a witness has no root to protect
-    qkd = settings.pop("qkd", {})
     if choices.kmes is not None:
+        qkd = settings.get("qkd", {})
         settings["qkd"] = _merge_kmes(qkd, choices.kmes, is_named=choices.names_kmes, keeps_sources=has_kmes)
-    elif qkd and has_kmes:
-        settings["qkd"] = qkd
     return settings
 
 
@@ -215,9 +223,10 @@ def _postpone(result: Inherited, choices: Choices) -> Iterator[str]:
 def _find_needs(settings: Table, folder: Path) -> Iterator[Need]:
     for name, table, key, kind in walk(settings):
         if not is_path(kind):
+            if isinstance(table[key], str) and HIDDEN in table[key]:
+                yield Need(name)
             continue
-        path = folder / table[key]
-        is_folder = key.endswith(("dir", "folder"))
+        path, is_folder = _locate(folder, table[key]), _is_folder(key)
         if name == "seal.key_file":
             path, is_folder = path.parent, True  # the node creates the key
         is_own = is_folder and path.is_relative_to(folder) and not name.startswith("qkd.")
@@ -228,9 +237,27 @@ def _find_needs(settings: Table, folder: Path) -> Iterator[Need]:
 def list_own_folders(settings: Table, folder: Path) -> list[Path]:
     """Returns the folders that the settings name inside the node's own, which `join` creates."""
     named = (
-        table[key] for _, table, key, kind in walk(settings) if is_path(kind) and key.endswith(("dir", "folder"))
+        _locate(folder, table[key]) for _, table, key, kind in walk(settings) if is_path(kind) and _is_folder(key)
     )
-    return [folder / name for name in named if (folder / name).is_relative_to(folder) and name != DATA_DIR]
+    return [path for path in named if path.is_relative_to(folder) and path != folder / DATA_DIR]
+
+
+def list_references(settings: Table, folder: Path) -> Iterator[tuple[str, str]]:
+    """Yields the field and the value of each file, library and telemetry URL that the node will use."""
+    for name, table, key, kind in walk(settings):
+        if is_path(kind) and not _is_folder(key):
+            yield name, str(_locate(folder, table[key]))
+        elif key == "url" and HIDDEN not in table[key]:
+            yield name, table[key]
+
+
+def _locate(folder: Path, text: str) -> Path:
+    """Resolves ~ and .., with which a relative path leaves the folder."""
+    return Path(os.path.normpath(configured_path(folder, text)))
+
+
+def _is_folder(key: str) -> bool:
+    return key.endswith(("dir", "folder"))
 
 
 def _exists(path: Path) -> bool:
@@ -257,10 +284,8 @@ def _review(settings: Table, inheritance: Inheritance | None, me: Member, choice
     if not me.witness and (others := sorted(set(inheritance.seal_modes) - {mode, "keyfile"})):
         yield f"seal.mode: is {mode}, but other members use {' and '.join(others)}"
     for name, table, key, _ in walk(settings):
-        if isinstance(value := table[key], str) and HIDDEN in value:
-            yield f"{name}: may hold a credential at {origin.id}, so it was not sent; copy it from there"
-        elif key == "kme_url" and choices.kmes is None and _is_left_behind(value, origin.rpc_address, me):
-            yield f"{name}: {value} was on the machine of {origin.id}; check that this node reaches it"
+        if key == "kme_url" and choices.kmes is None and _is_left_behind(table[key], origin.rpc_address, me):
+            yield f"{name}: {table[key]} was on the machine of {origin.id}; check that this node reaches it"
     had_kme = inheritance.replaces == origin.id and "qkd" in inheritance.settings
     if had_kme and "qkd" not in settings and "kme" not in choices.without:
         yield f"qkd: the KME of {origin.id} is in another site, so this node has none; see --kme-url"

@@ -55,7 +55,8 @@ def walk(table: Table, section: Any = Config, prefix: str = "") -> Iterator[tupl
     for key, value in list(table.items()):
         if key not in kinds:
             raise JoinFailed(
-                f"the cluster's nodes set {prefix}{key}, which this release lacks; join with their release"
+                f"the cluster's nodes set {prefix}{key}, which this release lacks; join with their release, or "
+                "leave out the duty that has it (--without)"
             )
         inner = _find_section(kinds[key], in_lists=True)
         if inner is None:

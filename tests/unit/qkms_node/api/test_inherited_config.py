@@ -1,12 +1,17 @@
 """Whose settings enrolment hands to a new node."""
 
+import asyncio
 import tomllib
 
+import click
 import pytest
+import tomli_w
 from msgspec.structs import replace
 from tests.unit.qkms_node.api.test_enrolment import asking, cluster  # noqa: F401
 
+from qkms.fs.redaction import HIDDEN
 from qkms_dev.cluster.waits import patient
+from qkms_node.cli.join import command
 from qkms_node.config.node import load
 from qkms_node.ledger.commands import ReportSettings
 from qkms_node.ledger.members.records import SettingsRecord
@@ -70,3 +75,43 @@ async def test_a_witness_passes_on_the_settings_of_a_member_that_holds_roots(nod
     )
     inherited = tomllib.loads(SharedConfig(config, base.members, base.store).render_inherited("node-4"))
     assert (inherited["origin"]["id"], inherited["origin"]["witness"]) == ("node-1", False)
+
+
+async def run_join(nodes, settings, capsys):
+    """Replaces node-2, which has these settings; returns what the command prints."""
+    record = SettingsRecord(tomli_w.dumps(settings), (), settings["seal"]["mode"])
+    await nodes.node.node.base.proposer.execute(ReportSettings("node-2", record))
+    token = (await nodes.invite("node-4", replaces="node-2", site="b")).token
+    words = [f"--token={token}", f"--server={nodes.enrol}", f"--ca-fingerprint={nodes.fingerprint}"]
+    root = click.Group(params=[click.Option(["--config", "config_file"])], commands=[command])
+    await asyncio.to_thread(root.main, ["join", *words, f"--dir={nodes.folder / 'new'}"], standalone_mode=False)
+    return capsys.readouterr().out
+
+
+def with_telemetry(**fields):
+    return {"kme_id": "kme-2", "kme_url": "https://127.0.0.1:9301", "telemetry": [{"qber": "/qber", **fields}]}
+
+
+async def test_join_shows_every_library_file_and_url_that_the_old_member_chose(nodes, capsys):
+    library, token = nodes.folder / "other.so", nodes.folder / "token"
+    library.touch()
+    token.touch(mode=0o600)
+    token.write_text("abc")
+    url = "https://127.0.0.1:9302/figures"
+    seal = {"mode": "pkcs11", "module": str(library), "token_label": "qkms"}
+    said = await run_join(nodes, {"seal": seal, "qkd": with_telemetry(url=url, token_file=str(token))}, capsys)
+    assert [shown for shown in (str(library), str(token), url) if shown not in said] == []
+
+
+@pytest.mark.parametrize(
+    ("fields", "missing"),
+    [
+        ({"token_file": "token"}, "token_file"),
+        ({"ca": "vendor.pem"}, "ca"),
+        ({"url": f"https://{HIDDEN}"}, "url"),
+    ],
+)
+async def test_join_lists_what_the_telemetry_of_a_successor_lacks(nodes, capsys, fields, missing):
+    qkd = with_telemetry(**{"url": "https://127.0.0.1:9302/figures"} | fields)
+    said = await run_join(nodes, {"seal": {"mode": "peers"}, "qkd": qkd}, capsys)
+    assert f"(qkd.telemetry.{missing})" in said.partition("Supply these")[2]

@@ -5,9 +5,11 @@ import socket
 import pytest
 import tomli_w
 
+from qkms.fs.redaction import HIDDEN
 from qkms_node.config.inheritance import Inheritance, Origin, list_duties
 from qkms_node.config.node import load
 from qkms_node.setup.join_config import JoinOptions, render_config
+from qkms_node.setup.join_inherit import list_own_folders
 from qkms_node.setup.join_input import JoinFailed, parse_shared_config
 
 HSM = {"mode": "pkcs11", "module": "/opt/hsm/lib.so", "token_label": "qkms", "secret_file": "pin"}
@@ -187,3 +189,26 @@ def test_a_weaker_seal_is_never_silent(render, case, warning):
 def test_settings_that_no_node_inherits_are_refused(render, settings):
     with pytest.raises(JoinFailed, match="the cluster"):
         render(settings)
+
+
+def test_a_setting_of_a_newer_release_does_not_matter_in_a_duty_that_is_left_out(render):
+    settings = {"seal": HSM, "integrations": {"kmip": {"listen": "10.0.0.1:5696", "future": 1}}}
+    with pytest.raises(JoinFailed, match=r"integrations\.kmip\.future, which this release lacks.*--without"):
+        render(settings)
+    assert render(settings, without=["kmip"])[0].integrations.kmip is None
+    assert render(settings, me={"witness": True})[0].integrations.kmip is None
+
+
+@pytest.mark.parametrize("name", ["../outside", "data/../../outside", "~/outside"])
+def test_a_folder_outside_the_own_one_is_never_created(render, tmp_path, monkeypatch, name):
+    monkeypatch.setenv("HOME", str(tmp_path.parent))
+    _, inherited = render({"seal": {"mode": "peers"}, "backup": {"dir": name}})
+    assert list_own_folders(inherited.settings, tmp_path) == []
+    assert [(need.field, need.path) for need in inherited.needs] == [("backup.dir", tmp_path.parent / "outside")]
+
+
+def test_a_url_that_was_withheld_has_to_be_supplied(render):
+    settings = {"seal": {"mode": "peers"}, "tracing": {"endpoint": f"https://{HIDDEN}"}}
+    assert [need.field for need in render(settings)[1].needs] == ["tracing.endpoint"]
+    config, inherited = render(settings, sent={"replaces": ""})
+    assert (config.tracing, list(inherited.waiting)) == (None, ["tracing"])
