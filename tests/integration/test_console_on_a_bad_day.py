@@ -91,4 +91,4 @@ def test_every_page_works_while_nodes_fail(make_world):
         cluster.member("node-3").kill()
         with open_console(browser, cluster.layout.profile) as page:
             waiting = re.compile("Waiting for the cluster|Unknown until|UNAVAILABLE")
-            visit_all(page, "nobody", ("no node responds",), dict.fromkeys(FILLED, waiting))
+            visit_all(page, "nobody", ("no node gives its status",), dict.fromkeys(FILLED, waiting))

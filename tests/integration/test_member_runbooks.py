@@ -114,7 +114,7 @@ def test_all_founders_are_replaced_while_a_service_sees_no_error(tmp_path):
         shell.run("qkms cluster transfer node-2")
         second = line.replace("node-1", "node-2").replace("4", "5")
         stop = "until grep -q 'waiting for' out; do sleep 0.2; done; kill -INT $!; wait $!"
-        shell.run(f"set -m; touch out; {second} > out 2>&1 & {stop}", status=DONE_UNSEEN)
+        shell.run(f"touch out; env --default-signal=INT {second} > out 2>&1 & {stop}", status=DONE_UNSEEN)
         printed = (tmp_path / "out").read_text()
         assert "stopped at the step: waiting for node-5 to join and start" in printed
         join(cluster, printed, "host-5")

@@ -179,7 +179,7 @@ def test_growing_from_one_node_and_from_a_survivor(shell):
     alone = "below policy require_qkd; it is reseeded once there is a second voter"
     shell.wait_until("qkms status", alone)
     add_member(shell, 2)
-    assert_reseeded(shell, 1)
+    assert_reseeded(shell, 2)
     shell.run("qkms keys create quantum --required-grade qkd+pqc")
     shell.run("echo -n earlier | qkms encrypt quantum > earlier")
 
@@ -189,6 +189,6 @@ def test_growing_from_one_node_and_from_a_survivor(shell):
     shell.run(read_commands("deploy", "Start the nodes"), "host-1")
     shell.wait_until("qkms status", alone)
     add_member(shell, 3)
-    assert_reseeded(shell, 1)
+    assert_reseeded(shell, 2)
     shell.run("qkms keys rotate quantum")
     assert shell.run("qkms decrypt quantum < earlier") == "earlier"

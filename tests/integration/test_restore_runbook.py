@@ -120,13 +120,11 @@ def test_services_continue_after_the_loss_of_every_node(tmp_path, tmp_path_facto
         wait_for("the services to reach the empty cluster", require_waiting, 90)
         planned = json.loads(shell.run(f"{dry_run} --json 2>/dev/null", typed=shares))
         assert (planned["refusal"], planned["restored"]["tokens"]) == ("", 2)
-        assert [each["name"] for each in planned["unapplied"]] == [f"nodes/{node}" for node in NODES]
+        assert planned["unapplied"] == []
+        assert {each["name"] for each in planned["applied"]} >= {f"nodes/{node}" for node in NODES}
         output = shell.run(restore, typed=shares)
         assert {each["name"] for each in planned["lost"]} == {"keys/newest", f"keys/{KEY}/versions/{lost_version}"}
         assert all(each["name"] in output for each in (*planned["applied"], *planned["lost"]))
-        assert "revoked" not in str(call_vault(cluster, "auth/cert/login", "stolen/node"))
-        for command in re.findall("`(qkms cert revoke .*)`", output):
-            shell.run(command)
         assert "revoked" in str(call_vault(cluster, "auth/cert/login", "stolen/node"))
         found = [call_vault(cluster, "auth/token/lookup-self", token=each["client_token"]) for each in logins]
         assert ["data" in each for each in found] == [True, False]

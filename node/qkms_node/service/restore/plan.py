@@ -118,12 +118,18 @@ def _stage_again(backup: State, voters: tuple[str, ...]) -> None:
 
 
 def _note_lost_members(backup: State, backup_s: int, target: Target, findings: Findings) -> None:
-    """Their certificates let them act as new nodes of the same id. Not revoked here: they may yet be reused."""
+    """Their certificates let them act as nodes. The ledger revokes the known ones of ids that new members have."""
     before = datetime.fromtimestamp(backup_s + 1, UTC)
     for node_id in sorted(backup.members):
         principal = node_uri(target.config.tls.trust_domain, node_id)
         selector = Selector(principal=principal, issued_before_ms=(backup_s + 1) * 1000)
-        if not any(any_covers(backup, {key_of(selector): selector}, each) for each in target.certificates):
+        own = [each.first_issue_ms for each in target.certificates if each.principal == principal]
+        known = (record.id for record in backup.certificates.values() if record.id.principal == principal)
+        if own and target.version >= RECOVERY and any(each.first_issue_ms < own[0] for each in known):
+            findings.applied.append(
+                Finding(f"nodes/{node_id}", "the lost node's certificates are revoked", target.now_ms)
+            )
+        elif not any(any_covers(backup, {key_of(selector): selector}, each) for each in target.certificates):
             command = f"qkms cert revoke --principal {principal} --issued-before {before:%Y-%m-%dT%H:%M:%SZ}"
             text = f"revoke the lost node: `{command}`"
             findings.unapplied.append(Finding(f"nodes/{node_id}", text, target.now_ms))
