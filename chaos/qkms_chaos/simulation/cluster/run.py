@@ -80,11 +80,17 @@ class Checks:
             self._cluster.qkd.check()
 
 
+def draw(runtime: Runtime) -> tuple[Plan, list[Episode]]:
+    """Returns what the runtime's seed decides in advance."""
+    plan = draw_plan(runtime.make_rng("plan"))
+    episodes = draw_episodes(runtime.make_rng("episodes"), plan)
+    return plan, add_disasters(runtime.make_rng("disasters"), plan, episodes)
+
+
 def run(task: Task, *, trace: bool = False) -> Outcome:
     """Runs to the end, or to the first breach. Keeps the timeline if `trace`."""
     runtime = Runtime(task.seed)
-    plan = draw_plan(runtime.make_rng("plan"))
-    drawn = add_disasters(runtime.make_rng("disasters"), plan, draw_episodes(runtime.make_rng("episodes"), plan))
+    plan, drawn = draw(runtime)
     episodes = [episode for episode in drawn if task.only is None or episode.number in task.only]
     recovered_in_s = 0.0
 

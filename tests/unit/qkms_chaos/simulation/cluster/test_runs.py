@@ -13,7 +13,8 @@ from qkms_chaos.simulation import cluster as package
 from qkms_chaos.simulation.cluster.campaign import build_replay_command, shrink
 from qkms_chaos.simulation.cluster.checks import INVARIANTS
 from qkms_chaos.simulation.cluster.rare_states import RARE_STATES
-from qkms_chaos.simulation.cluster.run import Task, run
+from qkms_chaos.simulation.cluster.run import Task, draw, run
+from qkms_chaos.simulation.cluster.runtime.runtime import Runtime
 from qkms_chaos.simulation.command import simulate
 from qkms_node.audit.call_log import CallLog
 from qkms_node.ledger import apply
@@ -78,10 +79,6 @@ def lose_count_in_snapshots(monkeypatch):
     monkeypatch.setattr(LedgerStore, "restore", restore_wrongly)
 
 
-def reuse_version_numbers(monkeypatch):
-    monkeypatch.setattr(State, "first_version", 1)
-
-
 def keep_ended_roots(monkeypatch):
     async def erase(*_):
         pass
@@ -111,8 +108,9 @@ def test_an_invariant_notices_a_broken_product(monkeypatch, damage, invariant):
 
 @pytest.mark.slow
 def test_a_disaster_reveals_reused_version_numbers(monkeypatch):
-    reuse_version_numbers(monkeypatch)
-    breaches = (run(Task(seed)).breach for seed in range(12, 60))
+    monkeypatch.setattr(State, "first_version", 1)
+    later = {seed: tuple(each.number for each in draw(Runtime(seed))[1] if each.phase) for seed in range(60)}
+    breaches = (run(Task(seed, only)).breach for seed, only in later.items() if only)
     assert any(breach and breach.invariant == "histories-differ" for breach in breaches)
 
 
