@@ -70,7 +70,6 @@ ELSEWHERE = {
         *("qkms_node.service.audit.audit_key", "qkms_node.service.root_store.roots", "qkms_qkd.prefetch.rows"),
     },
     "URLs of KMEs: test_bootstrap, test_kme_checks": {"qkms_node.cli.init", "qkms_node.config.kme_checks"},
-    "URLs in the node's own configuration: test_inheritance": {"qkms_node.config.inheritance"},
     "inherited settings: test_join_inherit": {
         *("qkms_node.setup.join_inherit", "qkms_node.service.cluster.shared_config"),
     },
