@@ -179,8 +179,8 @@ async def test_unfinished_requests_stay_within_the_budget(node, listener):
 @BOTH
 async def test_memory_is_linear_below_the_budget(node, listener):
     client = await node.connect(listener)
-    for _ in range(3):
-        with memory_cap(node.pid, 10):  # twice what they are
+    with memory_cap(node.pid, 30):  # twice what they are
+        for _ in range(3):
             for _ in range(10):
                 client.start("Encrypt", struct.pack(">BL", 0, 500_001) + bytes(500_000), finish=False)
             await client.send()
