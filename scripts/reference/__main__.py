@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import click
-from scripts.reference import actions, cli, configuration, errors, metrics, rpc, sdk
+from scripts.reference import actions, cli, configuration, errors, metrics, protocols, rpc, sdk
 from scripts.reference.markdown import join_page
 
 FOLDER = Path(__file__).resolve().parents[2] / "docs" / "reference"
@@ -15,6 +15,7 @@ PAGES = {
     "actions": actions.render,
     "errors": errors.render,
     "metrics": metrics.render,
+    "protocols": protocols.render,
 }
 
 

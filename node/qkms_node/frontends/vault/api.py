@@ -1,50 +1,27 @@
 """The paths of Vault's API, each with its method. Everything else is answered as if it were not mounted."""
 
-import re
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
+from qkms.key_ids import DEFAULT_MOUNT
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
 from qkms_node.errors import InvalidField, QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
 from qkms_node.frontends.vault import auth, encryption, hashes, keys, responses, signing
-from qkms_node.frontends.vault.responses import Envelope
+from qkms_node.frontends.vault.routes import MOUNT, VaultRequest
 
 MAX_VALUES = 32_768
 """JSON values in a request. Each takes twenty times the memory of its text."""
 
-NAME = r"([^/]+)"
-LATER = r"(?:/([^/]+))?"
-WRITES, READS, LISTS = ("POST", "PUT"), ("GET",), ("LIST",)
 _PUBLIC = ("sys/health", "sys/seal-status", "sys/leader")
 
-ROUTES: list[tuple[tuple[str, ...], re.Pattern[str], Callable[..., Awaitable[Envelope]]]] = [
-    (methods, re.compile(path), serve)
-    for methods, path, serve in (
-        (WRITES, f"transit/encrypt/{NAME}", encryption.encrypt),
-        (WRITES, f"transit/decrypt/{NAME}", encryption.decrypt),
-        (WRITES, f"transit/rewrap/{NAME}", encryption.rewrap),
-        (WRITES, f"transit/datakey/(?P<kind>[^/]+)/{NAME}", encryption.generate_data_key),
-        (WRITES, f"transit/hmac/{NAME}{LATER}", signing.mac),
-        (WRITES, f"transit/sign/{NAME}{LATER}", signing.sign),
-        (WRITES, f"transit/verify/{NAME}{LATER}", signing.verify),
-        (WRITES, r"(?:transit|sys/tools)/random(?:/([a-z]+))?(?:/([0-9]{1,9}))?", hashes.draw_random),
-        (WRITES, f"(?:transit|sys/tools)/hash{LATER}", hashes.hash_input),
-        (LISTS, "transit/keys/?", keys.list_names),
-        (WRITES, f"transit/keys/{NAME}", keys.create),
-        (READS, f"transit/keys/{NAME}", keys.read),
-        (WRITES, f"transit/keys/{NAME}/rotate", keys.rotate),
-        (WRITES, f"transit/keys/{NAME}/config", keys.configure),
-        (("DELETE",), f"transit/keys/{NAME}", keys.refuse_deletion),
-        (READS, f"transit/export/(?P<kind>[^/]+)/{NAME}{LATER}", keys.export),
-    )
-]
-"""Each function takes the API, the caller, the body, and the groups of its path."""
+ROUTES = (*encryption.ROUTES, *signing.ROUTES, *hashes.ROUTES, *keys.ROUTES, *auth.ROUTES)
+DECLARATIONS = tuple(route.declared for route in ROUTES)
 
 
 @dataclass(frozen=True)
@@ -98,13 +75,13 @@ class VaultApi:
             if not caller.principal:
                 refusal = Unidentified(caller.problem)
                 raise await self._api.pipeline.refuse(caller, "PolicyService/Authenticate", refusal)
-            if (own := auth.ROUTES.get(path)) is not None and (method in WRITES or own is auth.look_up):
-                return responses.respond(await own(self._api, caller, request, _body(request.body)))
-            for methods, pattern, serve in ROUTES:
-                if method in methods and (found := pattern.fullmatch(path)) is not None:
-                    return responses.respond(
-                        await serve(self._api, caller, _body(request.body), *found.groups(""))
-                    )
+            mount = DEFAULT_MOUNT
+            general = MOUNT + path.removeprefix(f"{mount}/") if path.startswith(f"{mount}/") else path
+            for route in () if path.startswith(MOUNT) else ROUTES:
+                if method in route.methods and (found := route.pattern.fullmatch(general)) is not None:
+                    call = VaultRequest(self._api, caller, request, mount, {})
+                    call.body = route.admit(_body(request.body), found.groupdict(), call.warnings)
+                    return responses.respond(await route.serve(call), call.warnings)
             return responses.encode_errors(404, f"there is no {method} {path}: this is the transit engine alone")
         except QkmsError as error:
             return responses.encode_refusal(error)

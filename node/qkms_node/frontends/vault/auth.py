@@ -5,7 +5,6 @@ together with a certificate. A login always goes by the certificate.
 """
 
 import time
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import UTC
 from typing import Any
@@ -15,8 +14,8 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
 from qkms_node.frontends.http import Request
 from qkms_node.frontends.vault import fields
-from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.responses import Envelope
+from qkms_node.frontends.vault.routes import READ, WRITE, Route, VaultRequest
 
 LOGIN = "auth/cert/login"
 
@@ -35,18 +34,18 @@ async def authenticate(api: Api, request: Request, path: str) -> Caller:
     return peer if peer.issuer else replace(peer, principal="", problem=problem)
 
 
-async def log_in(api: Api, caller: Caller, _request: Request, _body: Body) -> Envelope:
+async def log_in(call: VaultRequest) -> Envelope:
     """Exchanges a client certificate for a token with the same permissions."""
-    return Envelope(auth=_encode_auth(*await api.pipeline.call(caller, api.logins.log_in, None)))
+    return Envelope(auth=_encode_auth(*await call.call(call.api.logins.log_in, None)))
 
 
-async def look_up(api: Api, caller: Caller, request: Request, _body: Body) -> Envelope:
+async def look_up(call: VaultRequest) -> Envelope:
     """Describes the caller's token."""
-    token = await api.pipeline.call(caller, api.logins.look_up, None)
+    token = await call.call(call.api.logins.look_up, None)
     lifetime_ms = token.max_expire_time.ToMilliseconds() - token.create_time.ToMilliseconds()
     return Envelope(
         {
-            "id": _read_token(request),
+            "id": _read_token(call.http),
             "accessor": token.name.removeprefix("tokens/"),
             "display_name": token.principal,
             "creation_time": token.create_time.seconds,
@@ -65,31 +64,30 @@ async def look_up(api: Api, caller: Caller, request: Request, _body: Body) -> En
     )
 
 
-async def renew(api: Api, caller: Caller, request: Request, body: Body) -> Envelope:
+async def renew(call: VaultRequest) -> Envelope:
     """Renews the caller's token for `increment`, or for its TTL; warns if it gets less."""
-    increment = fields.duration(body, "increment")
-    token = await api.pipeline.call(caller, api.logins.renew, increment)
+    increment = fields.duration(call.body, "increment")
+    token = await call.call(call.api.logins.renew, increment)
     warnings = None
     if token.expire_time == token.max_expire_time:
         warnings = ["the TTL is capped at the token's maximum lifetime; get a new token before it ends"]
     elif increment and increment > token.ttl.ToTimedelta():
         warnings = [f"the TTL is capped at {token.ttl.seconds}s, which the token was issued with"]
-    return Envelope(auth=_encode_auth(token, _read_token(request)), warnings=warnings)
+    return Envelope(auth=_encode_auth(token, _read_token(call.http)), warnings=warnings)
 
 
-async def revoke(api: Api, caller: Caller, _request: Request, _body: Body) -> Envelope:
+async def revoke(call: VaultRequest) -> Envelope:
     """Ends the caller's token."""
-    await api.pipeline.call(caller, api.logins.revoke, None)
+    await call.call(call.api.logins.revoke, None)
     return Envelope()
 
 
-ROUTES: dict[str, Callable[[Api, Caller, Request, Body], Awaitable[Envelope]]] = {
-    LOGIN: log_in,
-    "auth/token/lookup-self": look_up,
-    "auth/token/renew-self": renew,
-    "auth/token/revoke-self": revoke,
-}
-"""All but `look_up` need a method that writes."""
+ROUTES = (
+    Route(WRITE, LOGIN, log_in, "name"),
+    Route((*READ, *WRITE), "auth/token/lookup-self", look_up),
+    Route(WRITE, "auth/token/renew-self", renew, "increment"),
+    Route(WRITE, "auth/token/revoke-self", revoke),
+)
 
 
 def _read_token(request: Request) -> str:

@@ -8,8 +8,6 @@ from typing import Any
 from qkms.v1 import crypto_pb2 as pb
 from qkms.v1 import key_pb2
 from qkms_node.api.call import new_id
-from qkms_node.api.caller import Caller
-from qkms_node.api.catalog import Api
 from qkms_node.api.handlers.transit import DataKeyRequest
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
@@ -17,12 +15,15 @@ from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.items import build_envelope, call_each
 from qkms_node.frontends.vault.keys import DEFAULT_TYPE, TYPES, key_name
 from qkms_node.frontends.vault.responses import Envelope
+from qkms_node.frontends.vault.routes import WRITE, Route, VaultRequest
 
 DATA_KEY_BITS = (128, 256, 512)
 
 
-async def encrypt(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
+async def encrypt(call: VaultRequest) -> Envelope:
     """Encrypts; creates the key if there is none and the caller may create it, as Vault does."""
+    api, caller, body = call.api, call.caller, call.body
+    name = call.key_id
 
     def decode(item: Body) -> pb.EncryptRequest:
         for unknown in ("nonce", "convergent_encryption"):
@@ -47,8 +48,10 @@ async def encrypt(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     return build_envelope(body, results)
 
 
-async def decrypt(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
+async def decrypt(call: VaultRequest) -> Envelope:
     """Decrypts."""
+    api, caller, body = call.api, call.caller, call.body
+    name = call.key_id
 
     def decode(item: Body) -> pb.DecryptRequest:
         version, ciphertext = fields.decode_versioned("ciphertext", fields.text(item, "ciphertext"))
@@ -59,8 +62,10 @@ async def decrypt(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     )
 
 
-async def rewrap(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
+async def rewrap(call: VaultRequest) -> Envelope:
     """Encrypts again with the latest version."""
+    api, caller, body = call.api, call.caller, call.body
+    name = call.key_id
 
     def decode(item: Body) -> pb.RewrapRequest:
         _, ciphertext = fields.decode_versioned("ciphertext", fields.text(item, "ciphertext"))
@@ -71,8 +76,11 @@ async def rewrap(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     )
 
 
-async def generate_data_key(api: Api, caller: Caller, body: Body, kind: str, name: str) -> Envelope:
+async def generate_data_key(call: VaultRequest) -> Envelope:
     """Generates a key and encrypts it; `kind` is plaintext or wrapped."""
+    api, caller, body = call.api, call.caller, call.body
+    kind = fields.text(body, "kind")
+    name = call.key_id
     if kind not in ("plaintext", "wrapped"):
         raise InvalidField("type", "must be plaintext or wrapped")
     bits = fields.number(body, "bits", 256)
@@ -101,3 +109,27 @@ def _encode_ciphertext(response: pb.EncryptResponse | pb.RewrapResponse) -> dict
 
 def _encode_plaintext(response: pb.DecryptResponse) -> dict[str, Any]:
     return {"plaintext": fields.encode_base64(response.plaintext)}
+
+
+ROUTES = (
+    Route(
+        WRITE,
+        "MOUNT/encrypt/{name}",
+        encrypt,
+        "plaintext context associated_data type nonce convergent_encryption "
+        "batch_input partial_failure_response_code",
+    ),
+    Route(
+        WRITE,
+        "MOUNT/decrypt/{name}",
+        decrypt,
+        "ciphertext context associated_data batch_input partial_failure_response_code",
+    ),
+    Route(
+        WRITE,
+        "MOUNT/rewrap/{name}",
+        rewrap,
+        "ciphertext context associated_data batch_input partial_failure_response_code",
+    ),
+    Route(WRITE, "MOUNT/datakey/{kind}/{name}", generate_data_key, "bits context"),
+)

@@ -16,8 +16,8 @@ from qkms_node.api.catalog import Api
 from qkms_node.api.handlers.transit import EXPORTS, IN_PKCS8, ExportRequest
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
-from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.responses import Envelope
+from qkms_node.frontends.vault.routes import DELETE, LIST, READ, WRITE, Route, VaultRequest
 
 DEFAULT_TYPE = "aes256-gcm96"
 TYPES: Mapping[str, Any] = {
@@ -51,8 +51,10 @@ def key_name(name: str) -> str:
     return f"keys/{name}"
 
 
-async def create(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
+async def create(call: VaultRequest) -> Envelope:
     """Creates a key, or shows the one that there is."""
+    api, caller, body = call.api, call.caller, call.body
+    name = call.key_id
     kind = fields.text(body, "type") or DEFAULT_TYPE
     if kind not in TYPES:
         raise InvalidField("type", f"is {kind[:40]!r}; the types are {', '.join(TYPES)}")
@@ -76,11 +78,13 @@ async def create(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     except QkmsError as error:
         if error.code != "KEY_EXISTS":
             raise
-    return await read(api, caller, body, name)
+    return await read(call)
 
 
-async def read(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
+async def read(call: VaultRequest) -> Envelope:
     """Shows a key and its versions."""
+    api, caller = call.api, call.caller
+    name = call.key_id
     key = await _get(api, caller, name)
     versions: dict[str, Any] = {}
     async for version in _versions(api, caller, key):
@@ -97,8 +101,9 @@ async def read(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
     return Envelope(_describe(key, versions))
 
 
-async def list_names(api: Api, caller: Caller, body: Body) -> Envelope:
+async def list_names(call: VaultRequest) -> Envelope:
     """Lists the keys that the caller may see; the status is 404 if there are none."""
+    api, caller = call.api, call.caller
     request, found = pb.ListKeysRequest(page_size=PAGE), []
     while True:
         page = await api.pipeline.call(caller, api.keys.ListKeys, request)
@@ -108,8 +113,10 @@ async def list_names(api: Api, caller: Caller, body: Body) -> Envelope:
             return Envelope({"keys": found}, 200 if found else 404)
 
 
-async def rotate(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
+async def rotate(call: VaultRequest) -> Envelope:
     """Adds a version and makes it the latest."""
+    api, caller = call.api, call.caller
+    name = call.key_id
     for _ in range(ATTEMPTS):
         key = await _get(api, caller, name)
         request = pb.RotateKeyRequest(
@@ -122,12 +129,14 @@ async def rotate(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
                 raise
             await asyncio.sleep(0)
         else:
-            return await read(api, caller, body, name)
+            return await read(call)
     raise QkmsError("VERSION_CONFLICT", f"{name} was rotated by others at every attempt; nothing was changed")
 
 
-async def configure(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
+async def configure(call: VaultRequest) -> Envelope:
     """Changes the settings that a request names."""
+    api, caller, body = call.api, call.caller, call.body
+    name = call.key_id
     body = {field: value for field, value in body.items() if value is not None}
     key, paths = pb.Key(name=key_name(name)), []
     for theirs, ours in (
@@ -151,11 +160,15 @@ async def configure(api: Api, caller: Caller, body: Body, name: str) -> Envelope
     if paths:
         request = pb.UpdateKeyRequest(request_id=new_id(), key=key, update_mask=FieldMask(paths=paths))
         await api.pipeline.call(caller, api.keys.UpdateKey, request)
-    return await read(api, caller, body, name)
+    return await read(call)
 
 
-async def export(api: Api, caller: Caller, body: Body, kind: str, name: str, version: str) -> Envelope:
+async def export(call: VaultRequest) -> Envelope:
     """Returns the material of an exportable key in clear, or public keys."""
+    api, caller, body = call.api, call.caller, call.body
+    kind = fields.text(body, "kind")
+    name = call.key_id
+    version = fields.text(body, "version")
     if kind not in EXPORTS:
         raise InvalidField("type", f"must be one of {', '.join(EXPORTS)}")
     key = await _get(api, caller, name)
@@ -210,8 +223,9 @@ async def _export_version(api: Api, caller: Caller, kind: str, name: str, algori
     return _pem("PRIVATE KEY", material) if algorithm in IN_PKCS8 else fields.encode_base64(material)
 
 
-async def refuse_deletion(api: Api, caller: Caller, body: Body, name: str) -> Envelope:
+async def refuse_deletion(call: VaultRequest) -> Envelope:
     """Keys are not deleted here."""
+    name = call.key_id
     raise QkmsError(
         "DELETION_PROTECTED",
         f"keys/{name} cannot be deleted here: destroy its versions with `qkms keys destroy`, which can be undone",
@@ -245,3 +259,25 @@ def _pem(label: str, der: bytes) -> str:
     return "\n".join(
         (f"-----BEGIN {label}-----", *wrap(fields.encode_base64(der), 64), f"-----END {label}-----", "")
     )
+
+
+ROUTES = (
+    Route(LIST, "MOUNT/keys", list_names),
+    Route(
+        WRITE,
+        "MOUNT/keys/{name}",
+        create,
+        "type exportable derived auto_rotate_period convergent_encryption allow_plaintext_backup",
+    ),
+    Route(READ, "MOUNT/keys/{name}", read),
+    Route(WRITE, "MOUNT/keys/{name}/rotate", rotate),
+    Route(
+        WRITE,
+        "MOUNT/keys/{name}/config",
+        configure,
+        "min_decryption_version min_encryption_version deletion_allowed auto_rotate_period "
+        "exportable allow_plaintext_backup",
+    ),
+    Route(DELETE, "MOUNT/keys/{name}", refuse_deletion),
+    Route(READ, "MOUNT/export/{kind}/{name}[/{version}]", export),
+)

@@ -1,7 +1,7 @@
 """Encodes responses in the form of Vault: an envelope around `data` or `auth`, or a list of errors."""
 
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -35,9 +35,10 @@ class Envelope:
     warnings: list[str] | None = None
 
 
-def respond(result: Envelope) -> Response:
+def respond(result: Envelope, warnings: Sequence[str] = ()) -> Response:
     """The response to a request that succeeded, wholly or in part."""
-    if result.data is None and result.auth is None:
+    warned = [*warnings, *(result.warnings or ())]
+    if result.data is None and result.auth is None and not warned:
         return Response(204)
     envelope = {
         "request_id": str(uuid.uuid4()),
@@ -46,7 +47,7 @@ def respond(result: Envelope) -> Response:
         "lease_duration": 0,
         "data": result.data,
         "wrap_info": None,
-        "warnings": result.warnings,
+        "warnings": warned or None,
         "auth": result.auth,
     }
     return encode_json(envelope, result.status)

@@ -6,8 +6,6 @@ In Vault every key computes HMACs. Here, keys of type hmac and keys for encrypti
 from base64 import urlsafe_b64encode
 from typing import Any
 
-from qkms_node.api.caller import Caller
-from qkms_node.api.catalog import Api
 from qkms_node.api.handlers.transit import Message
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.vault import fields, hashes
@@ -15,12 +13,20 @@ from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.items import build_envelope, call_each, read_items
 from qkms_node.frontends.vault.keys import key_name
 from qkms_node.frontends.vault.responses import Envelope
+from qkms_node.frontends.vault.routes import WRITE, Route, VaultRequest
 
+_OPTIONS = (
+    "hash_algorithm algorithm prehashed signature_algorithm marshaling_algorithm "
+    "batch_input partial_failure_response_code"
+)
 _URL_SAFE = str.maketrans("-_", "+/")
 
 
-async def sign(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -> Envelope:
+async def sign(call: VaultRequest) -> Envelope:
     """Signs messages, or hashes of them if `prehashed`."""
+    api, caller, body = call.api, call.caller, call.body
+    name = call.key_id
+    algorithm = fields.text(body, "urlalgorithm")
     hash_name, prehashed, jws = _read_options(body, algorithm)
     version = fields.number(body, "key_version")
 
@@ -35,8 +41,11 @@ async def sign(api: Api, caller: Caller, body: Body, name: str, algorithm: str) 
     return build_envelope(body, await call_each(api.pipeline, caller, api.transit.sign, body, decode, encode))
 
 
-async def mac(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -> Envelope:
+async def mac(call: VaultRequest) -> Envelope:
     """Computes HMACs."""
+    api, caller, body = call.api, call.caller, call.body
+    name = call.key_id
+    algorithm = fields.text(body, "urlalgorithm")
     hash_name, version = _read_mac_hash(body, algorithm), fields.number(body, "key_version")
 
     def decode(item: Body) -> Message:
@@ -48,8 +57,11 @@ async def mac(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -
     return build_envelope(body, await call_each(api.pipeline, caller, api.transit.mac, body, decode, encode))
 
 
-async def verify(api: Api, caller: Caller, body: Body, name: str, algorithm: str) -> Envelope:
+async def verify(call: VaultRequest) -> Envelope:
     """Verifies signatures or HMACs."""
+    api, caller, body = call.api, call.caller, call.body
+    name = call.key_id
+    algorithm = fields.text(body, "urlalgorithm")
     if all(item.get("hmac") for item in read_items(body)):
         field, operation = "hmac", api.transit.verify_mac
         hash_name, prehashed, jws = _read_mac_hash(body, algorithm), False, False
@@ -82,3 +94,15 @@ def _read_options(body: Body, algorithm: str) -> tuple[str, bool, bool]:
         raise InvalidField("marshaling_algorithm", "must be asn1 or jws")
     asked = algorithm or hashes.read_name(body)
     return asked and hashes.check_name("hash_algorithm", asked), fields.flag(body, "prehashed"), form == "jws"
+
+
+ROUTES = (
+    Route(
+        WRITE,
+        "MOUNT/hmac/{name}[/{urlalgorithm}]",
+        mac,
+        "input key_version algorithm hash_algorithm batch_input partial_failure_response_code",
+    ),
+    Route(WRITE, "MOUNT/sign/{name}[/{urlalgorithm}]", sign, "input key_version " + _OPTIONS),
+    Route(WRITE, "MOUNT/verify/{name}[/{urlalgorithm}]", verify, "input signature hmac " + _OPTIONS),
+)

@@ -324,9 +324,10 @@ async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
     assert len(listeners) == len({row.listener for row in rows} | {"enrol"})  # which serves only Enrol
 
     requests = [row.label.split() for row in rows if row.frontend == "vault"]
-    for methods, pattern, _ in ROUTES:
-        covered = any(verb in methods and pattern.fullmatch(path) for verb, path in requests)
-        assert covered or methods == ("DELETE",), f"no row for {pattern.pattern}"  # which is always refused
+    paths = [(verb, path.replace("transit/", "MOUNT/", 1)) for verb, path in requests]
+    covered = {r.serve for r in ROUTES for verb, path in paths if verb in r.methods and r.pattern.fullmatch(path)}
+    with_keys = [r for r in ROUTES if " MOUNT/" in r.declared.name and r.methods != ("DELETE",)]
+    assert [r.declared.name for r in with_keys if r.serve not in covered] == []
 
     offered = await node.kmip.call(Operation.QUERY, Item(Tag.QUERY_FUNCTION, Type.ENUMERATION, 1))
     in_kmip = {Operation(item.value).name for item in offered.all(Tag.OPERATION)} - {"QUERY", "DISCOVER_VERSIONS"}

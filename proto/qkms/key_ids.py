@@ -1,0 +1,38 @@
+"""The grammar of key ids. Pure.
+
+    orders              a key; in Vault's API, the key `orders` of the mount `transit`
+    team:prod:Orders    the key `Orders` of the mount `team/prod`
+
+Neither a name nor a part of a mount path has a colon, and the default mount is never written. So each key has
+exactly one id, and access rules cannot be evaded with another spelling. Ids are case-sensitive.
+"""
+
+import re
+
+DEFAULT_MOUNT = "transit"
+MAX_KEY_ID = 255
+
+_PART = r"[A-Za-z0-9_](?:[A-Za-z0-9._-]*[A-Za-z0-9_])?"
+_KEY_ID = re.compile(rf"(?!{DEFAULT_MOUNT}:[^:]*$){_PART}(?::{_PART})*")
+_BASIC = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
+
+
+def is_key_id(text: str) -> bool:
+    """Whether a key can have this id."""
+    return len(text) <= MAX_KEY_ID and _KEY_ID.fullmatch(text) is not None
+
+
+def is_basic(key_id: str) -> bool:
+    """Whether releases before 0.2.0 accept the id: up to 63 of a-z 0-9 . _ -, with no punctuation at its ends."""
+    return _BASIC.fullmatch(key_id) is not None
+
+
+def join_key_id(mount: str, name: str) -> str:
+    """The id of a key in a mount of Vault's API. `name` has no colon."""
+    return name if mount == DEFAULT_MOUNT else f"{mount.replace('/', ':')}:{name}"
+
+
+def split_key_id(key_id: str) -> tuple[str, str]:
+    """Returns mount and name; the inverse of `join_key_id`."""
+    mount, _, name = key_id.rpartition(":")
+    return mount.replace(":", "/") or DEFAULT_MOUNT, name
