@@ -74,6 +74,18 @@ class Algorithm(StrEnum):
     """encapsulate, decapsulate, get_public_key"""
     ML_KEM_1024 = "ML_KEM_1024"
     X25519MLKEM768 = "X25519MLKEM768"
+    AES_128_GCM = "AES_128_GCM"
+    """like AES_256_GCM, but without leases"""
+    AES_192_GCM = "AES_192_GCM"
+    CHACHA20_POLY1305 = "CHACHA20_POLY1305"
+    ECDSA_P521_SHA512 = "ECDSA_P521_SHA512"
+    """sign, verify, get_public_key"""
+    RSA_2048 = "RSA_2048"
+    """sign, verify, encrypt, decrypt, get_public_key; for programs that use one key for both"""
+    RSA_3072 = "RSA_3072"
+    RSA_4096 = "RSA_4096"
+    SECRET_DATA = "SECRET_DATA"  # noqa: S105
+    """none: the bytes can only be imported and exported"""
 
 
 class PublicKeyFormat(_Number):

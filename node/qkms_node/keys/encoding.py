@@ -2,7 +2,8 @@
 
 | algorithm | external encoding | source |
 |---|---|---|
-| AES | the key, 32 bytes | |
+| AES, ChaCha20 | the key, 16, 24 or 32 bytes | |
+| secret data | 1 to 4095 bytes | |
 | HMAC | the secret, 16 to 512 bytes; exported with zero padding up to 32 | RFC 2104 |
 | Ed25519 | PKCS #8, or the seed of 32 bytes | RFC 8410 |
 | ECDSA | PKCS #8 with ECPrivateKey, named curve | RFC 5915 |
@@ -20,7 +21,7 @@ from collections.abc import Mapping
 
 from qkms_node.keys import identifiers
 from qkms_node.keys.expanded import ml_dsa_agrees, ml_kem_agrees
-from qkms_node.keys.forms import HashBased, HmacSecret, MaterialEncoding, Raw, Seeded
+from qkms_node.keys.forms import HashBased, HmacSecret, MaterialEncoding, Padded, Raw, Seeded
 from qkms_node.keys.library_forms import EllipticCurve, Rsa, SigningRsa
 
 ENCODINGS: Mapping[str, MaterialEncoding] = {
@@ -42,4 +43,12 @@ ENCODINGS: Mapping[str, MaterialEncoding] = {
     "ML_KEM_768": Seeded(identifiers.ML_KEM_768, 64, ml_kem_agrees(3)),
     "ML_KEM_1024": Seeded(identifiers.ML_KEM_1024, 64, ml_kem_agrees(4)),
     "X25519MLKEM768": Raw(96),
+    "AES_128_GCM": Raw(16),
+    "AES_192_GCM": Raw(24),
+    "CHACHA20_POLY1305": Raw(32),
+    "ECDSA_P521_SHA512": EllipticCurve(identifiers.P521),
+    "RSA_2048": Rsa(identifiers.RSA, 2048),
+    "RSA_3072": Rsa(identifiers.RSA, 3072),
+    "RSA_4096": Rsa(identifiers.RSA, 4096),
+    "SECRET_DATA": Padded(),
 }

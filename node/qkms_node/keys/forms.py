@@ -10,7 +10,7 @@ from qkms_node.keys.expanded import Agrees
 from qkms_node.keys.identifiers import NAMES
 from qkms_node.keys.pkcs8 import PrivateKeyInfo, subject_public_key
 from qkms_node.keys.scheme import RandomBytes, Scheme, SignatureOptions, SignatureScheme
-from qkms_node.keys.secret import SECRET_BYTES, VersionSecret
+from qkms_node.keys.secret import MAX_MATERIAL_BYTES, SECRET_BYTES, VersionSecret
 from qkms_node.keys.spellings import describe
 
 _SEED = 0x80
@@ -29,7 +29,7 @@ class MaterialEncoding(ABC):
 
 
 class Raw(MaterialEncoding):
-    """The bytes themselves."""
+    """The bytes themselves. Zeros pad a short key to the minimum size of material."""
 
     def __init__(self, size: int) -> None:
         self._size = size
@@ -38,11 +38,11 @@ class Raw(MaterialEncoding):
         """Requires the exact length, and bytes that are not all identical."""
         if len(outside) != self._size:
             raise MaterialRejected(f"it has {len(outside)} bytes; the key takes {self._size}")
-        return VersionSecret(_varied(outside))
+        return VersionSecret(_varied(outside).ljust(SECRET_BYTES, b"\0"))
 
     def encode_material(self, material: VersionSecret) -> bytes:
-        """The bytes, unchanged."""
-        return bytes(material.reveal())
+        """The bytes without their padding."""
+        return bytes(material.reveal()[: self._size])
 
 
 class HmacSecret(Raw):
@@ -55,7 +55,7 @@ class HmacSecret(Raw):
     SIZES = range(16, 513)
 
     def __init__(self) -> None:
-        super().__init__(SECRET_BYTES)
+        super().__init__(self.SIZES[-1])
 
     def decode_material(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
         """Requires an allowed length, and bytes that are not all identical."""
@@ -63,6 +63,20 @@ class HmacSecret(Raw):
             least, most = self.SIZES[0], self.SIZES[-1]
             raise MaterialRejected(f"it has {len(outside)} bytes; the key takes {least} to {most}")
         return VersionSecret(_varied(outside).ljust(SECRET_BYTES, b"\0"))
+
+
+class Padded(MaterialEncoding):
+    """Any bytes. The material has 0x80 after them, and zeros up to its minimum size (ISO/IEC 7816-4)."""
+
+    def decode_material(self, outside: bytes, scheme: Scheme, random: RandomBytes) -> VersionSecret:
+        """Requires an allowed length."""
+        if not 0 < len(outside) < MAX_MATERIAL_BYTES:
+            raise MaterialRejected(f"it has {len(outside)} bytes; it must have 1 to {MAX_MATERIAL_BYTES - 1}")
+        return VersionSecret((outside + b"\x80").ljust(SECRET_BYTES, b"\0"))
+
+    def encode_material(self, material: VersionSecret) -> bytes:
+        """The bytes without their padding."""
+        return bytes(material.reveal()).rstrip(b"\0")[:-1]
 
 
 class Pkcs8(MaterialEncoding):

@@ -19,6 +19,7 @@ def _nist(numbers: str) -> bytes:
 ED25519 = _identifier("2b6570")
 P256 = _elliptic("2a8648ce3d030107")
 P384 = _elliptic("2b81040022")
+P521 = _elliptic("2b81040023")
 RSA = _identifier("2a864886f70d010101", b"\x05\x00")
 ML_DSA_44 = _nist("0311")
 ML_DSA_65 = _nist("0312")
@@ -32,6 +33,7 @@ NAMES = {
     ED25519: "Ed25519",
     P256: "elliptic curve P-256",
     P384: "elliptic curve P-384",
+    P521: "elliptic curve P-521",
     RSA: "RSA (rsaEncryption)",
     ML_DSA_44: "ML-DSA-44",
     ML_DSA_65: "ML-DSA-65",

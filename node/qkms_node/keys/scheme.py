@@ -13,7 +13,7 @@ from typing import Any, ClassVar, TypeVar
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from qkms_node.keys.errors import InputRefused
-from qkms_node.keys.secret import VersionSecret
+from qkms_node.keys.secret import SECRET_BYTES, VersionSecret
 
 RandomBytes = Callable[[int], bytes]
 """Returns the given number of fresh random bytes; passed as an argument, because this layer is pure."""
@@ -60,9 +60,26 @@ class SymmetricScheme(Scheme):
 
     operations = ("encrypt", "decrypt", "rewrap", "generate data key", "derive")
 
+    def __init__(self, key_bytes: int) -> None:
+        self.key_bytes = key_bytes
+
     def draw(self, random: RandomBytes) -> VersionSecret:
-        """32 random bytes."""
-        return VersionSecret(random(32))
+        """Random bytes; zeros pad a short key to the minimum size of material."""
+        return VersionSecret(random(self.key_bytes).ljust(SECRET_BYTES, b"\0"))
+
+    def key(self, material: VersionSecret) -> memoryview:
+        """The key without its padding, for one cryptographic call."""
+        return material.reveal()[: self.key_bytes]
+
+
+class SecretData(Scheme):
+    """Bytes that are only stored. The material is `forms.Padded`."""
+
+    operations = ("export",)
+
+    def draw(self, random: RandomBytes) -> VersionSecret:
+        """32 random bytes, and the mark of their end."""
+        return VersionSecret(random(32) + b"\x80")
 
 
 class MacScheme(Scheme):
@@ -91,7 +108,7 @@ class SignatureOptions:
 class SignatureScheme(Scheme):
     """Signatures. The class variables tell which options of `SignatureOptions` a scheme supports."""
 
-    operations = ("sign", "verify", "get public key")
+    operations: ClassVar[tuple[str, ...]] = ("sign", "verify", "get public key")
     digest_bytes: ClassVar[int] = 0
     """The length of a digest that can replace the message; 0 if the scheme takes none."""
     context_bytes: ClassVar[int] = 0
@@ -137,7 +154,7 @@ class KemScheme(Scheme):
 class PublicKeyEncryptionScheme(Scheme):
     """Encryption to a public key."""
 
-    operations = ("encrypt", "decrypt", "get public key")
+    operations: ClassVar[tuple[str, ...]] = ("encrypt", "decrypt", "get public key")
 
     @abstractmethod
     def encrypt(self, public_key: bytes, plaintext: bytes) -> bytes:

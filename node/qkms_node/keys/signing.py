@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.utils import (
     decode_dss_signature,
     encode_dss_signature,
 )
-from cryptography.hazmat.primitives.hashes import SHA256, SHA384
+from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
@@ -70,12 +70,14 @@ class Ecdsa(SignatureScheme):
 
     has_raw = True
 
-    def __init__(self, curve: ec.EllipticCurve, digest: SHA256 | SHA384, costs_ms: Mapping[str, float]) -> None:
+    def __init__(
+        self, curve: ec.EllipticCurve, digest: SHA256 | SHA384 | SHA512, costs_ms: Mapping[str, float]
+    ) -> None:
         self._curve = curve
         self._costs_ms = costs_ms
         self._of_message = ec.ECDSA(digest)
         self._of_digest = ec.ECDSA(Prehashed(digest))
-        self._scalar_bytes = curve.key_size // 8
+        self._scalar_bytes = (curve.key_size + 7) // 8
         self.digest_bytes = digest.digest_size  # type: ignore[misc]
 
     def draw(self, random: RandomBytes) -> VersionSecret:

@@ -67,6 +67,18 @@ class _KeyAlgorithmEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KeyAlgor
     ML_KEM_1024: _KeyAlgorithm.ValueType  # 17
     X25519MLKEM768: _KeyAlgorithm.ValueType  # 18
     """ML-KEM-768 and X25519 combined: secure as long as either is."""
+    AES_128_GCM: _KeyAlgorithm.ValueType  # 19
+    """For programs that ask for these ciphers. Used like AES_256_GCM, but without leases."""
+    AES_192_GCM: _KeyAlgorithm.ValueType  # 20
+    CHACHA20_POLY1305: _KeyAlgorithm.ValueType  # 21
+    ECDSA_P521_SHA512: _KeyAlgorithm.ValueType  # 22
+    """FIPS 186-5."""
+    RSA_2048: _KeyAlgorithm.ValueType  # 23
+    """RFC 8017, for programs that sign and encrypt with one key, or need 2048 bits. The defaults are those above."""
+    RSA_3072: _KeyAlgorithm.ValueType  # 24
+    RSA_4096: _KeyAlgorithm.ValueType  # 25
+    SECRET_DATA: _KeyAlgorithm.ValueType  # 26
+    """Bytes that the cluster only stores and exports: KMIP's Secret Data."""
 
 class KeyAlgorithm(_KeyAlgorithm, metaclass=_KeyAlgorithmEnumTypeWrapper): ...
 
@@ -99,6 +111,18 @@ ML_KEM_768: KeyAlgorithm.ValueType  # 16
 ML_KEM_1024: KeyAlgorithm.ValueType  # 17
 X25519MLKEM768: KeyAlgorithm.ValueType  # 18
 """ML-KEM-768 and X25519 combined: secure as long as either is."""
+AES_128_GCM: KeyAlgorithm.ValueType  # 19
+"""For programs that ask for these ciphers. Used like AES_256_GCM, but without leases."""
+AES_192_GCM: KeyAlgorithm.ValueType  # 20
+CHACHA20_POLY1305: KeyAlgorithm.ValueType  # 21
+ECDSA_P521_SHA512: KeyAlgorithm.ValueType  # 22
+"""FIPS 186-5."""
+RSA_2048: KeyAlgorithm.ValueType  # 23
+"""RFC 8017, for programs that sign and encrypt with one key, or need 2048 bits. The defaults are those above."""
+RSA_3072: KeyAlgorithm.ValueType  # 24
+RSA_4096: KeyAlgorithm.ValueType  # 25
+SECRET_DATA: KeyAlgorithm.ValueType  # 26
+"""Bytes that the cluster only stores and exports: KMIP's Secret Data."""
 Global___KeyAlgorithm: _TypeAlias = KeyAlgorithm  # noqa: Y015
 
 class _VersionState:

@@ -8,12 +8,12 @@ from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 
+from qkms.key_ids import MAX_KEY_ID, is_basic, is_key_id
 from qkms.v1 import common_pb2
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
 from qkms_node.service.ledger.freshness import Consistency, Level
 
-_KEY_ID = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 _LABEL = r"[A-Za-z0-9_-]{1,63}"
 _ADDRESS = re.compile(rf"(\[[0-9a-fA-F:.]+\]|{_LABEL}(?:\.{_LABEL})*\.?):([0-9]{{1,5}})")
 _SAE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}")
@@ -53,11 +53,12 @@ def session_name(field: str, value: str) -> str:
 
 
 def key_id(field: str, value: str) -> str:
-    """A key_id: 1 to 63 characters of [a-z0-9._-], with a letter or digit at both ends."""
-    if not _KEY_ID.fullmatch(value):
+    """A key_id (`qkms.key_ids`)."""
+    if not is_key_id(value):
         raise InvalidField(
             field,
-            f"is {value[:80]!r}; a key_id is 1 to 63 of a-z 0-9 . _ - and begins and ends with a letter or digit",
+            f"is {value[:80]!r}; a key_id is 1 to {MAX_KEY_ID} letters, digits and . _ -, with neither . nor - "
+            "at its ends; a key in a mount other than transit is MOUNT:NAME",
         )
     return value
 
@@ -81,7 +82,7 @@ def version_name(field: str, value: str) -> tuple[str, int]:
 
 def node_id(field: str, value: str) -> str:
     """A node id: 1 to 63 characters of [a-z0-9._-], with a letter or digit at both ends."""
-    if not _KEY_ID.fullmatch(value):
+    if not is_basic(value):
         raise InvalidField(
             field,
             f"is {value[:80]!r}; a node id is 1 to 63 of a-z 0-9 . _ - and begins and ends with a letter or digit",

@@ -3,6 +3,7 @@
 import msgspec
 
 from qkms_node.ledger.command import Command, Mutation
+from qkms_node.ledger.keys.records import TransitRecord
 
 
 class NewVersion(msgspec.Struct, frozen=True):
@@ -18,7 +19,7 @@ class NewVersion(msgspec.Struct, frozen=True):
 class CreateKey(Mutation, frozen=True, tag="create_key"):
     """Creates a key with version 1 active, or without any version (`new` is None).
 
-    `required_context`, `allow_leases`: as in KeyRecord.
+    `required_context`, `allow_leases`, `transit`: as in KeyRecord.
     """
 
     key_id: str
@@ -36,6 +37,7 @@ class CreateKey(Mutation, frozen=True, tag="create_key"):
     max_qber: float = 0.0
     required_context: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     allow_leases: bool | msgspec.UnsetType = msgspec.UNSET
+    transit: TransitRecord | msgspec.UnsetType = msgspec.UNSET
 
 
 class KeyChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):

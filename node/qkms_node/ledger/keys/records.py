@@ -5,6 +5,7 @@ from enum import IntEnum
 import msgspec
 
 from qkms_node.keys.grade import Grade
+from qkms_node.keys.origin import Origin
 from qkms_node.ledger.records import Record
 
 
@@ -27,6 +28,7 @@ class StagingRecord(Record, frozen=True):
     `confirmed`: voters that unwrapped the material and matched its check value, each with the revision
     it had applied. `rejected`: voters that failed to after the version became active, each with the
     reason. `activate_after_ms`: the time when every cache from before the staging has expired.
+    `origin`: see VersionRecord.
     """
 
     revision: int
@@ -36,6 +38,7 @@ class StagingRecord(Record, frozen=True):
     confirmed: dict[str, int] = {}
     rejected: dict[str, str] = {}
     validate_ms: int = 0
+    origin: Origin | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionRecord(Record, frozen=True):
@@ -65,6 +68,22 @@ class VersionRecord(Record, frozen=True):
     relayed: bool = False
     qber: float = 0.0
 
+    @property
+    def origin(self) -> Origin | None:
+        """Set if the version has protected data elsewhere. Such a version is imported, so it has a `staging`."""
+        return (self.staging.origin or None) if self.staging else None
+
+
+class TransitRecord(Record, frozen=True, omit_defaults=True):
+    """Settings of a key that was created through Vault's API or moved from Vault; it has Vault's defaults.
+
+    `derived`: every use needs a context. `convergent`: equal plaintexts give equal ciphertexts.
+    """
+
+    derived: bool = False
+    convergent: bool = False
+    allow_plaintext_backup: bool = False
+
 
 class KeyRecord(Record, frozen=True):
     """One key; its versions are stored separately. `version_count` is the highest of their `numbers`.
@@ -76,6 +95,7 @@ class KeyRecord(Record, frozen=True):
     before `max_staleness_ms` was lowered may still apply the old bound. `max_qber`: the highest QBER, as a
     fraction, allowed on the links that delivered the QKD keys of its root; 0 means any.
     `deactivate_ms`: when the primary version was deactivated; omitted like the two above while it was not.
+    The later fields need cluster version 9. `creator`: the principal that created the key.
     """
 
     key_id: str
@@ -104,6 +124,8 @@ class KeyRecord(Record, frozen=True):
     required_context: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     allow_leases: bool | msgspec.UnsetType = msgspec.UNSET
     deactivate_ms: int | msgspec.UnsetType = msgspec.UNSET
+    creator: str | msgspec.UnsetType = msgspec.UNSET
+    transit: TransitRecord | msgspec.UnsetType = msgspec.UNSET
 
 
 class WrappingRecord(Record, frozen=True):

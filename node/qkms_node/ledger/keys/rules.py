@@ -35,6 +35,7 @@ from qkms_node.ledger.keys.conditions import (
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step, next_state
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.provenance import Requirements, require_root, require_version, requirements_of
@@ -67,6 +68,8 @@ def create_key(state: State, command: CreateKey) -> Outcome:
         version = new_version(state, name, command.new, number, command.required_grade, requirements_of(command))
     given = {name: getattr(command, name) for name in _SETTINGS}
     given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY}
+    if cluster_version(state) >= INTEGRATIONS:
+        given["creator"] = command.request.principal
     key = KeyRecord(
         **given, create_ms=state.time_ms, primary=number, version_count=number, revision=state.revision + 1
     )

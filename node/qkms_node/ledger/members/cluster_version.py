@@ -16,8 +16,11 @@ first log entry or snapshot that it cannot read.
 | 7 | 0.2.0 | sites, witnesses and the root policy; roots travel hop by hop; notes between members; two alarms |
 | 8 | 0.2.0 | histories, and gaps in version numbers; certificate revocations and the inventory; backup reports |
 | | | the settings of members, former members, and replacements |
+| 9 | 0.2.0 | more algorithms and key ids; creators of keys; the settings and formats of Vault and KMIP |
 """
 
+from qkms.key_ids import is_basic
+from qkms_node.keys.algorithms import ADDED_IN_VERSION_9
 from qkms_node.ledger.commands import (
     AddMember,
     AnyCommand,
@@ -53,9 +56,10 @@ from qkms_node.ledger.roots.records import AlarmKind
 from qkms_node.ledger.state import State
 
 FIRST_RECORDED = 3
-SUPPORTED = 8
+SUPPORTED = 9
 SITES = 7
 RECOVERY = 8
+INTEGRATIONS = 9
 RESTORES = 5
 """The version that any restore needs. A backup of a higher version needs that one (`roots.restore`)."""
 
@@ -68,6 +72,8 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
+    if _needs_integrations(command):
+        return INTEGRATIONS
     if isinstance(command, ReportSettings) or (isinstance(command, AddMember) and command.replaces):
         return RECOVERY
     if _needs_sites(command):
@@ -97,6 +103,14 @@ def required_version(command: AnyCommand) -> int:
             return 6
         case _:
             return 1
+
+
+def _needs_integrations(command: AnyCommand) -> bool:
+    match command:
+        case CreateKey():
+            return bool(command.transit) or command.algorithm in ADDED_IN_VERSION_9 or not is_basic(command.key_id)
+        case _:
+            return False
 
 
 def _needs_sites(command: AnyCommand) -> bool:

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC
 from qkms_node.keys.importing import encode_material
-from qkms_node.keys.scheme import Scheme
+from qkms_node.keys.scheme import SymmetricScheme
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
 from qkms_node.service.keys.import_export import require_exportable
@@ -67,6 +67,6 @@ class ExportableKeys(KeyUseCases):
             raise InvalidField("data", "does not verify: it was altered", code="CIPHERTEXT_REJECTED") from None
 
 
-def _cipher(used: Usable[Scheme]) -> AESGCM:
+def _cipher(used: Usable[SymmetricScheme]) -> AESGCM:
     require_exportable(used.key)
-    return AESGCM(used.material.reveal())
+    return AESGCM(used.scheme.key(used.material))
