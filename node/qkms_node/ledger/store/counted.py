@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from qkms.key_ids import tenant_of
 from qkms_node.ledger.access.records import GrantRecord, TokenRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord, SessionState
@@ -166,12 +167,6 @@ class TokenTable(CountedTable[str, TokenRecord]):
             insort(self.by_logins, (count, principal))
         else:
             del self.logins[principal]
-
-
-def tenant_of(key_id: str) -> str:
-    """The part of a key_id before its first dot; empty if there is no dot, and so no tenant."""
-    tenant, dot, _ = key_id.partition(".")
-    return tenant if dot else ""
 
 
 def key_tally() -> NameTable[KeyRecord]:
