@@ -1,20 +1,122 @@
 """Requests with one item, or with many in `batch_input`."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from qkms_node.api.call import Call
-from qkms_node.api.caller import Caller
 from qkms_node.api.operations import Operation, Request, Response
-from qkms_node.api.pipeline import Pipeline
 from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.responses import Envelope, status_of
+from qkms_node.frontends.vault.routes import VaultRequest
 
 MAX_ITEMS = 1_000
+PARTIAL_STATUS = "partial_failure_response_code"
+
+_OF_THE_REQUEST = ("PERMISSION_DENIED", "KEY_NOT_FOUND", "KEY_DELETED")
+"""Errors for which Vault refuses a batch as a whole."""
 
 Results = list[dict[str, Any] | QkmsError]
+
+
+class Items:
+    """The items of one path. `honoured`, `refused` and `notes` declare their fields, as in Route.
+
+    `failure_status`: of a batch with failed items; Vault has 400 for encrypt and decrypt, and 200 elsewhere.
+    `failed`: what the result of a failed item has besides `error`.
+    """
+
+    def __init__(
+        self,
+        path: str,
+        honoured: str,
+        refused: Mapping[str, str] | None = None,
+        notes: Mapping[str, str] | None = None,
+        *,
+        failure_status: int = 200,
+        failed: Mapping[str, Any] | None = None,
+    ) -> None:
+        names = (*honoured.split(), "reference")
+        self.declared = Declaration(f"batch_input of {path}", names, refused or {}, notes or {})
+        self._failure_status = failure_status
+        self._failed = failed or {}
+
+    async def serve(
+        self,
+        call: VaultRequest,
+        operation: Operation[Request, Response],
+        decode: Callable[[Body], Request],
+        encode: Callable[[Response], dict[str, Any]],
+    ) -> Envelope:
+        """Answers a request with one call for each item. Raises QkmsError if it is refused as a whole."""
+        return self.respond(call, await self.call_each(call, operation, decode, encode))
+
+    def read(self, call: VaultRequest) -> Sequence[Body]:
+        """The items of `batch_input`, or else the request as the only item. Raises InvalidField."""
+        return read_items(call.body)
+
+    async def call_each(
+        self,
+        call: VaultRequest,
+        operation: Operation[Request, Response],
+        decode: Callable[[Body], Request],
+        encode: Callable[[Response], dict[str, Any]],
+    ) -> Results:
+        """The first half of `serve`."""
+        fields.integer(call.body, PARTIAL_STATUS)  # a wrong value must fail before the work
+        calls: list[Call[Any, Response]] = []
+        for item in self.read(call):
+            try:
+                calls.append(Call(call.caller, operation, decode(self._admit(call, item))))
+            except QkmsError as error:
+                calls.append(Call(call.caller, operation, None))
+                calls[-1].error = error
+        await call.api.pipeline.run_all(calls)
+        return [each.error or encode(each.response) for each in calls]
+
+    def respond(self, call: VaultRequest, results: Results) -> Envelope:
+        """The second half of `serve`."""
+        items = call.body.get("batch_input")
+        errors = [result for result in results if isinstance(result, QkmsError)]
+        if items is None:
+            if isinstance(results[0], QkmsError):
+                raise results[0]
+            return Envelope(results[0])
+        if len(errors) == len(results):
+            valid = [error for error in errors if error.code != "INVALID_FIELD"]
+            if valid and all(error.code in _OF_THE_REQUEST for error in valid):
+                raise valid[0]
+        if beside := [name for name in self.declared.honoured if call.body.get(name) not in (None, "", 0, "0")]:
+            call.warnings.append(f"Ignored beside batch_input, whose items have their own: [{' '.join(beside)}]")
+        shown = [
+            ({**self._failed, "error": result.message} if isinstance(result, QkmsError) else result)
+            | {"reference": item.get("reference") or ""}
+            for item, result in zip(items, results, strict=True)
+        ]
+        return Envelope({"batch_results": shown}, self._choose_status(call, errors, len(results)))
+
+    def _admit(self, call: VaultRequest, item: Body) -> Body:
+        """Returns the declared fields of an item; Vault ignores others without a warning."""
+        if item is call.body:
+            return item
+        undefined = self.declared.check(item, lambda name: bool(item[name]))
+        return {name: item[name] for name in item.keys() - undefined} if undefined else item
+
+    def _choose_status(self, call: VaultRequest, errors: Sequence[QkmsError], count: int) -> int:
+        """429 or 5xx, after which clients retry, if all items failed and not all by the caller's fault."""
+        if not errors:
+            return 200
+        if len(errors) == count:
+            worst = max(map(status_of, errors))
+            return worst if worst >= 429 else self._failure_status
+        if call.body.get(PARTIAL_STATUS) is None:
+            return self._failure_status
+        if 200 <= (asked := fields.integer(call.body, PARTIAL_STATUS)) <= 599:
+            return asked
+        call.warnings.append(f"{PARTIAL_STATUS} must be 200 to 599; the status is {self._failure_status} instead")
+        return self._failure_status
 
 
 def read_items(body: Body) -> Sequence[Body]:
@@ -30,8 +132,8 @@ def read_items(body: Body) -> Sequence[Body]:
 
 
 async def call_each(
-    pipeline: Pipeline,
-    caller: Caller,
+    pipeline: Any,
+    caller: Any,
     operation: Operation[Request, Response],
     body: Body,
     decode: Callable[[Body], Request],
