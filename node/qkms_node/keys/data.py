@@ -9,8 +9,10 @@ that receives one cannot decrypt data that was encrypted under the same version 
 import hashlib
 from collections.abc import Mapping
 
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+
 from qkms.crypto import labels
-from qkms.crypto.ciphertext import Cipher
+from qkms.crypto.ciphertext import Cipher, MakeAead
 from qkms.crypto.hkdf import HASH_BYTES, Expander, expand
 from qkms.errors import InvalidInput
 from qkms_node.keys.secret import VersionSecret
@@ -18,6 +20,13 @@ from qkms_node.keys.secret import VersionSecret
 HMAC_CONTEXT = {"purpose": "hmac"}
 DERIVED_BYTES = range(16, 1025)
 """Allowed lengths of a derived key, in bytes."""
+AEADS: Mapping[str, MakeAead] = {
+    "AES_256_GCM": AESGCM,
+    "AES_128_GCM": lambda key: AESGCM(key[:16]),
+    "AES_192_GCM": lambda key: AESGCM(key[:24]),
+    "CHACHA20_POLY1305": ChaCha20Poly1305,
+}
+"""The cipher of each symmetric algorithm, under the first bytes of 32."""
 
 
 def context_hash(context: Mapping[str, str]) -> bytes:
@@ -31,7 +40,10 @@ def context_hash(context: Mapping[str, str]) -> bytes:
 
 
 class ContextKeys:
-    """The keys that one version derives. Keeps the last cipher and the HMAC key until `forget`."""
+    """The keys that one version derives. Keeps the last cipher and the HMAC key until `forget`.
+
+    `key_id`: the one that the version's data is bound to (`keys.origin`).
+    """
 
     def __init__(self, material: VersionSecret, algorithm: str, key_id: str, version: int) -> None:
         self._material = material
@@ -50,12 +62,16 @@ class ContextKeys:
     def cipher(self, context: Mapping[str, str]) -> Cipher:
         """The cipher under K_ctx."""
         if self._last is None or self._last[0] != context:
-            self._last = dict(context), Cipher(self.encryption_key(context))
+            self._last = dict(context), Cipher(self.encryption_key(context), AEADS[self._names[0]])
         return self._last[1]
+
+    def derive(self, context: Mapping[str, str], length: int = 32) -> bytes:
+        """See `derive_key`."""
+        return derive_key(self._material, *self._names, context, length)
 
     def hmac_key(self) -> bytes:
         """The key with which a key for encryption computes HMACs: the derived key of HMAC_CONTEXT."""
-        self._hmac_key = self._hmac_key or derive_key(self._material, *self._names, HMAC_CONTEXT)
+        self._hmac_key = self._hmac_key or self.derive(HMAC_CONTEXT)
         return self._hmac_key
 
     def forget(self) -> None:

@@ -8,12 +8,14 @@
 
 A fresh `ke` per message removes the 2^32 limit of random nonces. `kc` commits to key and context (not to the AAD):
 AES-GCM alone lets a crafted ciphertext decrypt under two keys (partitioning oracles, invisible salamanders).
+A key of another algorithm replaces AES-256-GCM with its own cipher, under the first bytes of `ke`.
 """
 
 import hmac
+from collections.abc import Callable
 
 from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from qkms.crypto import labels
 from qkms.crypto.hkdf import Expander, Octets
@@ -34,6 +36,8 @@ _NONCE = bytes(12)
 _KEY_INFO = labels.lp(labels.SEALED_DATA) + RANDOM_BYTES.to_bytes(2, "big")
 _HEADER_AAD = labels.lp(labels.SEALED_DATA) + _RANDOM_END.to_bytes(2, "big")
 
+MakeAead = Callable[[bytes], AESGCM | ChaCha20Poly1305]
+
 
 def ciphertext_version(ciphertext: bytes) -> int:
     """Reads the key version (1 to 2^32 - 1) from `ciphertext`, unverified. Raises CiphertextMalformed."""
@@ -50,10 +54,11 @@ def ciphertext_version(ciphertext: bytes) -> int:
 class Cipher:
     """Encrypts and decrypts under one key, whose HMAC state it reuses for every message."""
 
-    __slots__ = ("_keys",)
+    __slots__ = ("_aead", "_keys")
 
-    def __init__(self, key: Octets) -> None:
+    def __init__(self, key: Octets, aead: MakeAead = AESGCM) -> None:
         self._keys = Expander(key)
+        self._aead = aead
 
     def encrypt(self, version: int, plaintext: bytes, aad: bytes, r: bytes) -> bytes:
         """Encrypts `plaintext`; the result is 77 bytes longer. `r` is 24 fresh random bytes.
@@ -66,7 +71,7 @@ class Cipher:
             raise InvalidInput(f"version {version} is out of range; versions are 1 to {MAX_VERSION}")
         header = FORMAT + version.to_bytes(4, "big") + r
         message_key, commit = self._keys.two_blocks(_KEY_INFO + r)
-        return header + commit + AESGCM(message_key).encrypt(_NONCE, plaintext, _HEADER_AAD + header + aad)
+        return header + commit + self._aead(message_key).encrypt(_NONCE, plaintext, _HEADER_AAD + header + aad)
 
     def decrypt(self, ciphertext: bytes, aad: bytes) -> bytes:
         """Decrypts `ciphertext`. The key belongs to the version that the ciphertext names.
@@ -80,7 +85,7 @@ class Cipher:
         if not hmac.compare_digest(commit, ciphertext[_RANDOM_END:_COMMIT_END]):
             raise CiphertextRejected("the ciphertext does not verify")
         try:
-            return AESGCM(message_key).decrypt(_NONCE, ciphertext[_COMMIT_END:], _HEADER_AAD + header + aad)
+            return self._aead(message_key).decrypt(_NONCE, ciphertext[_COMMIT_END:], _HEADER_AAD + header + aad)
         except InvalidTag as error:
             raise CiphertextRejected("the ciphertext does not verify") from error
 

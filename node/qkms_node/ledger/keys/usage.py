@@ -32,14 +32,20 @@ def version_for(state: State, key_id: str, number: int | None, use: Use) -> tupl
         raise Refusal("NO_PRIMARY_VERSION", f"keys/{key_id} has no active version yet; stage or import one")
     version = state.version(key_id, key.primary if number is None else number)
     _require_state(key, version, use)
+    require_recent(key, version, use)
+    return key, version
+
+
+def require_recent(key: KeyRecord, version: VersionRecord, use: Use) -> None:
+    """Refuses a version below the key's minimum for this purpose with VERSION_TOO_OLD."""
     least = key.min_decrypt if use is Use.PROCESS else max(key.min_decrypt, key.min_encrypt)
     if version.version < least:
         raise Refusal(
             "VERSION_TOO_OLD",
-            f"keys/{key_id}/versions/{version.version} is below {least}, the least version that may {use.value}",
+            f"keys/{key.key_id}/versions/{version.version} is below {least}, "
+            f"the least version that may {use.value}",
             least=least,
         )
-    return key, version
 
 
 def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:

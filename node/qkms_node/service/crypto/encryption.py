@@ -13,7 +13,7 @@ from qkms.crypto.ciphertext import RANDOM_BYTES, ciphertext_version
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import ENCRYPTION, SYMMETRIC
-from qkms_node.keys.data import DERIVED_BYTES, derive_key
+from qkms_node.keys.data import DERIVED_BYTES
 from qkms_node.keys.errors import PlaintextTooLong
 from qkms_node.keys.scheme import Scheme, SymmetricScheme
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
@@ -149,9 +149,7 @@ class Encryption(KeyUseCases):
         else:
             used = self._versions.to_protect(selection, SYMMETRIC, "derive")
             require_context(used, context)
-        version = used.version
-        derived = derive_key(used.material, used.key.algorithm, key_id, version.version, context, length)
-        return derived, version, effective
+        return used.derived.derive(context, length), used.version, effective
 
     def random_bytes(self, principal: str, length: int) -> bytes:
         """Returns `length` bytes from the operating system's generator."""

@@ -20,7 +20,7 @@ from qkms_node.keys.version import VersionBinding, check_version, unwrap_version
 from qkms_node.kmip_labels import require_active_object
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS
-from qkms_node.ledger.keys.usage import Use, version_for
+from qkms_node.ledger.keys.usage import Use, require_recent, version_for
 from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness, Level, bounded
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
@@ -158,6 +158,19 @@ class Versions:
         """Returns the version for encrypting, signing and the like: the primary one. Raises QkmsError."""
         return self._usable(selection, self.scheme(selection, family, operation), protects=True)
 
+    def to_protect_with(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
+        """Like `to_protect`, for Vault's `key_version`: superseded versions from `min_encrypt` on protect too."""
+        key, version = selection.key, selection.version
+        if key is None or version is None or version.state is not VersionState.DEACTIVATED:
+            return self.to_protect(selection, family, operation)
+        if version.version >= key.primary:
+            return self.to_protect(selection, family, operation)
+        scheme = self.scheme(selection, family, operation)
+        with self._store.view():
+            require_recent(key, version, Use.PROTECT)
+        require_active_object(key.key_id, key.labels, version.version, time.time())
+        return self._usable(selection, scheme, protects=False)
+
     def to_process(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
         """Returns the version that the caller names, for decrypting, verifying and the like. Raises QkmsError."""
         scheme = self.scheme(selection, family, operation)
@@ -212,7 +225,9 @@ class Versions:
             bound = VersionBinding(key_id, version.version, key.algorithm, version.epoch)
             material = unwrap_version(self._roots.kek(root), version.wrapped, bound)
             check_version(material, key_id, version.version, version.public_key, version.check_value)
-            opened = self._opened[cached] = material, ContextKeys(material, key.algorithm, key_id, version.version)
+            bound_to = (version.origin and version.origin.key_id) or key_id
+            derived = ContextKeys(material, key.algorithm, bound_to, version.version)
+            opened = self._opened[cached] = material, derived
             if len(self._opened) > CACHED_VERSIONS:
                 self._drop(next(iter(self._opened)))
         self._opened.move_to_end(cached)
