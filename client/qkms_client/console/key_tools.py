@@ -10,7 +10,7 @@ from nicegui import ui
 from qkms_client.console.layout import action_button, open_dialog
 from qkms_client.console.monitor import Monitor
 from qkms_client.errors import QkmsError
-from qkms_client.types import Algorithm, Key, PublicKeyFormat
+from qkms_client.types import Key, PublicKeyFormat
 
 _COPY = """() => navigator.clipboard.writeText(getElement(%d).inputValue)
   .then(() => emit(true), () => emit(false))"""
@@ -18,12 +18,12 @@ _COPY = """() => navigator.clipboard.writeText(getElement(%d).inputValue)
 
 def can_encrypt(key: Key) -> bool:
     """Whether the key's algorithm encrypts."""
-    return key.algorithm == Algorithm.AES_256_GCM or "_OAEP_" in key.algorithm
+    return key.algorithm.startswith(("AES_", "CHACHA20_", "RSA_")) and "_PSS_" not in key.algorithm
 
 
 def has_public_key(key: Key) -> bool:
     """Whether the key's algorithm is asymmetric."""
-    return not key.algorithm.startswith(("AES_", "HMAC_"))
+    return not key.algorithm.startswith(("AES_", "CHACHA20_", "HMAC_", "SECRET_"))
 
 
 def parse_context(text: str) -> dict[str, str]:
@@ -49,7 +49,7 @@ def add_public_key_button(monitor: Monitor, key: Key, version: int) -> None:
 
 
 def _open_encryption(monitor: Monitor, key: Key) -> None:
-    client, is_rsa = monitor.client, key.algorithm != Algorithm.AES_256_GCM
+    client, is_rsa = monitor.client, key.algorithm.startswith("RSA_")
     versions: dict[str, int] = {}  # a ciphertext of RSA-OAEP does not name its version
 
     async def encrypt() -> str:

@@ -18,6 +18,9 @@ from qkms_client.errors import AnswerNotUnderstood
 _USES = {
     "ECDSA_P256_SHA256": {"use": "sig", "alg": "ES256", "kty": "EC", "crv": "P-256"},
     "ECDSA_P384_SHA384": {"use": "sig", "alg": "ES384", "kty": "EC", "crv": "P-384"},
+    "ECDSA_P521_SHA512": {"use": "sig", "alg": "ES512", "kty": "EC", "crv": "P-521"},
+    # Without use and alg: these keys sign and encrypt, with the hash and padding of the request.
+    **{f"RSA_{bits}": {"kty": "RSA"} for bits in (2048, 3072, 4096)},
     "RSA_3072_PSS_SHA256": {"use": "sig", "alg": "PS256", "kty": "RSA"},
     "RSA_4096_PSS_SHA256": {"use": "sig", "alg": "PS256", "kty": "RSA"},
     "RSA_3072_OAEP_SHA256": {"use": "enc", "alg": "RSA-OAEP-256", "kty": "RSA"},
@@ -47,7 +50,7 @@ def _numbers(spki: bytes) -> dict[str, str]:
         raise AnswerNotUnderstood("the response has a public key that cannot be read") from None
     match public:
         case EllipticCurvePublicKey() as key:
-            point, size = key.public_numbers(), key.key_size // 8
+            point, size = key.public_numbers(), (key.key_size + 7) // 8
             return {"x": _text(point.x.to_bytes(size, "big")), "y": _text(point.y.to_bytes(size, "big"))}
         case RSAPublicKey() as key:
             numbers = key.public_numbers()

@@ -15,9 +15,8 @@ from qkms.fs.pem import is_pem
 from qkms.fs.text import decode_if_text
 from qkms_client.formats.private_jwk import decode_jwk
 from qkms_client.formats.private_keys import is_der, is_pkcs12, needs_passphrase, to_pkcs8
-from qkms_client.types import Algorithm
 
-_SYMMETRIC = (Algorithm.AES_256_GCM, Algorithm.HMAC_SHA256, Algorithm.HMAC_SHA512)
+_SYMMETRIC = ("AES_", "CHACHA20_", "HMAC_")
 _ADVICE = "give --format hex or --format base64 to decode it, or --format raw to use every byte"
 
 
@@ -74,7 +73,10 @@ def decode_material(content: bytes, format: Format | None, ask_passphrase: Calla
 
 def check_algorithm(kind: Kind, algorithm: str) -> None:
     """Raises InvalidInput if a key of this algorithm would take the material for something else."""
-    if kind is (Kind.ASYMMETRIC if algorithm in _SYMMETRIC else Kind.SYMMETRIC):
+    if algorithm == "SECRET_DATA":
+        if kind is not Kind.BYTES:
+            raise InvalidInput(f"the input holds {kind}; give --format raw to store the file as it is")
+    elif kind is (Kind.ASYMMETRIC if algorithm.startswith(_SYMMETRIC) else Kind.SYMMETRIC):
         raise InvalidInput(
             f"the input holds {kind}, but the key's algorithm is {algorithm}; import it into a key of its own "
             "algorithm"

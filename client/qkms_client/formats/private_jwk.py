@@ -12,7 +12,7 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.errors import InvalidInput
 from qkms.fs.text import decode
 
-_CURVES = {"P-256": ec.SECP256R1(), "P-384": ec.SECP384R1()}
+_CURVES = {"P-256": ec.SECP256R1(), "P-384": ec.SECP384R1(), "P-521": ec.SECP521R1()}
 
 
 def decode_jwk(content: bytes) -> tuple[bytes, bool]:
@@ -51,7 +51,7 @@ def _load_private_key(jwk: dict[str, Any]) -> PrivateKeyTypes:
             if key.public_key().public_bytes_raw() != _decode_bytes(jwk["x"]):
                 raise ValueError("x does not belong to d")
             return key
-    raise InvalidInput("the JWK must be oct, RSA, EC (P-256, P-384) or OKP (Ed25519); give other keys as PEM")
+    raise InvalidInput("the JWK must be oct, RSA, EC (P-256, P-384, P-521) or OKP (Ed25519); give others as PEM")
 
 
 def _decode_numbers(jwk: dict[str, Any], *names: str) -> list[int]:

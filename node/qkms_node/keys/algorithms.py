@@ -9,7 +9,7 @@ because the keys of Vault and KMIP do.
 from collections.abc import Mapping
 
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, mlkem
-from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
+from cryptography.hazmat.primitives.hashes import SHA256, SHA512
 
 from qkms_node.keys.kem import MlKem, X25519MlKem768
 from qkms_node.keys.mac import Hmac
@@ -39,9 +39,9 @@ MACS: Mapping[str, MacScheme] = {"HMAC_SHA256": Hmac(SHA256()), "HMAC_SHA512": H
 
 SIGNATURES: Mapping[str, SignatureScheme] = {
     "ED25519": Ed25519(),
-    "ECDSA_P256_SHA256": Ecdsa(ec.SECP256R1(), SHA256(), {}),
-    "ECDSA_P384_SHA384": Ecdsa(ec.SECP384R1(), SHA384(), {"sign": 0.4, "verify": 0.7}),
-    "ECDSA_P521_SHA512": Ecdsa(ec.SECP521R1(), SHA512(), {"sign": 0.4, "verify": 0.7}),
+    "ECDSA_P256_SHA256": Ecdsa(ec.SECP256R1(), "sha2-256", {}),
+    "ECDSA_P384_SHA384": Ecdsa(ec.SECP384R1(), "sha2-384", {"sign": 0.4, "verify": 0.7}),
+    "ECDSA_P521_SHA512": Ecdsa(ec.SECP521R1(), "sha2-512", {"sign": 0.4, "verify": 0.7}),
     "RSA_3072_PSS_SHA256": RsaPss(3072),
     "RSA_4096_PSS_SHA256": RsaPss(4096),
     "ML_DSA_44": MlDsa(mldsa.MLDSA44PrivateKey, {"sign": 0.8}),

@@ -47,8 +47,8 @@ ENCODINGS: Mapping[str, MaterialEncoding] = {
     "AES_192_GCM": Raw(24),
     "CHACHA20_POLY1305": Raw(32),
     "ECDSA_P521_SHA512": EllipticCurve(identifiers.P521),
-    "RSA_2048": Rsa(identifiers.RSA, 2048),
-    "RSA_3072": Rsa(identifiers.RSA, 3072),
-    "RSA_4096": Rsa(identifiers.RSA, 4096),
+    "RSA_2048": Rsa(identifiers.RSA, 2048, any_exponent=True),
+    "RSA_3072": Rsa(identifiers.RSA, 3072, any_exponent=True),
+    "RSA_4096": Rsa(identifiers.RSA, 4096, any_exponent=True),
     "SECRET_DATA": Padded(),
 }

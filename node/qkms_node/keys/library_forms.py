@@ -49,9 +49,10 @@ class EllipticCurve(ByLibrary):
 class Rsa(ByLibrary):
     """RSA with a modulus of `bits` bits."""
 
-    def __init__(self, identifier: bytes, bits: int) -> None:
+    def __init__(self, identifier: bytes, bits: int, *, any_exponent: bool = False) -> None:
         super().__init__(identifier)
         self._bits = bits
+        self._any_exponent = any_exponent
 
     def _material(self, private: bytes, scheme: Scheme, random: RandomBytes) -> bytes:
         info = PrivateKeyInfo(self._identifier, private)
@@ -60,7 +61,7 @@ class Rsa(ByLibrary):
             numbers = cast(RSAPrivateKey, key).private_numbers()
         except UNREADABLE:
             raise MaterialRejected("its PKCS #8 structure has no RSA private key with two factors") from None
-        check_rsa(numbers, self._bits, random)
+        check_rsa(numbers, self._bits, random, any_exponent=self._any_exponent)
         return key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
 
 

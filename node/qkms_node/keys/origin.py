@@ -3,6 +3,13 @@
 from enum import IntEnum
 
 import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+
+from qkms.crypto import labels
+from qkms.crypto.hkdf import expand, extract
+from qkms_node.keys.errors import WrapRejected
+from qkms_node.keys.secret import VersionSecret
 
 
 class Format(IntEnum):
@@ -16,9 +23,30 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
     """A version without an origin is native, and was made under its own key id.
 
     `key_id`: of a native version that was restored under another id, the one that its data is bound to.
-    `hmac_key`: Vault's separate HMAC key, encrypted under a key derived from the material.
+    `hmac_key`: Vault's separate HMAC key, from `wrap_hmac_key`. A key of type hmac has none.
     """
 
     format: Format
     key_id: str = ""
     hmac_key: bytes = b""
+
+
+def wrap_hmac_key(material: VersionSecret, hmac_key: bytes) -> bytes:
+    """Encrypts Vault's HMAC key under a version's material (AES-SIV, RFC 5297); the result has 16 more bytes.
+
+    It needs no rewrapping for a new root epoch, and becomes useless when the version is destroyed.
+    """
+    return _cipher(material).encrypt(hmac_key, None)
+
+
+def unwrap_hmac_key(material: VersionSecret, wrapped: bytes) -> bytes:
+    """The inverse of `wrap_hmac_key`. Raises WrapRejected."""
+    try:
+        return _cipher(material).decrypt(wrapped, None)
+    except InvalidTag:
+        raise WrapRejected("the HMAC key of a version was altered, or belongs to another version") from None
+
+
+def _cipher(material: VersionSecret) -> AESSIV:
+    # The material is the message of the extraction, so no MAC or derived key of the version equals this key.
+    return AESSIV(expand(extract(labels.HMAC_KEY_WRAP, material.reveal()), labels.lp(labels.HMAC_KEY_WRAP), 64))

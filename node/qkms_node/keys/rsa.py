@@ -1,9 +1,10 @@
-"""RSA (RFC 8017): PSS signatures or OAEP encryption; each key has one of these purposes.
+"""RSA (RFC 8017): signatures, encryption, or both with one key.
 
-The material is PKCS #8 in DER, the public half SubjectPublicKeyInfo in DER; the
-exponent is 65537. Hash and MGF1 hash are SHA-256; the PSS salt has 32 bytes, the
-OAEP label is empty. PKCS #1 v1.5 is not supported: its encryption is open to padding
-oracles (Bleichenbacher).
+The material is PKCS #8 in DER, the public half SubjectPublicKeyInfo in DER; new keys
+have the exponent 65537. Unless the options say otherwise, signatures are PSS with
+SHA-256 and a salt as long as the hash. MGF1 uses the hash of the message. Encryption
+is OAEP with SHA-256 and an empty label. Encryption with PKCS #1 v1.5 is not supported:
+it is open to padding oracles (Bleichenbacher).
 
 By default the library checks the primes when it loads a key, which takes a third of
 a second at 4096 bits and blocks every thread. The check is skipped here, because
@@ -16,8 +17,8 @@ from typing import cast
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric import padding
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey, RSAPublicKey, generate_private_key
-from cryptography.hazmat.primitives.asymmetric.utils import Prehashed
-from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.asymmetric.utils import NoDigestInfo, Prehashed
+from cryptography.hazmat.primitives.hashes import SHA256, HashAlgorithm
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
@@ -27,9 +28,13 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from qkms.errors import CiphertextMalformed, CiphertextRejected
-from qkms_node.keys.errors import PlaintextTooLong
+from qkms_node.keys.errors import InputRefused, PlaintextTooLong
+from qkms_node.keys.hashes import HASHES, NO_HASH
 from qkms_node.keys.rsa_soundness import EXPONENT
 from qkms_node.keys.scheme import (
+    AUTO_SALT,
+    PKCS1V15,
+    PSS,
     PublicKeyEncryptionScheme,
     RandomBytes,
     Scheme,
@@ -41,10 +46,8 @@ from qkms_node.keys.secret import VersionSecret
 
 HASH_BYTES = 32
 
-_PSS = padding.PSS(padding.MGF1(SHA256()), HASH_BYTES)
+_PKCS1V15_OVERHEAD = 11
 _OAEP = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
-_OF_MESSAGE = SHA256()
-_OF_DIGEST = Prehashed(SHA256())
 _COSTS_MS = {
     2048: {"sign": 0.8, "decrypt": 0.8, "draw": 100.0, "import": 250.0},
     3072: {"sign": 2.5, "decrypt": 2.5, "draw": 300.0, "import": 600.0},
@@ -70,28 +73,68 @@ class _Rsa(Scheme):
 
 
 class RsaPss(_Rsa, SignatureScheme):
-    """RSASSA-PSS; a signature is as long as the modulus."""
+    """RSASSA-PSS, and RSASSA-PKCS1-v1_5 on request; a signature is as long as the modulus."""
 
+    hash_name = "sha2-256"
+    has_padding = True
+    _verifies_any_salt = False
     digest_bytes = HASH_BYTES
 
     def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
-        """RFC 8017, 8.1.1."""
-        return material.loaded(_load).sign(message, _PSS, _hash(manner))
+        """RFC 8017, 8.1.1 and 8.2.1."""
+        return material.loaded(_load).sign(message, self._padding(manner, signs=True), self._hash(manner))
 
     def verify(self, public_key: bytes, message: bytes, signature: bytes, manner: SignatureOptions) -> bool:
-        """RFC 8017, 8.1.2; accepts only a salt of 32 bytes."""
+        """RFC 8017, 8.1.2 and 8.2.2."""
+        if len(signature) != self._bits // 8:
+            return False
+        public, padded, digest = _public(public_key), self._padding(manner, signs=False), self._hash(manner)
         try:
-            _public(public_key).verify(signature, message, _PSS, _hash(manner))
+            if isinstance(digest, NoDigestInfo):
+                return public.recover_data_from_signature(signature, padded, None) == message
+            public.verify(signature, message, padded, digest)
         except InvalidSignature:
             return False
         return True
+
+    def check(self, message: bytes, manner: SignatureOptions) -> None:
+        """Also requires that padding, salt and digest fit each other and the modulus."""
+        super().check(message, manner)
+        if manner.padding not in ("", PSS, PKCS1V15):
+            raise InputRefused("padding", f"must be {PSS} or {PKCS1V15}")
+        if manner.padding == PKCS1V15:
+            limit = self._bits // 8 - _PKCS1V15_OVERHEAD
+            if manner.salt is not None:
+                raise InputRefused("salt_length", f"is supported with {PSS} only; leave it out")
+            if manner.hash_name == NO_HASH and not 0 < len(message) <= limit:
+                raise InputRefused("digest", f"has {len(message)} bytes; this key takes 1 to {limit}")
+        elif manner.hash_name == NO_HASH:
+            raise InputRefused("hash_algorithm", f"can be {NO_HASH} only with the padding {PKCS1V15}")
+        elif manner.salt is not None:
+            limit = self._bits // 8 - HASHES[manner.hash_name or self.hash_name].digest_size - 2
+            if not AUTO_SALT <= manner.salt <= limit:
+                raise InputRefused("salt_length", f"is {manner.salt}; this key and hash allow up to {limit} bytes")
+
+    def _padding(self, manner: SignatureOptions, *, signs: bool) -> padding.AsymmetricPadding:
+        if manner.padding == PKCS1V15:
+            return padding.PKCS1v15()
+        digest = HASHES[manner.hash_name or self.hash_name]
+        if manner.salt == AUTO_SALT or (manner.salt is None and self._verifies_any_salt and not signs):
+            return padding.PSS(padding.MGF1(digest), padding.PSS.MAX_LENGTH if signs else padding.PSS.AUTO)
+        return padding.PSS(padding.MGF1(digest), digest.digest_size if manner.salt is None else manner.salt)
+
+    def _hash(self, manner: SignatureOptions) -> HashAlgorithm | Prehashed | NoDigestInfo:
+        if manner.hash_name == NO_HASH:
+            return NoDigestInfo()
+        digest = HASHES[manner.hash_name or self.hash_name]
+        return Prehashed(digest) if manner.digested else digest
 
 
 class RsaOaep(_Rsa, PublicKeyEncryptionScheme):
     """RSAES-OAEP; a ciphertext is as long as the modulus."""
 
     def encrypt(self, public_key: bytes, plaintext: bytes) -> bytes:
-        """RFC 8017, 7.1.1; takes up to 318 bytes (3072 bits) or 446 bytes (4096 bits). Raises PlaintextTooLong."""
+        """RFC 8017, 7.1.1; takes 66 bytes less than the modulus has. Raises PlaintextTooLong."""
         limit = self._bits // 8 - 2 * HASH_BYTES - 2
         if len(plaintext) > limit:
             raise PlaintextTooLong(len(plaintext), limit)
@@ -112,8 +155,9 @@ class RsaOaep(_Rsa, PublicKeyEncryptionScheme):
 
 
 class RsaGeneral(RsaPss, RsaOaep):
-    """One key for signatures and encryption."""
+    """One key for signatures and encryption. Its protocols differ in their default salt, so any verifies."""
 
+    _verifies_any_salt = True
     operations = ("sign", "verify", "encrypt", "decrypt", "get public key")
 
 
@@ -124,7 +168,3 @@ def _load(material: memoryview) -> RSAPrivateKey:
 
 def _public(public_key: bytes) -> RSAPublicKey:
     return cast(RSAPublicKey, load_public(public_key))
-
-
-def _hash(manner: SignatureOptions) -> SHA256 | Prehashed:
-    return _OF_DIGEST if manner.digested else _OF_MESSAGE

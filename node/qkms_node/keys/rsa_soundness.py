@@ -2,7 +2,7 @@
 
 | check | source |
 |---|---|
-| n has the required size, e = 65537 | |
+| n has the required size, e = 65537; for keys of Vault and KMIP, any odd e below 2^32 | |
 | p and q have half the size of n each, n = p q | FIPS 186-5, A.1.1 |
 | p and q differ in their first 100 bits (against Fermat factoring) | FIPS 186-5, A.1.1 |
 | d is the inverse of e and longer than half of n (against Wiener's attack) | FIPS 186-5, A.1.1 |
@@ -22,6 +22,7 @@ from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.scheme import RandomBytes
 
 EXPONENT = 65537
+ANY_EXPONENT = range(3, 1 << 32, 2)
 ROUNDS = 32
 """Miller-Rabin rounds. A crafted composite passes with probability 2^-64, and only harms its owner's key."""
 _DIFFERING_BITS = 100
@@ -29,13 +30,15 @@ _INFINEON_BOUND = 702
 """Infineon's primes are powers of 65537 modulo each prime up to 701, at 2048 bits and more."""
 
 
-def check_rsa(numbers: RSAPrivateNumbers, bits: int, random: RandomBytes) -> None:
+def check_rsa(numbers: RSAPrivateNumbers, bits: int, random: RandomBytes, *, any_exponent: bool = False) -> None:
     """Raises MaterialRejected unless `numbers` are a valid key whose modulus has `bits` bits."""
     n, e = numbers.public_numbers.n, numbers.public_numbers.e
     if n.bit_length() != bits:
         raise MaterialRejected(f"its RSA modulus has {n.bit_length()} bits; the key takes {bits}")
-    if e != EXPONENT:
-        raise MaterialRejected(f"its public exponent is not {EXPONENT}")
+    if e not in ANY_EXPONENT and any_exponent:
+        raise MaterialRejected("its public exponent is not an odd number from 3 to 2^32")
+    if e != EXPONENT and not any_exponent:
+        raise MaterialRejected(f"its public exponent is not {EXPONENT}; the algorithm RSA_{bits} takes others")
     _check_factors(numbers.p, numbers.q, n, bits)
     _check_exponents(numbers, bits)
     if _of_infineon(n):
@@ -75,7 +78,7 @@ def _check_factors(p: int, q: int, n: int, bits: int) -> None:
 def _check_exponents(numbers: RSAPrivateNumbers, bits: int) -> None:
     p, q, d = numbers.p, numbers.q, numbers.d
     order = math.lcm(p - 1, q - 1)
-    if d * EXPONENT % order != 1:
+    if d * numbers.public_numbers.e % order != 1:
         raise MaterialRejected("its private and public exponents do not match; it is damaged or mixes two keys")
     if (d % order).bit_length() <= bits // 2:
         raise MaterialRejected("its private exponent is so short that it can be computed from the public key")

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, TypeVar
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from qkms_node.keys.errors import InputRefused
+from qkms_node.keys.hashes import HASHES, NO_HASH
 from qkms_node.keys.secret import SECRET_BYTES, VersionSecret
 
 RandomBytes = Callable[[int], bytes]
@@ -22,6 +23,10 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 CHEAP_MS = 0.1
 CACHED_PUBLIC_KEYS = 1_024
+
+PSS, PKCS1V15 = "pss", "pkcs1v15"
+AUTO_SALT = -1
+"""Signs with the longest salt, and verifies with any."""
 
 
 def holds_gil(function: F) -> F:
@@ -98,23 +103,34 @@ class MacScheme(Scheme):
 
 @dataclass(frozen=True)
 class SignatureOptions:
-    """Signing options: `digested` input, a `context` (bytes), a `raw` r || s signature."""
+    """Signing options: `digested` input, a `context` (bytes), a `raw` r || s signature.
+
+    The others replace the algorithm's own choice. `hash_name`: one of HASHES, or NO_HASH for a digest.
+    `padding`: PSS or PKCS1V15. `salt`: the length of the salt of PSS in bytes, or AUTO_SALT.
+    """
 
     digested: bool = False
     context: bytes = b""
     raw: bool = False
+    hash_name: str = ""
+    padding: str = ""
+    salt: int | None = None
 
 
 class SignatureScheme(Scheme):
-    """Signatures. The class variables tell which options of `SignatureOptions` a scheme supports."""
+    """Signatures. The attributes tell which options of `SignatureOptions` a scheme supports."""
 
     operations: ClassVar[tuple[str, ...]] = ("sign", "verify", "get public key")
-    digest_bytes: ClassVar[int] = 0
-    """The length of a digest that can replace the message; 0 if the scheme takes none."""
+    hash_name = ""
+    """The hash that is used unless the options name another; empty if there is no choice."""
+    digest_bytes = 0
+    """The length of a digest that can replace the message, unless the options name a hash; 0 if none can."""
     context_bytes: ClassVar[int] = 0
     """The maximum length of a context."""
     has_raw: ClassVar[bool] = False
     """True if the scheme also supports the encoding r || s."""
+    has_padding: ClassVar[bool] = False
+    """True if the options can choose a padding and a salt."""
 
     @abstractmethod
     def sign(self, material: VersionSecret, message: bytes, manner: SignatureOptions) -> bytes:
@@ -128,8 +144,22 @@ class SignatureScheme(Scheme):
         """Raises InputRefused if this scheme does not support the message or an option."""
         if manner.digested and not self.digest_bytes:
             raise InputRefused("digest", "is not supported by this algorithm; send the message")
-        if manner.digested and len(message) != self.digest_bytes:
-            raise InputRefused("digest", f"has {len(message)} bytes; this algorithm takes {self.digest_bytes}")
+        if manner.hash_name and not self.hash_name:
+            raise InputRefused("hash_algorithm", "cannot be chosen for this algorithm; leave it out")
+        if (
+            manner.hash_name
+            and manner.hash_name not in HASHES
+            and not (manner.digested and manner.hash_name == NO_HASH)
+        ):
+            raise InputRefused("hash_algorithm", f"must be one of {', '.join(HASHES)}, or {NO_HASH} for a digest")
+        if manner.digested and manner.hash_name != NO_HASH:
+            size = HASHES[manner.hash_name].digest_size if manner.hash_name else self.digest_bytes
+            if len(message) != size:
+                raise InputRefused(
+                    "digest", f"has {len(message)} bytes; {manner.hash_name or 'this algorithm'} takes {size}"
+                )
+        if (manner.padding or manner.salt is not None) and not self.has_padding:
+            raise InputRefused("padding", "is supported for RSA only; leave it out, and the salt length too")
         if len(manner.context) > self.context_bytes:
             limit = f"at most {self.context_bytes} bytes" if self.context_bytes else "no context"
             raise InputRefused("context", f"has {len(manner.context)} bytes; this algorithm takes {limit}")

@@ -22,6 +22,8 @@ ENCRYPTION_KEY = b"qkms/encryption-key/v1"
 DERIVED_KEY = b"qkms/derived-key/v2"
 SEALED_DATA = b"qkms/sealed-data/v1"
 MESSAGE_KEY = b"qkms/message-key/v1"
+# The HMAC key of a version from Vault (qkms_node.keys.origin)
+HMAC_KEY_WRAP = b"qkms/hmac-key-wrap/v1"
 # Import and export of key material (qkms.crypto.wrapping, qkms_node.keys.importing)
 MATERIAL_WRAP = b"qkms/material-wrap/v1"
 IMPORT_KEY_SEAL = b"qkms/import-key-seal/v1"

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PublicKey
 from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PublicKey
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
-from cryptography.hazmat.primitives.hashes import SHA256, SHA384
+from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
 from cryptography.hazmat.primitives.serialization import load_der_public_key, load_pem_public_key
 from tests.unit.qkms_client.conftest import Sdk
 
@@ -26,7 +26,7 @@ from qkms_client import Algorithm, Client, PublicKeyFormat, Signature
 from qkms_client import errors as e
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
-from qkms_node.keys.algorithms import ALGORITHMS, ENCRYPTION, KEMS, MACS, SIGNATURES, WITH_PUBLIC_KEY
+from qkms_node.keys.algorithms import ALGORITHMS, ENCRYPTION, KEMS, MACS, SIGNATURES, SYMMETRIC, WITH_PUBLIC_KEY
 from qkms_node.keys.scheme import RandomBytes
 from qkms_node.keys.secret import VersionSecret
 
@@ -78,9 +78,9 @@ Call = Callable[[Client, str], object]
 OPERATIONS: dict[str, tuple[Call, Mapping[str, object]]] = {
     "encrypt": (lambda c, k: c.encrypt(k, MESSAGE), ENCRYPTION),
     "decrypt": (lambda c, k: c.decrypt(k, MESSAGE, version=1), ENCRYPTION),
-    "rewrap": (lambda c, k: c.rewrap(k, MESSAGE), {"AES_256_GCM": None}),
-    "generate data key": (lambda c, k: c.generate_data_key(k), {"AES_256_GCM": None}),
-    "derive": (lambda c, k: c.derive_key(k, {"a": "b"}), {"AES_256_GCM": None}),
+    "rewrap": (lambda c, k: c.rewrap(k, MESSAGE), SYMMETRIC),
+    "generate data key": (lambda c, k: c.generate_data_key(k), SYMMETRIC),
+    "derive": (lambda c, k: c.derive_key(k, {"a": "b"}), SYMMETRIC),
     "mac": (lambda c, k: c.mac(k, MESSAGE), MACS),
     "verify mac": (lambda c, k: c.verify_mac(k, MESSAGE, b"", version=1), MACS),
     "sign": (lambda c, k: c.sign(k, MESSAGE), SIGNATURES),
@@ -120,7 +120,9 @@ def verified_elsewhere(algorithm: str, der: bytes, signature: bytes, message: by
             cast(ec.EllipticCurvePublicKey, public).verify(signature, message, ec.ECDSA(SHA256()))
         case "ECDSA_P384_SHA384":
             cast(ec.EllipticCurvePublicKey, public).verify(signature, message, ec.ECDSA(SHA384()))
-        case "RSA_3072_PSS_SHA256" | "RSA_4096_PSS_SHA256":
+        case "ECDSA_P521_SHA512":
+            cast(ec.EllipticCurvePublicKey, public).verify(signature, message, ec.ECDSA(SHA512()))
+        case _ if algorithm.startswith("RSA_"):
             cast(RSAPublicKey, public).verify(signature, message, PSS, SHA256())
         case _:
             cast(MLDSA65PublicKey, public).verify(signature, message)

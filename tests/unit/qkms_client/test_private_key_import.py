@@ -11,7 +11,7 @@ from uuid import uuid4
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, mlkem, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.hashes import SHA256, SHA384
+from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
 from cryptography.hazmat.primitives.keywrap import aes_key_unwrap_with_padding, aes_key_wrap_with_padding
 from cryptography.hazmat.primitives.serialization import (
     BestAvailableEncryption,
@@ -40,6 +40,8 @@ BY_OPENSSL = {
     "ED25519": ("-algorithm", "ED25519"),
     "ECDSA_P256_SHA256": ("-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256"),
     "ECDSA_P384_SHA384": ("-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-384"),
+    "ECDSA_P521_SHA512": ("-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-521"),
+    "RSA_2048": ("-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048", "-pkeyopt", "rsa_keygen_pubexp:17"),
     "RSA_3072_PSS_SHA256": ("-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:3072"),
 }
 BY_LIBRARY: dict[str, Callable[[], Any]] = {
@@ -134,7 +136,9 @@ def proven(client: Client, key: str, algorithm: str, private: Any) -> None:
             public.verify(client.sign(key, MESSAGE).signature, MESSAGE, ec.ECDSA(SHA256()))
         case "ECDSA_P384_SHA384":
             public.verify(client.sign(key, MESSAGE).signature, MESSAGE, ec.ECDSA(SHA384()))
-        case "RSA_3072_PSS_SHA256":
+        case "ECDSA_P521_SHA512":
+            public.verify(client.sign(key, MESSAGE).signature, MESSAGE, ec.ECDSA(SHA512()))
+        case "RSA_3072_PSS_SHA256" | "RSA_2048":
             public.verify(client.sign(key, MESSAGE).signature, MESSAGE, PSS, SHA256())
         case _:
             public.verify(client.sign(key, MESSAGE).signature, MESSAGE)

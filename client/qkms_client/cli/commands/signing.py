@@ -30,7 +30,7 @@ def signature_options(command: Command) -> Command:
         click.option(
             "--digested",
             is_flag=True,
-            help="The input is the raw digest of the message: SHA-256, SHA-384 for P-384, mu for ML-DSA.",
+            help="The input is a raw digest: SHA-256, SHA-384 for P-384, SHA-512 for P-521, mu for ML-DSA.",
         ),
     ):
         command = option(command)

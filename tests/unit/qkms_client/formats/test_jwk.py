@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
-from cryptography.hazmat.primitives.hashes import SHA256, SHA384
+from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512
 from structlog.testing import capture_logs
 from tests.unit.qkms_client.conftest import Sdk, write_profile
 
@@ -26,7 +26,11 @@ from qkms_dev.cluster.waits import patient
 
 MESSAGE = b"header.payload"
 PSS = padding.PSS(padding.MGF1(SHA256()), 32)
-CURVES = {"P-256": (ec.SECP256R1(), SHA256()), "P-384": (ec.SECP384R1(), SHA384())}
+CURVES = {
+    "P-256": (ec.SECP256R1(), SHA256()),
+    "P-384": (ec.SECP384R1(), SHA384()),
+    "P-521": (ec.SECP521R1(), SHA512()),
+}
 ML_DSA = {
     "ML-DSA-44": mldsa.MLDSA44PublicKey,
     "ML-DSA-65": mldsa.MLDSA65PublicKey,
@@ -36,6 +40,8 @@ SIGNING = {
     "ED25519": {"kty": "OKP", "crv": "Ed25519", "use": "sig"},
     "ECDSA_P256_SHA256": {"kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256"},
     "ECDSA_P384_SHA384": {"kty": "EC", "crv": "P-384", "use": "sig", "alg": "ES384"},
+    "ECDSA_P521_SHA512": {"kty": "EC", "crv": "P-521", "use": "sig", "alg": "ES512"},
+    "RSA_2048": {"kty": "RSA"},
     "RSA_3072_PSS_SHA256": {"kty": "RSA", "use": "sig", "alg": "PS256"},
     "ML_DSA_65": {"kty": "AKP", "use": "sig", "alg": "ML-DSA-65"},
 }
@@ -80,7 +86,7 @@ def check(jwk: dict[str, str], signature: bytes) -> None:
         case "EC":
             curve, digest = CURVES[jwk["crv"]]
             x, y, half = data(jwk, "x"), data(jwk, "y"), len(signature) // 2
-            assert len(x) == len(y) == half == curve.key_size // 8
+            assert len(x) == len(y) == half == (curve.key_size + 7) // 8
             public = ec.EllipticCurvePublicKey.from_encoded_point(curve, b"\4" + x + y)
             r, s = (int.from_bytes(part, "big") for part in (signature[:half], signature[half:]))
             public.verify(encode_dss_signature(r, s), MESSAGE, ec.ECDSA(digest))

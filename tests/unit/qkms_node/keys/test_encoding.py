@@ -30,6 +30,8 @@ BY_LIBRARY = {
     "ED25519": ed25519.Ed25519PrivateKey.generate,
     "ECDSA_P256_SHA256": lambda: ec.generate_private_key(ec.SECP256R1()),
     "ECDSA_P384_SHA384": lambda: ec.generate_private_key(ec.SECP384R1()),
+    "ECDSA_P521_SHA512": lambda: ec.generate_private_key(ec.SECP521R1()),
+    "RSA_2048": lambda: rsa.generate_private_key(3, 2048),
     "RSA_3072_PSS_SHA256": lambda: rsa.generate_private_key(65537, 3072),
     "ML_DSA_44": mldsa.MLDSA44PrivateKey.generate,
     "ML_DSA_65": mldsa.MLDSA65PrivateKey.generate,
@@ -130,7 +132,7 @@ def test_a_refusal_names_the_wrong_algorithm_or_size() -> None:
     assert "is Ed25519, not ML-DSA-65" in refusal("ML_DSA_65", keys["ED25519"])
     assert "P-384, not elliptic curve P-256" in refusal("ECDSA_P256_SHA256", keys["ECDSA_P384_SHA384"])
     assert "3072 bits; the key takes 4096" in refusal("RSA_4096_OAEP_SHA256", keys["RSA_3072_PSS_SHA256"])
-    assert "unsupported elliptic curve" in refusal("ED25519", pkcs8(ec.generate_private_key(ec.SECP521R1())))
+    assert "unsupported elliptic curve" in refusal("ED25519", pkcs8(ec.generate_private_key(ec.SECP256K1())))
     x448 = PrivateKeyInfo(der.tlv(der.SEQUENCE, bytes.fromhex("06032b656f")), b"").to_bytes()
     assert "unsupported (OID 1.3.101.111)" in refusal("ED25519", x448)
 
