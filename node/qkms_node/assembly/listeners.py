@@ -114,7 +114,7 @@ class Listeners:
             return partial(http2.Connection, CryptoCalls(self.api))
         budget = self.api.pipeline.limiter.bytes
         if name == "kmip":
-            return partial(KmipConnection, KmipApi(Objects(self.api), version("qkms")), budget)
+            return partial(KmipConnection, KmipApi(Objects(self.api)), budget)
         return partial(HttpConnection, self._build_http_frontend(name), budget)
 
     def _build_http_frontend(self, name: str) -> Frontend:

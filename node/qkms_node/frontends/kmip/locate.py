@@ -1,12 +1,13 @@
-"""Parses a Locate request and matches objects against it. Pure."""
+"""Locate."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
-from qkms_node.frontends.kmip.names import ATTRIBUTE_TYPES, NAME_TYPES, RAW, State, Tag
+from qkms_node.frontends.kmip.names import ATTRIBUTE_TYPES, NAME_TYPES, RAW, Operation, State, Tag
 from qkms_node.frontends.kmip.objects import ManagedObject
+from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.ttlv import Item, Type
 
 ONLINE, DESTROYED = 1, 4
@@ -61,6 +62,18 @@ class Search:
         return all(
             _satisfies(actual.get(key, []), sought) for key, sought in self.criteria.items() if key not in skip
         )
+
+
+@serve(Operation.LOCATE, *_OPTIONS, *_CONTAINERS, *map(Tag, ATTRIBUTE_TYPES))
+async def locate(request: Request) -> Payload:
+    """Finds the objects that match every attribute of the request."""
+    search = parse_search(request.payload)
+    uids = search.select(await request.objects.list_candidates(request.caller, search.name, search.may_match))
+    total = Item(Tag.LOCATED_ITEMS, Type.INTEGER, len(uids)) if request.version >= (1, 3) else None
+    return [total, *map(build_uid, uids[search.page])]
+
+
+OPERATIONS = (locate,)
 
 
 def parse_search(payload: Item) -> Search:

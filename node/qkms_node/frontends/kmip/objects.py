@@ -18,7 +18,7 @@ from qkms.v1 import key_pb2 as pb
 from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
-from qkms_node.api.handlers.kmip import Data, Material
+from qkms_node.api.handlers.kmip import Material
 from qkms_node.api.handlers.transit import ExportRequest
 from qkms_node.api.operations import Operation
 from qkms_node.errors import InvalidField, QkmsError
@@ -57,8 +57,8 @@ class Objects:
     """Creates, finds and ends objects for one caller at a time. Methods raise QkmsError."""
 
     def __init__(self, api: Api) -> None:
-        self.pipeline = api.pipeline
-        self._call = api.pipeline.call
+        self.api = api
+        self.call = api.pipeline.call
         self._keys, self._kmip, self._export = api.keys, api.kmip, api.transit.export
         self._staging, self._imports = api.staging, api.import_export
 
@@ -67,7 +67,7 @@ class Objects:
         uid = f"{PREFIX}{new_id()}"
         labels = encode_labels(given) | ({REPLACES: replaces} if replaces else {})
         request = pb.CreateKeyRequest(key_id=uid, algorithm=pb.AES_256_GCM, exportable=True, labels=labels)
-        await self._call(caller, self._kmip.create, request)
+        await self.call(caller, self._kmip.create, request)
         if replaces:
             await self._label(caller, replaces, remove_name)
         return uid
@@ -83,20 +83,20 @@ class Objects:
             skip_initial_version=True,
             max_staleness=MIN_STALENESS,  # lets the first version become active at once
         )
-        await self._call(caller, self._kmip.create, creation)
+        await self.call(caller, self._kmip.create, creation)
         name, version = f"keys/{uid}", self._kmip.name_version(uid)
         opening = pb.GetImportParametersRequest(request_id=new_id(), name=name, method=pb.MLKEM768_AES_KWP)
-        parameters = (await self._call(caller, self._imports.GetImportParameters, opening)).parameters
+        parameters = (await self.call(caller, self._imports.GetImportParameters, opening)).parameters
         importing = Material(parameters.name, parameters.public_key, material, new_id())
-        await self._call(caller, self._kmip.import_material, importing)
-        await self._call(
+        await self.call(caller, self._kmip.import_material, importing)
+        await self.call(
             caller, self._staging.ValidateVersion, pb.ValidateVersionRequest(request_id=new_id(), name=version)
         )
         activation = pb.ActivateVersionRequest(request_id=new_id(), name=version, expected_primary_version=0)
-        await self._call(caller, self._staging.ActivateVersion, activation)
+        await self.call(caller, self._staging.ActivateVersion, activation)
         mask = FieldMask(paths=["max_staleness", "labels"])
         try:
-            await self._call(
+            await self.call(
                 caller,
                 self._kmip.label,
                 pb.UpdateKeyRequest(key=pb.Key(name=name, labels=labels), update_mask=mask),
@@ -110,7 +110,7 @@ class Objects:
 
     async def find(self, caller: Caller, uid: str) -> ManagedObject:
         """Looks up an object by UID."""
-        key = (await self._call(caller, self._keys.GetKey, pb.GetKeyRequest(name=f"keys/{uid}"))).key
+        key = (await self.call(caller, self._keys.GetKey, pb.GetKeyRequest(name=f"keys/{uid}"))).key
         return await self._read_object(caller, key)
 
     async def list_candidates(
@@ -123,7 +123,7 @@ class Objects:
         request = pb.ListKeysRequest(page_size=1_000, filter=pb.KeyFilter(labels=select_name(name)))
         keys: list[pb.Key] = []
         while True:
-            page = await self._call(caller, self._keys.ListKeys, request)
+            page = await self.call(caller, self._keys.ListKeys, request)
             keys += page.keys
             request.page_token = page.next_page_token
             if not request.page_token:
@@ -140,15 +140,7 @@ class Objects:
 
     async def material(self, caller: Caller, uid: str) -> bytes:
         """Exports the key material in clear."""
-        return await self._call(caller, self._export, ExportRequest(self._kmip.name_version(uid)))
-
-    async def encrypt(self, caller: Caller, request: Data) -> Data:
-        """Encrypts with AES-GCM."""
-        return await self._call(caller, self._kmip.encrypt, request)
-
-    async def decrypt(self, caller: Caller, request: Data) -> bytes:
-        """Decrypts with AES-GCM."""
-        return await self._call(caller, self._kmip.decrypt, request)
+        return await self.call(caller, self._export, ExportRequest(self._kmip.name_version(uid)))
 
     async def activate(self, caller: Caller, uid: str) -> None:
         """Makes an object active. Raises QkmsError if it was before."""
@@ -161,7 +153,7 @@ class Objects:
         version = self._kmip.name_version(uid)
         if compromised:
             request = pb.CompromiseVersionRequest(request_id=new_id(), name=version, reason="revoked over KMIP")
-            await self._call(caller, self._keys.CompromiseVersion, request)
+            await self.call(caller, self._keys.CompromiseVersion, request)
         else:
             await self._end_use(caller, self._kmip.deactivate, version)
             await self._mark(caller, uid, DEACTIVATED)
@@ -172,7 +164,7 @@ class Objects:
             raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is active; revoke it first")
         version = self._kmip.name_version(uid)
         await self._end_use(caller, self._keys.DisableVersion, version)
-        await self._call(
+        await self.call(
             caller, self._keys.DestroyVersion, pb.DestroyVersionRequest(request_id=new_id(), name=version)
         )
 
@@ -180,7 +172,7 @@ class Objects:
         self, caller: Caller, operation: Operation[pb.DisableVersionRequest, Any], version: str
     ) -> None:
         try:
-            await self._call(caller, operation, pb.DisableVersionRequest(request_id=new_id(), name=version))
+            await self.call(caller, operation, pb.DisableVersionRequest(request_id=new_id(), name=version))
         except QkmsError as error:
             if error.code != "ILLEGAL_TRANSITION":  # a compromised version is out of use already
                 raise
@@ -190,14 +182,14 @@ class Objects:
 
     async def _label(self, caller: Caller, uid: str, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
         """Changes labels, unless somebody else changes the key at the same time."""
-        key = (await self._call(caller, self._keys.GetKey, pb.GetKeyRequest(name=f"keys/{uid}"))).key
+        key = (await self.call(caller, self._keys.GetKey, pb.GetKeyRequest(name=f"keys/{uid}"))).key
         changed = pb.Key(name=key.name, etag=key.etag, labels=change(dict(key.labels)))
         request = pb.UpdateKeyRequest(request_id=new_id(), key=changed, update_mask=FieldMask(paths=["labels"]))
-        await self._call(caller, self._keys.UpdateKey, request)
+        await self.call(caller, self._keys.UpdateKey, request)
 
     async def _read_object(self, caller: Caller, key: pb.Key) -> ManagedObject:
         request = pb.ListVersionsRequest(parent=key.name, page_size=1)
-        versions = (await self._call(caller, self._keys.ListVersions, request)).versions
+        versions = (await self.call(caller, self._keys.ListVersions, request)).versions
         return _build_object(key, versions[0] if versions else None)
 
 

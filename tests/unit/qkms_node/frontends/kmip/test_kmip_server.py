@@ -32,7 +32,7 @@ def result(answer):
 
 @pytest.fixture
 def api():
-    return KmipApi(objects=None, version="1")
+    return KmipApi(objects=None)
 
 
 async def test_versions_are_agreed_on(api):
