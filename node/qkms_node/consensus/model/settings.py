@@ -98,7 +98,7 @@ class Limits:
     refused while less disk space than this is free.
     """
 
-    command_bytes: int = 256 * KIB
+    command_bytes: int = 768 * KIB
     entry_bytes: int = 64 * KIB
     entries_in_flight: int = 2
     queued_commands: int = 20_000

@@ -33,6 +33,8 @@ def build_detail(command: c.AnyCommand) -> dict[str, Any] | None:
             fields: dict[str, Any] = {"changes": msgspec.structs.replace(command.changes, labels=None)}
         case c.RotateKey() | c.StageVersion() | c.ImportVersion():
             fields = {"version": command.new.version}
+        case c.ImportKey():
+            fields = {"version": command.versions[-1].version}
         case c.ReportBackup():
             fields = {"recovery_set": command.recovery_set, "sha256": command.sha256.hex()}
         case _ if type(command) in _FIELDS:

@@ -8,7 +8,8 @@ own rule reports the retry.
 
 from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.access.records import TenantRecord
-from qkms_node.ledger.commands import AnyCommand, CreateKey, OpenSession
+from qkms_node.ledger.commands import AnyCommand, CreateKey, ImportKey, OpenSession
+from qkms_node.ledger.keys.importing import list_missing
 from qkms_node.ledger.state import Refusal, State
 from qkms_node.ledger.store.counted import tenant_of
 
@@ -25,14 +26,15 @@ def check_quota(state: State, command: AnyCommand) -> None:
         return
     # Any command with a `new` field adds a version; CreateKey may add a key without one.
     key_id, new = getattr(command, "key_id", ""), getattr(command, "new", None)
-    adds = isinstance(command, CreateKey) or new is not None
+    versions = len(list_missing(state, command)) if isinstance(command, ImportKey) else int(new is not None)
+    adds = isinstance(command, CreateKey) or versions
     owner = state.tenants.get(tenant_of(key_id)) if adds else None
     if owner is None or (isinstance(command, CreateKey) and state.is_taken(key_id)):
         return
     if key_id not in state.keys:
         _check(owner, "keys", state.keys.counts["tenant"][owner.tenant_id], owner.max_keys)
-    if new is not None:
-        _check(owner, "versions", state.versions.counts["tenant"][owner.tenant_id], owner.max_versions)
+    if versions:
+        _check(owner, "versions", state.versions.counts["tenant"][owner.tenant_id], owner.max_versions, versions)
 
 
 def belongs(tenant: TenantRecord, principal: str) -> bool:
@@ -46,11 +48,12 @@ def sessions_of(state: State, tenant: TenantRecord) -> int:
     return sum(count for initiator, count in sessions.items() if belongs(tenant, initiator))
 
 
-def _check(tenant: TenantRecord, what: str, used: int, limit: int) -> None:
-    if limit and used >= limit:
+def _check(tenant: TenantRecord, what: str, used: int, limit: int, added: int = 1) -> None:
+    if limit and used + added > limit:
+        more = f", and the key has {added}" if added > 1 else ""
         raise Refusal(
             "QUOTA_EXCEEDED",
-            f"tenants/{tenant.tenant_id} has {used} {what} of at most {limit}; "
+            f"tenants/{tenant.tenant_id} has {used} {what} of at most {limit}{more}; "
             "end or destroy some, or ask for a higher quota",
             tenant=tenant.tenant_id,
             quota=what,

@@ -1,7 +1,10 @@
 """Commands on keys and key versions. Key material arrives already wrapped; times are in milliseconds."""
 
+from enum import IntEnum
+
 import msgspec
 
+from qkms_node.keys.origin import Origin
 from qkms_node.ledger.command import Command, Mutation
 from qkms_node.ledger.keys.records import TransitRecord
 
@@ -171,6 +174,52 @@ class ImportVersion(Mutation, frozen=True, tag="import_version"):
     import_id: str
     new: NewVersion
     voters: tuple[str, ...]
+
+
+class ImportedVersion(msgspec.Struct, frozen=True, array_like=True):
+    """A NewVersion from elsewhere, in a compact form. `create_ms` 0: now."""
+
+    version: int
+    wrapped: bytes
+    check_value: bytes
+    public_key: bytes = b""
+    create_ms: int = 0
+    origin: Origin | None = None
+
+
+class WhenPresent(IntEnum):
+    """What ImportKey does with a key that exists."""
+
+    REFUSE = 1
+    MERGE = 2
+    """If the key has the same material under the same numbers, adds the later versions; otherwise refuses."""
+    APPEND = 3
+    """Requires the key, and adds the versions after its own. Needs `numbered_here`."""
+
+
+class ImportKey(Mutation, frozen=True, tag="import_key"):
+    """Creates `key`, whose `new` is None, with `versions` in ascending order, wrapped under `epoch`.
+
+    `numbered_here`: the versions must have the key's next numbers. `wrapping_key_id`: the key that protected
+    the material on its way, if the cluster has it. `authorized_as_new`: the proposer did not know the key, so it
+    has not checked that the caller may change it. The settings apply only to a key that is created.
+    """
+
+    key: CreateKey
+    epoch: int
+    versions: tuple[ImportedVersion, ...]
+    voters: tuple[str, ...]
+    when_present: WhenPresent = WhenPresent.REFUSE
+    numbered_here: bool = False
+    min_decrypt: int = 0
+    min_encrypt: int = 0
+    wrapping_key_id: str = ""
+    authorized_as_new: bool = False
+
+    @property
+    def key_id(self) -> str:
+        """The id of the key."""
+        return self.key.key_id
 
 
 class ValidateVersion(Mutation, frozen=True, tag="validate_version"):

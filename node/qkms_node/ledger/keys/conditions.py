@@ -114,6 +114,16 @@ def require_none_staged(key: KeyRecord) -> None:
         )
 
 
+def require_rotatable(key: KeyRecord) -> None:
+    """Refuses to generate a version of a key that takes only imported ones."""
+    if key.transit and key.transit.imported and not key.transit.allow_rotation:
+        raise Refusal(
+            "ILLEGAL_TRANSITION",
+            f"imported key {key.key_id} does not allow rotation within the cluster; import its next version",
+            state="IMPORTED",
+        )
+
+
 def require_revision(key: KeyRecord, expected: int) -> None:
     """Refuses if the key has changed since revision `expected` (0: any revision)."""
     if expected and key.revision != expected:

@@ -1,7 +1,8 @@
 """The numbers of a key's versions.
 
 They are consecutive, except that each history skips to its `first_version`. So they form runs, each of which
-begins at 1 or at the `first_version` of a history.
+begins at 1 or at the `first_version` of a history. Imported versions keep their numbers, so their key names the
+runs that begin elsewhere.
 """
 
 from collections.abc import Iterator
@@ -23,7 +24,9 @@ def first_number(state: State, key_id: str) -> int:
 
 def iterate_numbers(state: State, key_id: str, after: int = 0) -> Iterator[int]:
     """Yields the numbers of a key's versions above `after`, in ascending order."""
-    for start, end in pairwise([*list_run_starts(state), 2**32]):
+    key = state.keys.get(key_id)
+    own = (key.run_starts or ()) if key else ()
+    for start, end in pairwise(sorted({*list_run_starts(state), *own, 2**32})):
         for number in range(max(start, after + 1), end):
             if (key_id, number) not in state.versions:
                 break
@@ -31,5 +34,5 @@ def iterate_numbers(state: State, key_id: str, after: int = 0) -> Iterator[int]:
 
 
 def list_run_starts(state: State) -> list[int]:
-    """The numbers at which a run of versions can begin, in ascending order."""
+    """The numbers at which a run of any key's versions can begin, in ascending order."""
     return sorted({1, *(history.first_version for history in state.histories.values())})

@@ -78,11 +78,14 @@ class TransitRecord(Record, frozen=True, omit_defaults=True):
     """Settings of a key that was created through Vault's API or moved from Vault; it has Vault's defaults.
 
     `derived`: every use needs a context. `convergent`: equal plaintexts give equal ciphertexts.
+    `imported`: created by Vault's `import`; such a key is rotated only with `allow_rotation`.
     """
 
     derived: bool = False
     convergent: bool = False
     allow_plaintext_backup: bool = False
+    imported: bool = False
+    allow_rotation: bool = False
 
 
 class KeyRecord(Record, frozen=True):
@@ -96,6 +99,7 @@ class KeyRecord(Record, frozen=True):
     fraction, allowed on the links that delivered the QKD keys of its root; 0 means any.
     `deactivate_ms`: when the primary version was deactivated; omitted like the two above while it was not.
     The later fields need cluster version 9. `creator`: the principal that created the key.
+    `run_starts`: the numbers of imported versions that follow a gap (see `numbers`).
     """
 
     key_id: str
@@ -126,6 +130,7 @@ class KeyRecord(Record, frozen=True):
     deactivate_ms: int | msgspec.UnsetType = msgspec.UNSET
     creator: str | msgspec.UnsetType = msgspec.UNSET
     transit: TransitRecord | msgspec.UnsetType = msgspec.UNSET
+    run_starts: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class WrappingRecord(Record, frozen=True):

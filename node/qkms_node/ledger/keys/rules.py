@@ -30,6 +30,7 @@ from qkms_node.ledger.keys.conditions import (
     require_none_staged,
     require_primary,
     require_revision,
+    require_rotatable,
     require_unprotected,
 )
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
@@ -92,6 +93,7 @@ def rotate_key(state: State, command: RotateKey) -> Outcome:
     require_primary(key, command.expected_primary)
     require_enabled(key)
     require_none_staged(key)
+    require_rotatable(key)
     name = f"keys/{key.key_id}"
     number = next_number(state, key.key_id)
     version = new_version(state, name, command.new, number, key.required_grade, requirements_of(key))
@@ -246,6 +248,8 @@ def _note_lack_of_qkd(state: State, key: KeyRecord) -> None:
 def _check_changes(state: State, key: KeyRecord, changes: KeyChanges) -> None:
     require_context_fits(key.key_id, key.algorithm, changes.required_context)
     require_leases_fit(key.key_id, key.algorithm, changes.allow_leases)
+    if changes.rotation_period_ms:
+        require_rotatable(key)
     for bound, number in (("min_decrypt", changes.min_decrypt), ("min_encrypt", changes.min_encrypt)):
         if number is not None and number > key.primary:
             raise Refusal(

@@ -33,6 +33,7 @@ from qkms_node.ledger.keys.conditions import (
     require_grade,
     require_none_staged,
     require_primary,
+    require_rotatable,
     usable_root,
 )
 from qkms_node.ledger.keys.numbers import next_number
@@ -56,7 +57,9 @@ from qkms_node.ledger.state import Refusal, State, voters
 @applies(StageVersion)
 def stage_version(state: State, command: StageVersion) -> Outcome:
     """Adds the next version, which waits for activation."""
-    return _stage(state, state.key(command.key_id), command.new, command.voters)
+    key = state.key(command.key_id)
+    require_rotatable(key)
+    return _stage(state, key, command.new, command.voters)
 
 
 @applies(OpenImport)

@@ -32,6 +32,7 @@ from qkms_node.ledger.commands import (
     DeclareTopology,
     FinishRestore,
     ForgetEpochs,
+    ImportKey,
     Outcome,
     PromoteMember,
     RaiseVersion,
@@ -107,6 +108,8 @@ def required_version(command: AnyCommand) -> int:
 
 def _needs_integrations(command: AnyCommand) -> bool:
     match command:
+        case ImportKey():
+            return True
         case CreateKey():
             return bool(command.transit) or command.algorithm in ADDED_IN_VERSION_9 or not is_basic(command.key_id)
         case _:

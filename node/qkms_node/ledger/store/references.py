@@ -24,7 +24,11 @@ def _missing(state: State) -> Iterator[str]:
     for (key_id, number), version in state.versions.items():
         if key_id not in state.keys:
             yield f"keys/{key_id}, of which there is version {number}"
-        if number not in starts and (key_id, number - 1) not in state.versions:
+        elif (
+            number not in starts
+            and (key_id, number - 1) not in state.versions
+            and number not in (state.keys[key_id].run_starts or ())
+        ):
             yield f"version {number - 1} of keys/{key_id}"
         if version.wrapped and version.epoch not in state.roots:
             yield f"root epoch {version.epoch}, which version {number} of keys/{key_id} is under"

@@ -36,7 +36,7 @@ _WITHDRAWALS = (
 # By name of the limit: the commands that count against it, and advice for the operator.
 _GROWING: dict[str, tuple[tuple[type[c.ClientCommand], ...], str]] = {
     "max_requests": ((c.Mutation,), "requests are remembered for a day: send fewer"),
-    "max_keys": ((c.CreateKey,), "the names of deleted keys count too and stay reserved"),
+    "max_keys": ((c.CreateKey, c.ImportKey), "the names of deleted keys count too and stay reserved"),
     "max_sessions": ((c.OpenSession,), "close finished sessions; they count for another hour"),
     "max_scheduled": ((c.Mutation, c.DrawSaeKeys), "rotate keys, and change rotation periods, less often"),
 }

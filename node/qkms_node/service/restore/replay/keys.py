@@ -28,7 +28,7 @@ UNKNOWN_GRACE_MS = 30 * 86_400_000
 """From the restore on, for a destruction whose record does not state its grace period."""
 
 _NOBODY = c.Request("", b"", "")
-_ADDS_VERSION = frozenset({"rotate_key", "stage_version", "import_version"})
+_ADDS_VERSION = frozenset({"rotate_key", "stage_version", "import_version", "import_key"})
 _OF_VERSIONS = frozenset(
     {f"{verb}_version" for verb in ("activate", "abort", "reject", "deactivate", "disable", "enable")}
     | {"compromise_version", "destroy_version", "restore_version", versions.DESTROY}
@@ -83,6 +83,8 @@ class KeyReplay:
         state, key_id = self._state, record.resource_id
         if record.method == "create_key":
             self._created[key_id] = record.time_ms
+        elif record.method == "import_key" and key_id not in state.keys:
+            self._created.setdefault(key_id, record.time_ms)
         elif record.method == "delete_key":
             self._created.pop(key_id, None)
         if key_id not in state.keys:
@@ -196,8 +198,8 @@ class KeyReplay:
         trace.lost[trace.highest] = record.time_ms
         if record.method == "import_version":  # its wrapping key works only once
             rules.drop_wrapping(self._state, trace.key.key_id)
-        elif record.method == "rotate_key":
-            self._lose_primary(trace, trace.highest, was_rotated=True)
+        elif record.method in ("rotate_key", "import_key"):
+            self._lose_primary(trace, trace.highest, was_rotated=record.method == "rotate_key")
 
     def _change_lost_version(self, trace: _Trace, record: Mutation) -> None:
         if record.method == "activate_version":

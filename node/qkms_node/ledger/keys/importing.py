@@ -1,0 +1,129 @@
+"""The rule that imports a key with all its versions at once.
+
+The versions have protected data elsewhere, so they keep their numbers and are usable at once. The voters confirm
+them afterwards, as they do a staged version that is already active.
+"""
+
+from itertools import pairwise
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from qkms_node.keys.grade import Grade
+from qkms_node.keys.origin import Format, Origin
+from qkms_node.ledger.commands import CreateKey, ImportedVersion, ImportKey, Outcome, WhenPresent
+from qkms_node.ledger.keys.conditions import (
+    PROPOSAL_STALE,
+    public,
+    require_enabled,
+    require_grade,
+    require_none_staged,
+    usable_root,
+)
+from qkms_node.ledger.keys.numbers import list_run_starts, next_number
+from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, TransitRecord, VersionRecord, VersionState
+from qkms_node.ledger.keys.rules import create_key, make_primary
+from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots.provenance import provenance_of, provenance_of_root, require_version, requirements_of
+from qkms_node.ledger.state import Refusal, State
+
+
+@applies(ImportKey)
+def import_key(state: State, command: ImportKey) -> Outcome:
+    """Creates the key unless it exists, adds the versions that it lacks, and makes the last one primary."""
+    key = state.keys.get(command.key_id)
+    if command.when_present is WhenPresent.APPEND:
+        key = state.key(command.key_id)
+    elif command.when_present is WhenPresent.REFUSE:
+        key = None
+    elif key is not None and command.authorized_as_new:
+        raise Refusal(PROPOSAL_STALE, f"keys/{key.key_id} was created meanwhile")
+    elif key is not None and (conflict := _find_conflict(state, key, command)):
+        name = f"keys/{key.key_id}"
+        raise Refusal("KEY_EXISTS", f"{name} exists already, and {conflict}; choose another key_id", name=name)
+    missing = list_missing(state, command)
+    if key is not None:
+        if not missing:
+            primary = public(state.versions[key.key_id, key.primary])
+            return Outcome(state.revision, note="already imported", key=key, version=primary)
+        require_enabled(key)
+        require_none_staged(key)
+    if command.numbered_here and missing[0].version != (expected := next_number(state, command.key_id)):
+        raise Refusal(PROPOSAL_STALE, f"the next version of keys/{command.key_id} is {expected}")
+    records = _build_records(state, command, key or command.key, missing)
+    if key is None:
+        create_key(state, command.key)
+        key = replace(state.keys[command.key_id], min_decrypt=command.min_decrypt, min_encrypt=command.min_encrypt)
+    for record in records:
+        state.versions[key.key_id, record.version] = record
+        state.unconfirmed[key.key_id, record.version] = state.revision + 1
+    numbers = [key.version_count, *(record.version for record in records)]
+    starts = {number for before, number in pairwise(numbers) if number != before + 1} - {*list_run_starts(state)}
+    run_starts = (*(key.run_starts or ()), *sorted(starts)) or UNSET
+    key = replace(key, version_count=numbers[-1], run_starts=run_starts)
+    return make_primary(state, key, replace(records[-1], state=VersionState.ACTIVE))
+
+
+def list_missing(state: State, command: ImportKey) -> list[ImportedVersion]:
+    """The versions that the command would add."""
+    key = state.keys.get(command.key_id)
+    merges = key is not None and command.when_present is WhenPresent.MERGE
+    highest = key.version_count if key is not None and merges else 0
+    return [version for version in command.versions if version.version > highest]
+
+
+def _find_conflict(state: State, key: KeyRecord, command: ImportKey) -> str:
+    """Why the key is not an earlier or later state of the imported one; empty if it is."""
+    ours, theirs = key.transit or TransitRecord(), command.key.transit or TransitRecord()
+    if (key.algorithm, ours.derived, ours.convergent) != (command.key.algorithm, theirs.derived, theirs.convergent):
+        return "is of another type"
+    shared = 0
+    for given in (version for version in command.versions if version.version <= key.version_count):
+        known = state.versions.get((key.key_id, given.version))
+        if known is None:
+            if given.version < key.min_decrypt:
+                continue
+            return f"has no version {given.version}"
+        # What was destroyed here does not come back.
+        is_destroyed = known.state is VersionState.DESTROYED
+        is_same = is_destroyed or known.check_value == given.check_value
+        if not (is_same and known.activate_ms and _read_meaning(known.origin) == _read_meaning(given.origin)):
+            return f"its version {given.version} is another one"
+        shared += not is_destroyed
+    return "" if shared else "has none of these versions"
+
+
+def _read_meaning(origin: Origin | None) -> tuple[Format, str]:
+    return (origin.format, origin.key_id) if origin else (Format.NATIVE, "")
+
+
+def _build_records(
+    state: State, command: ImportKey, key: KeyRecord | CreateKey, versions: list[ImportedVersion]
+) -> list[VersionRecord]:
+    """Returns the versions as DEACTIVATED records, or refuses if they do not meet the key's requirements."""
+    name, now_ms = f"keys/{command.key_id}", state.time_ms
+    seen = provenance_of_root(usable_root(state, command.epoch))
+    if (wrapping := state.keys.get(command.wrapping_key_id)) is not None:
+        seen = seen.with_more(provenance_of(state, state.versions[wrapping.key_id, wrapping.primary]))
+    records = [
+        VersionRecord(
+            version=new.version,
+            state=VersionState.DEACTIVATED,
+            grade=Grade.IMPORTED,
+            epoch=command.epoch,
+            wrapped=new.wrapped,
+            check_value=new.check_value,
+            create_ms=(create_ms := min(new.create_ms or now_ms, now_ms)),
+            activate_ms=create_ms,
+            staging=StagingRecord(
+                state.revision + 1, now_ms, now_ms, command.voters, validate_ms=now_ms, origin=new.origin or UNSET
+            ),
+            public_key=new.public_key,
+            relayed=seen.relayed,
+            qber=seen.qber,
+        )
+        for new in versions
+    ]
+    require_grade(name, Grade.IMPORTED, key.required_grade)
+    require_version(state, name, records[-1], requirements_of(key))
+    return records

@@ -1,0 +1,175 @@
+"""Use cases that import a whole key, or its next version, in one step. The material arrives in clear."""
+
+import asyncio
+import secrets
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from itertools import pairwise
+
+from msgspec.structs import replace
+
+from qkms_node.access.guard import Guard
+from qkms_node.errors import InvalidField
+from qkms_node.keys.algorithms import ALGORITHMS
+from qkms_node.keys.errors import MaterialRejected
+from qkms_node.keys.importing import decode_material
+from qkms_node.keys.origin import Format, Origin, wrap_hmac_key
+from qkms_node.keys.secret import VersionSecret
+from qkms_node.ledger.commands import (
+    CreateKey,
+    ImportedVersion,
+    ImportKey,
+    Outcome,
+    WhenPresent,
+    encode_command,
+)
+from qkms_node.ledger.history.rules import MAX_BY_CLOCK
+from qkms_node.ledger.keys.numbers import next_number
+from qkms_node.service.keys.key_material import Materials
+from qkms_node.service.keys.version_factory import VersionFactory
+from qkms_node.service.keys.voters import Voters
+from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.work.queue import WorkQueue
+
+MAX_VERSIONS = 3_700
+"""Ten years of daily rotations."""
+MAX_MATERIAL_BYTES = 256 * 1024
+"""Of all versions together: about 100 of RSA-4096."""
+MAX_COMMAND_BYTES = 760 * 1024
+_PER_TURN = 16
+"""Versions to handle before other calls get the event loop."""
+
+
+@dataclass(frozen=True)
+class ForeignVersion:
+    """A version from elsewhere. `material`: in its external encoding (`keys.encoding`).
+
+    `number` 0: the key's next one; then it must be the only version. `create_ms` 0: now.
+    `bound_key_id`: of a native version, the id of the key that it was made for, if that is another one.
+    """
+
+    material: bytes = field(repr=False)
+    number: int = 0
+    format: Format | None = None
+    hmac_key: bytes = field(default=b"", repr=False)
+    bound_key_id: str = ""
+    create_ms: int = 0
+
+
+class KeyImports:
+    """Validates and wraps foreign versions, and proposes them. Methods raise QkmsError."""
+
+    def __init__(
+        self,
+        guard: Guard,
+        voters: Voters,
+        store: LedgerStore,
+        materials: Materials,
+        factory: VersionFactory,
+        work: WorkQueue,
+    ) -> None:
+        self._guard = guard
+        self._voters = voters
+        self._store = store
+        self._materials = materials
+        self._factory = factory
+        self._work = work
+
+    def authorize(self, principal: str, key_id: str, when_present: WhenPresent = WhenPresent.REFUSE) -> None:
+        """Requires the permissions of the separate steps: create, import, and for an existing key activate."""
+        with self._store.view() as state:
+            exists = key_id in state.keys
+        if when_present is not WhenPresent.APPEND:
+            self._guard.require(principal, "keys.create", key_id)
+        self._guard.require(principal, "keys.import", key_id)
+        if when_present is WhenPresent.APPEND or (exists and when_present is not WhenPresent.REFUSE):
+            self._guard.require(principal, "keys.activate", key_id, implied_by="keys.rotate")
+
+    async def import_key(
+        self,
+        key: CreateKey,
+        versions: Sequence[ForeignVersion],
+        *,
+        when_present: WhenPresent = WhenPresent.REFUSE,
+        min_decrypt: int = 0,
+        min_encrypt: int = 0,
+        wrapping_key_id: str = "",
+    ) -> Outcome:
+        """Creates a key with these versions, the last one primary; see ImportKey."""
+        principal, key_id = key.request.principal, key.key_id
+        self.authorize(principal, key_id, when_present)
+        _check_limits(versions, max(min_decrypt, min_encrypt))
+        numbered_here = not versions[0].number
+        draft = ImportKey(
+            key.request, key, 0, (), (), when_present, numbered_here, min_decrypt, min_encrypt, wrapping_key_id
+        )
+        with ExitStack() as secrets_held:
+            decoded = [secrets_held.enter_context(await self._decode(key, version)) for version in versions]
+
+            async def propose() -> ImportKey:
+                command = await self._wrap(draft, versions, decoded)
+                # Validation may have taken minutes.
+                self.authorize(principal, key_id, when_present)
+                with self._store.view() as state:
+                    is_new = key_id not in state.keys and when_present is not WhenPresent.APPEND
+                return replace(command, authorized_as_new=is_new)
+
+            return await self._materials.submit(propose)
+
+    async def _decode(self, key: CreateKey, version: ForeignVersion) -> VersionSecret:
+        if version.number % _PER_TURN == _PER_TURN - 1:
+            await asyncio.sleep(0)
+        principal, cost_ms = key.request.principal, ALGORITHMS[key.algorithm].cost_ms("import")
+        try:
+            return await self._work.run(
+                principal, cost_ms, decode_material, key.algorithm, version.material, secrets.token_bytes
+            )
+        except MaterialRejected as error:
+            name = f"version {version.number}" if version.number else "the key"
+            raise InvalidField(name, f"was not imported: {error}", code=error.code) from None
+
+    async def _wrap(
+        self, draft: ImportKey, versions: Sequence[ForeignVersion], decoded: Sequence[VersionSecret]
+    ) -> ImportKey:
+        key, wrapped = draft.key, []
+        with self._store.view() as state:
+            # If the epoch ends meanwhile, the ledger finds the proposal stale.
+            epoch, following = state.active_root().epoch, next_number(state, key.key_id)
+        for count, (version, material) in enumerate(zip(versions, decoded, strict=True), start=1):
+            new = self._factory.wrap(material, key.key_id, version.number or following, key.algorithm)
+            origin = _build_origin(key.key_id, version, material)
+            wrapped.append(
+                ImportedVersion(
+                    new.version, new.wrapped, new.check_value, new.public_key, version.create_ms, origin
+                )
+            )
+            if count % _PER_TURN == 0:
+                await asyncio.sleep(0)
+        command = replace(draft, epoch=epoch, versions=tuple(wrapped), voters=self._voters.list_asked())
+        if len(encode_command(command)) > MAX_COMMAND_BYTES:
+            raise _too_many(f"they take more than {MAX_COMMAND_BYTES // 1024} KiB in the ledger")
+        return command
+
+
+def _check_limits(versions: Sequence[ForeignVersion], minimum: int) -> None:
+    if len(versions) > MAX_VERSIONS:
+        raise _too_many(f"there are {len(versions)}, and the limit is {MAX_VERSIONS}")
+    if sum(len(version.material) for version in versions) > MAX_MATERIAL_BYTES:
+        raise _too_many(f"they have more than {MAX_MATERIAL_BYTES // 1024} KiB of key material")
+    numbers = [version.number for version in versions]
+    ascending = all(before < after for before, after in pairwise([0, *numbers, MAX_BY_CLOCK + 1]))
+    if not numbers or (numbers != [0] and not ascending):
+        raise InvalidField("versions", f"must be at least one, with ascending numbers from 1 to {MAX_BY_CLOCK}")
+    if minimum > numbers[-1]:
+        raise InvalidField("versions", f"end at {numbers[-1]}, below the key's minimum version {minimum}")
+
+
+def _too_many(why: str) -> InvalidField:
+    return InvalidField("versions", f"are too many: {why}; rewrap the oldest data, then trim the key")
+
+
+def _build_origin(key_id: str, version: ForeignVersion, material: VersionSecret) -> Origin | None:
+    if version.format is Format.VAULT:
+        return Origin(Format.VAULT, hmac_key=version.hmac_key and wrap_hmac_key(material, version.hmac_key))
+    return Origin(Format.NATIVE, version.bound_key_id) if version.bound_key_id not in ("", key_id) else None
