@@ -19,9 +19,12 @@ from qkms_node.ledger.access import rules as access_rules
 from qkms_node.ledger.backups import rules as backup_rules  # noqa: F401
 from qkms_node.ledger.certificates import inventory, revocations  # noqa: F401
 from qkms_node.ledger.history import rules as history_rules  # noqa: F401
-from qkms_node.ledger.keys import importing  # noqa: F401
+from qkms_node.ledger.keys import (
+    importing,  # noqa: F401
+    staging,
+    versions,
+)
 from qkms_node.ledger.keys import rules as key_rules
-from qkms_node.ledger.keys import staging, versions
 from qkms_node.ledger.members import cluster_version, joining
 from qkms_node.ledger.members import rules as member_rules  # noqa: F401
 from qkms_node.ledger.records import RequestRecord

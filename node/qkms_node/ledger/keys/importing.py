@@ -75,7 +75,11 @@ def list_missing(state: State, command: ImportKey) -> list[ImportedVersion]:
 def _find_conflict(state: State, key: KeyRecord, command: ImportKey) -> str:
     """Why the key is not an earlier or later state of the imported one; empty if it is."""
     ours, theirs = key.transit or TransitRecord(), command.key.transit or TransitRecord()
-    if (key.algorithm, ours.derived, ours.convergent) != (command.key.algorithm, theirs.derived, theirs.convergent):
+    if (key.algorithm, ours.derived, ours.convergent) != (
+        command.key.algorithm,
+        theirs.derived,
+        theirs.convergent,
+    ):
         return "is of another type"
     shared = 0
     for given in (version for version in command.versions if version.version <= key.version_count):

@@ -122,4 +122,6 @@ def test_imported_key_is_rotated_only_if_allowed(allowed):
     world = seeded()
     world.do(importing([1], key={"transit": TransitRecord(imported=True, allow_rotation=allowed)}))
     period = c.UpdateKey(request(), KEY, c.KeyChanges(rotation_period_ms=HOUR_MS))
-    assert [outcome.changed for outcome in (world.rotate(1), world.do(period), world.stage_version())] == [allowed] * 3
+    assert [outcome.changed for outcome in (world.rotate(1), world.do(period), world.stage_version())] == [
+        allowed
+    ] * 3
