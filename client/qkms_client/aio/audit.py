@@ -27,6 +27,7 @@ class AsyncAuditCalls(AsyncRunner):
         resource: str = "",
         code: str = "",
         request_id: str = "",
+        metadata: str = "",
         start_time: datetime | None = None,
         end_time: datetime | None = None,
         newest_first: bool = False,
@@ -35,14 +36,15 @@ class AsyncAuditCalls(AsyncRunner):
         timeout: float | None = None,
     ) -> AsyncIterator[AuditRecord]:
         """Returns audit records in order of number, fetched page by page from one node. Filters are patterns with
-        `*`. `resource` may also be a bare id: `payments` finds `keys/payments` and its versions.
+        `*`. `resource` may also be a bare id: `payments` finds `keys/payments` and its versions. `metadata`
+        matches one `NAME=VALUE` of a record's metadata.
 
         `newest_first` reverses the order, and reads only the part of the chain between the two times. `before`
         continues such a listing below a record's number; without `newest_first` it raises ValueError.
         """
         if before is not None and not newest_first:
             raise ValueError("before needs newest_first")
-        filter_ = flows.audit_filter(principal, method, resource, code, request_id, start_time, end_time)
+        filter_ = flows.audit_filter(principal, method, resource, code, request_id, start_time, end_time, metadata)
         where, token = self._check_node(node), ""
         if newest_first:
             heads = await self.audit_heads(node, timeout=timeout)
@@ -54,14 +56,14 @@ class AsyncAuditCalls(AsyncRunner):
             await self._run(scan.narrow())
             while not scan.is_done:
                 for each in await self._run(scan.read()):
-                    if flows.concerns(each, resource):
+                    if flows.concerns(each, resource, metadata):
                         yield each
             return
         while True:
             page = flows.audit_page(self._rules, chain, filter_, where, token, page_size, timeout)
             found, token, responder = await self._run(page)
             for each in found:
-                if flows.concerns(each, resource):
+                if flows.concerns(each, resource, metadata):
                     yield each
             if not token:
                 return

@@ -25,12 +25,16 @@ class AsyncCryptoCalls(AsyncRunner):
         aad: Octets = b"",
         consistency: Consistency | None = None,
         timeout: float | None = None,
+        correlation_id: str = "",
     ) -> Encrypted:
         """Encrypts up to 65,536 bytes with the primary version.
 
+        `correlation_id`, if it is up to 80 of A-Z a-z 0-9 . _ -, becomes the request id in the audit record.
         Raises KeyNotFound, PlaintextTooLarge, VersionDisabled.
         """
-        return await self._run(flows.encrypt(self._rules, key, plaintext, context, aad, consistency, timeout))
+        return await self._run(
+            flows.encrypt(self._rules, key, plaintext, context, aad, consistency, timeout, correlation_id)
+        )
 
     async def decrypt(
         self,
@@ -42,14 +46,17 @@ class AsyncCryptoCalls(AsyncRunner):
         aad: Octets = b"",
         consistency: Consistency | None = None,
         timeout: float | None = None,
+        correlation_id: str = "",
     ) -> Decrypted:
-        """Decrypts the ciphertext of encrypt or generate_data_key.
+        """Decrypts the ciphertext of encrypt or generate_data_key. `correlation_id`: as for encrypt.
 
         A ciphertext names its version, except with RSA-OAEP: pass the Encrypted, or `version`. Raises
         CiphertextMalformed, CiphertextRejected, VersionDisabled, VersionDestroyed.
         """
         return await self._run(
-            flows.decrypt(self._rules, key, ciphertext, version, context, aad, consistency, timeout)
+            flows.decrypt(
+                self._rules, key, ciphertext, version, context, aad, consistency, timeout, correlation_id
+            )
         )
 
     async def rewrap(

@@ -197,10 +197,11 @@ def _describe_gap(node: str, error: QkmsError) -> str:
 
 
 def _describe(node: str, record: AuditRecord) -> tuple[object, ...]:
+    in_aws = record.metadata.get("awsPrincipalArn")
     return (
         record.time,
         node,
-        record.principal,
+        f"{record.principal} for {in_aws}" if in_aws else record.principal,
         " ".join(filter(None, (record.listener, record.tls_group, record.credential))),
         record.method,
         f"{record.resource} for {record.subject}" if record.subject else record.resource,

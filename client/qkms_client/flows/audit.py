@@ -20,6 +20,7 @@ def audit_filter(
     request_id: str,
     start_time: datetime | None,
     end_time: datetime | None,
+    metadata: str = "",
 ) -> pb.AuditFilter:
     """Converts a filter to a message. For a bare id it selects too much: see `concerns`."""
     return pb.AuditFilter(
@@ -30,15 +31,21 @@ def audit_filter(
         request_id=request_id,
         start_time=_timestamp(start_time),
         end_time=_timestamp(end_time),
+        metadata=metadata,
     )
 
 
-def concerns(record: t.AuditRecord, resource: str) -> bool:
+def concerns(record: t.AuditRecord, resource: str, metadata: str) -> bool:
     """Whether a record that a node has selected belongs to the result.
 
     A bare id, such as `payments`, stands for the resources of that name in any collection, and for their parts.
+    Nodes before 0.2.0 ignore the filter `metadata`, and return none.
     """
-    return not _is_id(resource) or bool(record.damage) or record.resource.split("/")[1:2] == [resource]
+    if record.damage:
+        return True
+    if metadata and not record.metadata:
+        return False
+    return not _is_id(resource) or record.resource.split("/")[1:2] == [resource]
 
 
 def audit_page(

@@ -22,11 +22,14 @@ def encrypt(
     aad: Octets,
     consistency: Consistency | None,
     timeout: float | None,
+    correlation_id: str = "",
 ) -> Flow[Encrypted]:
     """Encrypt."""
     request = pb.EncryptRequest(
         name=key_name(key), plaintext=bytes(plaintext), context=context, additional_authenticated_data=bytes(aad)
     )
+    if correlation_id:
+        request.correlation_id = correlation_id
     return decode.encrypted(
         (yield from call(rules, request, pb.EncryptResponse, consistency=consistency, timeout=timeout))
     )
@@ -41,6 +44,7 @@ def decrypt(
     aad: Octets,
     consistency: Consistency | None,
     timeout: float | None,
+    correlation_id: str = "",
 ) -> Flow[Decrypted]:
     """Decrypt."""
     known = ciphertext.version if isinstance(ciphertext, Encrypted) else 0
@@ -51,6 +55,8 @@ def decrypt(
         context=context,
         additional_authenticated_data=bytes(aad),
     )
+    if correlation_id:
+        request.correlation_id = correlation_id
     return decode.decrypted(
         (yield from call(rules, request, pb.DecryptResponse, consistency=consistency, timeout=timeout))
     )

@@ -26,12 +26,16 @@ class CryptoCalls(Runner):
         aad: Octets = b"",
         consistency: Consistency | None = None,
         timeout: float | None = None,
+        correlation_id: str = "",
     ) -> Encrypted:
         """Encrypts up to 65,536 bytes with the primary version.
 
+        `correlation_id`, if it is up to 80 of A-Z a-z 0-9 . _ -, becomes the request id in the audit record.
         Raises KeyNotFound, PlaintextTooLarge, VersionDisabled.
         """
-        return self._run(flows.encrypt(self._rules, key, plaintext, context, aad, consistency, timeout))
+        return self._run(
+            flows.encrypt(self._rules, key, plaintext, context, aad, consistency, timeout, correlation_id)
+        )
 
     def decrypt(
         self,
@@ -43,13 +47,18 @@ class CryptoCalls(Runner):
         aad: Octets = b"",
         consistency: Consistency | None = None,
         timeout: float | None = None,
+        correlation_id: str = "",
     ) -> Decrypted:
-        """Decrypts the ciphertext of encrypt or generate_data_key.
+        """Decrypts the ciphertext of encrypt or generate_data_key. `correlation_id`: as for encrypt.
 
         A ciphertext names its version, except with RSA-OAEP: pass the Encrypted, or `version`. Raises
         CiphertextMalformed, CiphertextRejected, VersionDisabled, VersionDestroyed.
         """
-        return self._run(flows.decrypt(self._rules, key, ciphertext, version, context, aad, consistency, timeout))
+        return self._run(
+            flows.decrypt(
+                self._rules, key, ciphertext, version, context, aad, consistency, timeout, correlation_id
+            )
+        )
 
     def rewrap(
         self,

@@ -189,6 +189,7 @@ class AuditRecord:
     `encrypted`, `decrypted`: uses of a leased key since the caller's last report, by its own account.
     `listener`, `credential` (`tokens/ID` or `accessKeys/ID`; empty for a certificate) and `tls_group` say how a
     call arrived. `subject`: the principal of the token that it created. Records of 0.1.0 lack these four.
+    `metadata`: the `requestMetadata` of a call by AWS KMS.
     """
 
     number: int
@@ -210,6 +211,7 @@ class AuditRecord:
     credential: str = ""
     tls_group: str = ""
     subject: str = ""
+    metadata: dict[str, str] = field(default_factory=dict, hash=False)
 
 
 @dataclass(frozen=True)

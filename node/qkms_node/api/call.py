@@ -30,7 +30,7 @@ _RESOURCE_FIELDS = {
 # A caller may send a token in place of its name.
 _NAME = re.compile(r"(?!tokens/(?![0-9a-f]{32}$))[A-Za-z]{1,32}/[A-Za-z0-9._/-]{1,160}")
 _ID = re.compile(r"[A-Za-z0-9._-]{1,80}")
-_DESCRIBED: dict[type, tuple[list[tuple[str, str]], bool]] = {}
+_DESCRIBED: dict[type, tuple[list[tuple[str, str]], str]] = {}
 
 
 class Call(Trail, Generic[Request, Response]):
@@ -73,8 +73,8 @@ class Call(Trail, Generic[Request, Response]):
     def read_request_id(self) -> str:
         """The caller's id of this call; empty if there is none or it is malformed."""
         given: str = self.request_id
-        if not given and _describe(type(self.request))[1]:
-            given = self.request.request_id  # type: ignore[attr-defined]
+        if not given and (field := _describe(type(self.request))[1]):
+            given = getattr(self.request, field)
         return given if given and _ID.fullmatch(given) else ""
 
     def build_record(self, time_ms: int, code: str) -> dict[str, Any]:
@@ -96,6 +96,8 @@ class Call(Trail, Generic[Request, Response]):
             record["credential"] = caller.credential
         if self.subject:
             record["subject"] = self.subject
+        if self.metadata:
+            record["metadata"] = self.metadata
         if self.context_keys:
             record["context_keys"] = sorted(self.context_keys)
         for name, count in self.uses:
@@ -118,10 +120,11 @@ def resource_of(request: object) -> str:
     return ""
 
 
-def _describe(kind: Any) -> tuple[list[tuple[str, str]], bool]:
-    """Which of the resource fields a protobuf message or dataclass has, and whether it has a request id."""
+def _describe(kind: Any) -> tuple[list[tuple[str, str]], str]:
+    """Which of the resource fields a protobuf message or dataclass has, and the field with its id, if any."""
     if kind not in _DESCRIBED:
         is_message = hasattr(kind, "DESCRIPTOR")
         fields = kind.DESCRIPTOR.fields_by_name if is_message else getattr(kind, "__dataclass_fields__", ())
-        _DESCRIBED[kind] = [pair for pair in _RESOURCE_FIELDS.items() if pair[0] in fields], "request_id" in fields
+        id_field = next((name for name in ("request_id", "correlation_id") if name in fields), "")
+        _DESCRIBED[kind] = [pair for pair in _RESOURCE_FIELDS.items() if pair[0] in fields], id_field
     return _DESCRIBED[kind]

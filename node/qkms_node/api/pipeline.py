@@ -11,7 +11,7 @@ import asyncio
 import time
 import uuid
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from functools import partial
 from typing import Any
@@ -198,10 +198,12 @@ class Pipeline:
         if call.error is not None:
             raise call.error
 
-    async def refuse(self, caller: Caller, method: str, error: QkmsError) -> QkmsError:
+    async def refuse(
+        self, caller: Caller, method: str, error: QkmsError, metadata: Mapping[str, str] | None = None
+    ) -> QkmsError:
         """Audits a request that names no operation, or has no credential. Returns the error to send."""
         call: AnyCall = Call(caller, Operation(print, (), writes=False, is_async=False, name=method), None)
-        call.error = error
+        call.error, call.metadata = error, metadata
         try:
             await self.run(call)
         except QkmsError as refusal:

@@ -3,6 +3,9 @@
 A refused caller may call as often as it likes. With one record per call, it could fill the disk, and a node that
 cannot write its audit log refuses everybody. The counts preserve who was refused, for what, and how often. Pure:
 uses the times of the records.
+
+Signed requests of AWS KMS always get their own record: one principal stands for all callers in AWS, and only the
+record's metadata names them.
 """
 
 from collections import Counter
@@ -33,7 +36,7 @@ class Refusals:
 
     def counts(self, record: Mapping[str, Any]) -> bool:
         """Whether the call is only counted, so that its record must be left out. Call `due` first."""
-        if record["code"] in _NO_REFUSAL:
+        if record["code"] in _NO_REFUSAL or "metadata" in record:
             return False
         if not self._end_ms:
             self._end_ms = record["time_ms"] + PERIOD_MS

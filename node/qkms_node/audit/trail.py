@@ -5,7 +5,7 @@ call inherit it. Outside a call there is no trail, and nothing is recorded.
 """
 
 from asyncio import Future
-from collections.abc import Collection, Hashable
+from collections.abc import Collection, Hashable, Mapping
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
@@ -33,6 +33,8 @@ class Trail:
     """The id of the call, if its request does not have it."""
     subject = ""
     """The principal of a credential that the call creates."""
+    metadata: Mapping[str, str] | None = None
+    """What an authenticated caller says about the origin of the call. Its frontend limits the size."""
     uses: tuple[tuple[str, int], ...] = ()
     """How often the caller has used a leased key since its last report, by its own account."""
     charged: tuple[Hashable, ...] = ()

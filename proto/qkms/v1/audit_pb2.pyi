@@ -85,6 +85,26 @@ Global___AuditDecision: _TypeAlias = AuditDecision  # noqa: Y015
 class AuditRecord(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class MetadataEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NUMBER_FIELD_NUMBER: _builtins.int
     TIME_FIELD_NUMBER: _builtins.int
     PRINCIPAL_FIELD_NUMBER: _builtins.int
@@ -104,6 +124,7 @@ class AuditRecord(_message.Message):
     CREDENTIAL_FIELD_NUMBER: _builtins.int
     TLS_GROUP_FIELD_NUMBER: _builtins.int
     SUBJECT_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """Position in the chain, from 1."""
     principal: _builtins.str
@@ -149,6 +170,10 @@ class AuditRecord(_message.Message):
     def context_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names in the encryption context, without their values."""
 
+    @_builtins.property
+    def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """What the caller says about the origin of the call: the `requestMetadata` of AWS KMS."""
+
     def __init__(
         self,
         *,
@@ -171,10 +196,11 @@ class AuditRecord(_message.Message):
         credential: _builtins.str = ...,
         tls_group: _builtins.str = ...,
         subject: _builtins.str = ...,
+        metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "context_keys", b"context_keys", "count", b"count", "credential", b"credential", "damage", b"damage", "decisions", b"decisions", "decrypted", b"decrypted", "encrypted", b"encrypted", "line", b"line", "listener", b"listener", "method", b"method", "number", b"number", "principal", b"principal", "request_id", b"request_id", "resource", b"resource", "revision", b"revision", "subject", b"subject", "time", b"time", "tls_group", b"tls_group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "context_keys", b"context_keys", "count", b"count", "credential", b"credential", "damage", b"damage", "decisions", b"decisions", "decrypted", b"decrypted", "encrypted", b"encrypted", "line", b"line", "listener", b"listener", "metadata", b"metadata", "method", b"method", "number", b"number", "principal", b"principal", "request_id", b"request_id", "resource", b"resource", "revision", b"revision", "subject", b"subject", "time", b"time", "tls_group", b"tls_group"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -191,6 +217,7 @@ class AuditFilter(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     START_TIME_FIELD_NUMBER: _builtins.int
     END_TIME_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
     principal: _builtins.str
     """A pattern, which may contain `*`; empty matches any value."""
     method: _builtins.str
@@ -200,6 +227,8 @@ class AuditFilter(_message.Message):
     code: _builtins.str
     """A pattern, as `principal`."""
     request_id: _builtins.str
+    metadata: _builtins.str
+    """A pattern, as `principal`, for one `NAME=VALUE` of the record's metadata."""
     @_builtins.property
     def start_time(self) -> _timestamp_pb2.Timestamp:
         """Records from start_time (inclusive) to end_time (exclusive)."""
@@ -216,10 +245,11 @@ class AuditFilter(_message.Message):
         request_id: _builtins.str = ...,
         start_time: _timestamp_pb2.Timestamp | None = ...,
         end_time: _timestamp_pb2.Timestamp | None = ...,
+        metadata: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["end_time", b"end_time", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "end_time", b"end_time", "method", b"method", "principal", b"principal", "request_id", b"request_id", "resource", b"resource", "start_time", b"start_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "end_time", b"end_time", "metadata", b"metadata", "method", b"method", "principal", b"principal", "request_id", b"request_id", "resource", b"resource", "start_time", b"start_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -381,12 +381,17 @@ class EncryptRequest(_message.Message):
     CONTEXT_FIELD_NUMBER: _builtins.int
     ADDITIONAL_AUTHENTICATED_DATA_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    CORRELATION_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     plaintext: _builtins.bytes
     """RSA-OAEP takes at most 318 bytes (3072 bits) or 446 bytes (4096 bits)."""
     additional_authenticated_data: _builtins.bytes
     """Authenticated, but not encrypted; the same bytes are required to decrypt."""
+    correlation_id: _builtins.str
+    """The caller's own id of the call: up to 80 of A-Z a-z 0-9 . _ -. It has no effect but to be the request id in
+    the audit record.
+    """
     @_builtins.property
     def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Bound to the ciphertext; the same pairs are required to decrypt. Not secret.
@@ -403,10 +408,11 @@ class EncryptRequest(_message.Message):
         context: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         additional_authenticated_data: _builtins.bytes = ...,
         consistency: _common_pb2.Consistency | None = ...,
+        correlation_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["additional_authenticated_data", b"additional_authenticated_data", "consistency", b"consistency", "context", b"context", "name", b"name", "plaintext", b"plaintext"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["additional_authenticated_data", b"additional_authenticated_data", "consistency", b"consistency", "context", b"context", "correlation_id", b"correlation_id", "name", b"name", "plaintext", b"plaintext"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -472,6 +478,7 @@ class DecryptRequest(_message.Message):
     ADDITIONAL_AUTHENTICATED_DATA_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    CORRELATION_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     ciphertext: _builtins.bytes
@@ -481,6 +488,8 @@ class DecryptRequest(_message.Message):
     """RSA-OAEP: required; the version whose public key was used to encrypt.
     AES_256_GCM: 0, or the version that the ciphertext must use.
     """
+    correlation_id: _builtins.str
+    """As for an encryption."""
     @_builtins.property
     def context(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The same as for the encryption."""
@@ -496,10 +505,11 @@ class DecryptRequest(_message.Message):
         additional_authenticated_data: _builtins.bytes = ...,
         consistency: _common_pb2.Consistency | None = ...,
         version: _builtins.int = ...,
+        correlation_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["additional_authenticated_data", b"additional_authenticated_data", "ciphertext", b"ciphertext", "consistency", b"consistency", "context", b"context", "name", b"name", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["additional_authenticated_data", b"additional_authenticated_data", "ciphertext", b"ciphertext", "consistency", b"consistency", "context", b"context", "correlation_id", b"correlation_id", "name", b"name", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 MUTATIONS, CALLS = "mutations", "calls"
 EXPORT_PAGE = 1_000
-DETAILS = ("listener", "credential", "tls_group", "subject")
+DETAILS = ("listener", "credential", "tls_group", "subject", "metadata")
 TAMPERED = """\
   what to do: the records were altered, by someone or by a faulty disk. Keep the files unchanged, export the
   chain from the other nodes too, and compare; SECURITY.md, Audit, explains how a node begins a new chain."""
@@ -80,6 +80,12 @@ def audit() -> None:
     "--code", default="", metavar="PATTERN", help="Only these result codes, such as OK or PERMISSION_DENIED."
 )
 @click.option("--of-request", default="", metavar="UUID", help="Only records with this request id.")
+@click.option(
+    "--metadata",
+    default="",
+    metavar="PATTERN",
+    help="Only calls of AWS KMS with this NAME=VALUE in their metadata, such as awsPrincipalArn=*:user/Alice.",
+)
 @click.option("--start", type=TimeType(), help="Only records from this time on.")
 @click.option("--end", type=TimeType(), help="Only records before this time.")
 @click.option("--newest-first", is_flag=True, help="Start with the newest record.")
@@ -99,6 +105,7 @@ def query(
     resource: str,
     code: str,
     of_request: str,
+    metadata: str,
     start: datetime | None,
     end: datetime | None,
     newest_first: bool,
@@ -131,6 +138,7 @@ def query(
             resource=resource,
             code=code,
             request_id=of_request,
+            metadata=metadata,
             start_time=start,
             end_time=end,
             newest_first=newest_first,
@@ -145,8 +153,8 @@ def query(
     else:
         columns = ("number", "time", "principal", "method", "resource", "code", "decided by")
         # Details that no record has get no column.
-        details = [name for name in DETAILS if any(getattr(record, name) for record in found)]
-        rows = [(*_row(record), *(getattr(record, name) or None for name in details)) for record in found]
+        details = [name for name in DETAILS if any(_read_detail(record, name) for record in found)]
+        rows = [(*_row(record), *(_read_detail(record, name) for name in details)) for record in found]
         click.echo(table((*columns, *(name.replace("_", " ") for name in details)), rows))
         if len(found) == limit:
             older = f"continue with --before {found[-1].number}" if node or chain == MUTATIONS else "raise it"
@@ -303,6 +311,12 @@ def _write(client: "Client", path: Path, chain: str, node: str | None, damage: l
             if record.damage:
                 damage.append(f"{path.name}, line {count}: {record.damage}")
     return count
+
+
+def _read_detail(record: "AuditRecord", name: str) -> str:
+    if name == "metadata":
+        return " ".join(f"{field}={value}" for field, value in record.metadata.items())
+    return str(getattr(record, name))
 
 
 def _row(record: "AuditRecord") -> tuple[object, ...]:

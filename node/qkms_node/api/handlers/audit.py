@@ -116,7 +116,8 @@ def record(found: Record) -> pb.AuditRecord:
 
 def parse_filter(message: pb.AuditFilter) -> Filter:
     """Converts a filter. Raises InvalidField."""
-    patterns = {name: getattr(message, name) for name in ("principal", "method", "resource", "code", "request_id")}
+    names = "principal", "method", "resource", "code", "request_id", "metadata"
+    patterns = {name: getattr(message, name) for name in names}
     for name, pattern in patterns.items():
         if len(pattern) > MAX_PATTERN:
             raise InvalidField(f"filter.{name}", f"has {len(pattern)} characters; the maximum is {MAX_PATTERN}")

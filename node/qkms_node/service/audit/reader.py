@@ -26,7 +26,7 @@ PAGE_BYTES = 1024 * 1024
 LAST_MS = 253_402_300_799_999
 """End of the year 9999, in milliseconds: the latest time that protobuf can represent."""
 
-_FILTERED = ("principal", "method", "resource", "code", "request_id")
+_FILTERED = ("principal", "method", "resource", "code")
 
 
 class Fields(msgspec.Struct, frozen=True):
@@ -49,6 +49,7 @@ class Fields(msgspec.Struct, frozen=True):
     credential: str = ""
     tls_group: str = ""
     subject: str = ""
+    metadata: dict[str, str] = {}
 
 
 _decoder = msgspec.json.Decoder(Fields)
@@ -65,10 +66,19 @@ class Filter:
     request_id: str = ""
     start_ms: int = 0
     end_ms: int = 0
+    metadata: str = ""
 
     def admits(self, fields: Fields) -> bool:
         """Whether a record matches."""
         if fields.time_ms < self.start_ms or (self.end_ms and fields.time_ms >= self.end_ms):
+            return False
+        pairs = (f"{name}={value}" for name, value in fields.metadata.items())
+        if self.metadata and not any(matches(self.metadata, pair) for pair in pairs):
+            return False
+        # An id of AWS may be any text; `request_id` has only well-formed ones.
+        if self.request_id and not matches(
+            self.request_id, fields.metadata.get("kmsRequestId", fields.request_id)
+        ):
             return False
         asked = ((getattr(self, name), getattr(fields, name)) for name in _FILTERED)
         return all(not pattern or matches(pattern, value) for pattern, value in asked)
