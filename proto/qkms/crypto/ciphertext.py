@@ -8,7 +8,8 @@
 
 A fresh `ke` per message removes the 2^32 limit of random nonces. `kc` commits to key and context (not to the AAD):
 AES-GCM alone lets a crafted ciphertext decrypt under two keys (partitioning oracles, invisible salamanders).
-A key of another algorithm replaces AES-256-GCM with its own cipher, under the first bytes of `ke`.
+A key of another algorithm replaces AES-256-GCM with its own cipher, under the first bytes of `ke`. For a convergent
+key, r = HMAC-SHA256(HKDF-Expand(key, LP(label), 32), length of the AAD (8, big-endian) || AAD || plaintext)[:24].
 """
 
 import hmac
@@ -60,8 +61,15 @@ class Cipher:
         self._keys = Expander(key)
         self._aead = aead
 
+    def derive_r(self, plaintext: bytes, aad: bytes) -> bytes:
+        """The `r` of convergent encryption: a PRF of the message, so only equal messages share their `ke`."""
+        mac = hmac.new(self._keys.first_block(labels.lp(labels.CONVERGENCE_KEY)), digestmod="sha256")
+        for part in (len(aad).to_bytes(8, "big"), aad, plaintext):
+            mac.update(part)
+        return mac.digest()[:RANDOM_BYTES]
+
     def encrypt(self, version: int, plaintext: bytes, aad: bytes, r: bytes) -> bytes:
-        """Encrypts `plaintext`; the result is 77 bytes longer. `r` is 24 fresh random bytes.
+        """Encrypts `plaintext`; the result is 77 bytes longer. `r` is 24 fresh random bytes, or `derive_r`.
 
         Raises InvalidInput if `r` has another length or the version is outside 1 to 2^32 - 1.
         """

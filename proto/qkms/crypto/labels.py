@@ -21,6 +21,7 @@ CONTEXT = b"qkms/context/v1"
 ENCRYPTION_KEY = b"qkms/encryption-key/v1"
 DERIVED_KEY = b"qkms/derived-key/v2"
 SEALED_DATA = b"qkms/sealed-data/v1"
+CONVERGENCE_KEY = b"qkms/convergence-key/v1"
 MESSAGE_KEY = b"qkms/message-key/v1"
 # The HMAC key of a version from Vault (qkms_node.keys.origin)
 HMAC_KEY_WRAP = b"qkms/hmac-key-wrap/v1"

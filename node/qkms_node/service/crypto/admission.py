@@ -54,11 +54,13 @@ class KeyUseCases:
         effective = self._versions.is_fresh(selection, wanted) or self._wait_until_fresh(key_id, number, wanted)
         return selection, effective
 
-    def _wait_until_fresh(self, key_id: str, number: int, wanted: Consistency | None) -> Consistency:
+    def _wait_until_fresh(
+        self, key_id: str, number: int, wanted: Consistency | None, step: str = "fresh"
+    ) -> Consistency:
         def start() -> Consistency | asyncio.Future[Consistency]:
             return asyncio.create_task(self._versions.fresh(key_id, wanted, number))
 
-        return wait_for("fresh", start)
+        return wait_for(step, start)
 
     def _compute(
         self, principal: str, used: Usable[Scheme], operation: str, function: Callable[..., T], *arguments: object

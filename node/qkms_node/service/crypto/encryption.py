@@ -1,7 +1,7 @@
 """Use cases of CryptoService that encrypt. They use key versions and change nothing.
 
 Encryption uses the primary version if it is ACTIVE. Decryption uses the version named in the ciphertext, or for
-RSA-OAEP in the request, if it is ACTIVE or DEACTIVATED.
+RSA-OAEP and Vault's format in the request, if it is ACTIVE or DEACTIVATED.
 """
 
 import os
@@ -12,18 +12,27 @@ from functools import cached_property
 from qkms.crypto.ciphertext import RANDOM_BYTES, ciphertext_version
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
-from qkms_node.keys.algorithms import ENCRYPTION, SYMMETRIC
+from qkms_node.keys.algorithms import ENCRYPTION, PUBLIC_KEY_ENCRYPTION, SYMMETRIC
 from qkms_node.keys.data import DERIVED_BYTES
 from qkms_node.keys.errors import PlaintextTooLong
 from qkms_node.keys.scheme import Scheme, SymmetricScheme
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
+from qkms_node.service.crypto.formats import (
+    VAULT_PAIR,
+    build_vault_cipher,
+    has_vault_format,
+    is_convergent,
+    is_derived,
+    require_native,
+)
 from qkms_node.service.keys.versions import Usable
 from qkms_node.service.ledger.freshness import Consistency
 
 MAX_BYTES = 65_536
 DATA_KEY_BYTES = 32
 NONCES_AT_ONCE, NONCES_S = 64, 0.004
+REWRAP_ADVICE = "; decrypt the data and encrypt it again with a context"
 
 Context = Mapping[str, str]
 
@@ -47,19 +56,13 @@ class Encryption(KeyUseCases):
         """Encrypts under the primary version."""
         selection, effective = self._admit(principal, "crypto.encrypt", key_id, 0, wanted, context)
         if len(plaintext) > MAX_BYTES:
-            raise _too_large(len(plaintext), MAX_BYTES)
+            raise refuse_size(len(plaintext), MAX_BYTES)
         used = self._versions.to_protect(selection, ENCRYPTION, "encrypt")
         require_context(used, context)
         if isinstance(used.scheme, SymmetricScheme):
+            require_native(used, "encrypt")
             return self._encrypt(used, plaintext, context, aad), used.version, effective
-        _require_unbound(used.key.algorithm, context, aad)
-        try:
-            ciphertext = self._compute(
-                principal, used, "encrypt", used.scheme.encrypt, used.version.public_key, plaintext
-            )
-        except PlaintextTooLong as error:
-            raise _too_large(len(plaintext), error.limit) from error
-        return ciphertext, used.version, effective
+        return self._encrypt_to_public_key(used, plaintext, context, aad), used.version, effective
 
     def decrypt(
         self,
@@ -78,15 +81,18 @@ class Encryption(KeyUseCases):
         scheme = self._versions.scheme(selection, ENCRYPTION, "decrypt")
         try:
             if isinstance(scheme, SymmetricScheme):
-                if (named := ciphertext_version(ciphertext)) != selection.number:
-                    raise InvalidField("version", f"is {number}, but the ciphertext is under version {named}")
+                if number and selection.version is not None and has_vault_format(selection.version):
+                    used = self._versions.to_process(selection, ENCRYPTION, "decrypt")
+                    return build_vault_cipher(used, context).decrypt(ciphertext, aad), used.version, effective
+                require_version(ciphertext, selection.number)
                 used = self._versions.to_process(selection, ENCRYPTION, "decrypt")
+                require_native(used, "decrypt without `version`")
                 return used.derived.cipher(context).decrypt(ciphertext, aad), used.version, effective
             used = self._versions.to_process(self._versions.select(key_id, number), ENCRYPTION, "decrypt")
-            _require_unbound(used.key.algorithm, context, aad)
+            require_unbound(used.key.algorithm, context, aad)
             plaintext = self._compute(principal, used, "decrypt", scheme.decrypt, used.material, ciphertext)
         except (CiphertextMalformed, CiphertextRejected) as error:
-            raise _bad_ciphertext(error) from error
+            raise refuse_ciphertext(error) from error
         return plaintext, used.version, effective
 
     def rewrap(
@@ -110,11 +116,13 @@ class Encryption(KeyUseCases):
         try:
             number = ciphertext_version(ciphertext)
             source = self._versions.to_process(selection, SYMMETRIC, "rewrap")
+            require_native(source, "rewrap")
             plaintext = source.derived.cipher(context).decrypt(ciphertext, aad)
         except (CiphertextMalformed, CiphertextRejected) as error:
-            raise _bad_ciphertext(error) from error
+            raise refuse_ciphertext(error) from error
         target = self._versions.to_protect(self._versions.select(key_id), SYMMETRIC, "rewrap")
-        require_context(target, context, "; decrypt the data and encrypt it again with a context")
+        require_native(target, "rewrap")
+        require_context(target, context, REWRAP_ADVICE)
         self._guard.still(principal, "crypto.rewrap", key_id, context, int(target.version.grade))
         if target.version.version != number:
             ciphertext = self._encrypt(target, plaintext, context, aad)
@@ -130,6 +138,7 @@ class Encryption(KeyUseCases):
         implied_by = "" if size == DATA_KEY_BYTES else "crypto.encrypt"
         selection, effective = self._admit(principal, "crypto.data_key", key_id, 0, wanted, context, implied_by)
         used = self._versions.to_protect(selection, SYMMETRIC, "generate data key")
+        require_native(used, "generate data key")
         require_context(used, context)
         plaintext = os.urandom(size)
         return plaintext, self._encrypt(used, plaintext, context, b""), used.version, effective
@@ -149,6 +158,7 @@ class Encryption(KeyUseCases):
         else:
             used = self._versions.to_protect(selection, SYMMETRIC, "derive")
             require_context(used, context)
+        require_native(used, "derive")
         return used.derived.derive(context, length), used.version, effective
 
     def random_bytes(self, principal: str, length: int) -> bytes:
@@ -159,7 +169,17 @@ class Encryption(KeyUseCases):
         return os.urandom(length)
 
     def _encrypt(self, used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
-        return used.derived.cipher(context).encrypt(used.version.version, plaintext, aad, next(self._nonces))
+        cipher = used.derived.cipher(context)
+        r = cipher.derive_r(plaintext, aad) if is_convergent(used.key) else next(self._nonces)
+        return cipher.encrypt(used.version.version, plaintext, aad, r)
+
+    @staticmethod
+    def _encrypt_to_public_key(used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
+        require_unbound(used.key.algorithm, context, aad)
+        try:
+            return PUBLIC_KEY_ENCRYPTION[used.key.algorithm].encrypt(used.version.public_key, plaintext)
+        except PlaintextTooLong as error:
+            raise refuse_size(len(plaintext), error.limit) from error
 
     @cached_property
     def _nonces(self) -> Iterator[bytes]:
@@ -168,14 +188,15 @@ class Encryption(KeyUseCases):
 
 def require_context(used: Usable[Scheme], context: Mapping[str, str], advice: str = "") -> None:
     """Checks for the context that the key requires. Not for decryption: older data may lack it."""
-    if used.key.required_context and (missing := missing_pairs(used.key, context)):
+    if (used.key.required_context or used.key.transit) and (missing := missing_pairs(used.key, context)):
         names = ", ".join(map(repr, missing))
         raise InvalidField("context", f"lacks {names}, which keys/{used.key.key_id} requires{advice}")
 
 
 def missing_pairs(key: KeyRecord, context: Collection[str]) -> list[str]:
     """Names of the pairs that the key requires and a context lacks."""
-    return [name for name in key.required_context or () if name not in context]
+    required = key.required_context or ((VAULT_PAIR,) if is_derived(key) else ())
+    return [name for name in required if name not in context]
 
 
 def _draw_nonces() -> Iterator[bytes]:
@@ -199,7 +220,13 @@ def _read_version(ciphertext: bytes) -> int:
         return 0
 
 
-def _require_unbound(algorithm: str, context: Context, aad: bytes) -> None:
+def require_version(ciphertext: bytes, number: int) -> None:
+    """Checks that a native ciphertext names this version. Raises CiphertextMalformed, InvalidField."""
+    if (named := ciphertext_version(ciphertext)) != number:
+        raise InvalidField("version", f"is {number}, but the ciphertext is under version {named}")
+
+
+def require_unbound(algorithm: str, context: Context, aad: bytes) -> None:
     for field, given in (("context", context), ("additional_authenticated_data", aad)):
         if given:
             raise InvalidField(
@@ -207,7 +234,7 @@ def _require_unbound(algorithm: str, context: Context, aad: bytes) -> None:
             )
 
 
-def _too_large(size: int, limit: int) -> InvalidField:
+def refuse_size(size: int, limit: int) -> InvalidField:
     return InvalidField(
         "plaintext",
         f"is {size} bytes, the limit is {limit}; encrypt large data under a data key",
@@ -216,7 +243,7 @@ def _too_large(size: int, limit: int) -> InvalidField:
     )
 
 
-def _bad_ciphertext(error: CiphertextMalformed | CiphertextRejected) -> InvalidField:
+def refuse_ciphertext(error: CiphertextMalformed | CiphertextRejected) -> InvalidField:
     if isinstance(error, CiphertextMalformed):
         return InvalidField("ciphertext", str(error), code="CIPHERTEXT_MALFORMED")
     # The same error for altered data, a wrong context and wrong authenticated data:

@@ -17,6 +17,7 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.keys.transitions import ENCRYPTS
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import missing_pairs, require_context
+from qkms_node.service.crypto.formats import require_plain_gcm
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.ledger.freshness import Consistency, Level
 from qkms_node.service.work.queue import WorkQueue
@@ -68,6 +69,7 @@ class Leasing(KeyUseCases):
         else:
             used = self._versions.to_protect(selection, SYMMETRIC, "lease")
             require_context(used, context)
+        require_plain_gcm(used, "lease")
         lifetime_ms = self._lifetime_ms(used.key)
         version = used.version
         if check_value and check_value != version.check_value:

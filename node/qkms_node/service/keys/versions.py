@@ -21,6 +21,7 @@ from qkms_node.kmip_labels import require_active_object
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.keys.usage import Use, require_recent, version_for
+from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness, Level, bounded
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
@@ -148,6 +149,11 @@ class Versions:
         """Whether the ledger comes from a backup, so that a name and number may once have meant other material."""
         with self._store.view() as state:
             return any(restore.finished for restore in state.restores.values())
+
+    def read_cluster_version(self) -> int:
+        """The version that all members support."""
+        with self._store.view() as state:
+            return cluster_version(state)
 
     def primary_number(self, key_id: str) -> int:
         """Returns the number of the primary version. Raises QkmsError, such as KEY_NOT_FOUND."""

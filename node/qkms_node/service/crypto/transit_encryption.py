@@ -1,0 +1,191 @@
+"""Encryption as Vault's transit engine does it.
+
+Unlike CryptoService, a caller names the version of a ciphertext and may name the one that encrypts, versions in
+Vault's format encrypt, RSA keys rewrap and generate data keys, and the limits are wider.
+"""
+
+import os
+from dataclasses import dataclass
+
+from qkms.errors import CiphertextMalformed, CiphertextRejected
+from qkms_node.errors import InvalidField
+from qkms_node.keys.algorithms import ENCRYPTION, PUBLIC_KEY_ENCRYPTION
+from qkms_node.keys.errors import InputRefused
+from qkms_node.keys.scheme import Scheme
+from qkms_node.keys.vault_format import NONCE_BYTES
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS
+from qkms_node.service.crypto import formats
+from qkms_node.service.crypto.encryption import (
+    DATA_KEY_BYTES,
+    MAX_BYTES,
+    REWRAP_ADVICE,
+    Context,
+    Encryption,
+    refuse_ciphertext,
+    refuse_size,
+    require_context,
+    require_unbound,
+    require_version,
+)
+from qkms_node.service.keys.versions import Selection, Usable
+
+MAX_PLAINTEXT_BYTES = 2 << 20
+_EARLIER_CONTEXT_CHARACTERS = 256
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Item:
+    """What a request says about a message. `context`: empty, or the one pair `formats.VAULT_PAIR`.
+
+    `source`: the version of the ciphertext. `target`: the version that encrypts; 0: the primary one.
+    `oaep`: the caller has named this padding, which needs an RSA key.
+    """
+
+    context: Context
+    aad: bytes = b""
+    source: int = 0
+    target: int = 0
+    oaep: bool = False
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Result:
+    """`ignored_context`: the caller has sent a context that the ciphertext is not bound to."""
+
+    plaintext: bytes
+    ciphertext: bytes
+    version: int
+    ignored_context: bool
+    is_convergent: bool
+
+
+class TransitEncryption(Encryption):
+    """Methods raise QkmsError."""
+
+    def encrypt_item(self, principal: str, key_id: str, plaintext: bytes, item: Item) -> Result:
+        """Encrypts."""
+        if len(plaintext) > MAX_PLAINTEXT_BYTES:
+            raise refuse_size(len(plaintext), MAX_PLAINTEXT_BYTES)
+        used, context = self._admit_to_encrypt(principal, "crypto.encrypt", key_id, item)
+        return _build_result(used, item, context, ciphertext=self._write(used, plaintext, context, item.aad))
+
+    def generate_item(self, principal: str, key_id: str, size: int, item: Item) -> Result:
+        """Generates a data key. For sizes that CryptoService does not offer, `crypto.encrypt` suffices as well."""
+        implied_by = "" if size == DATA_KEY_BYTES else "crypto.encrypt"
+        used, context = self._admit_to_encrypt(principal, "crypto.data_key", key_id, item, implied_by)
+        plaintext = os.urandom(size)
+        return _build_result(used, item, context, plaintext, self._write(used, plaintext, context, item.aad))
+
+    def decrypt_item(self, principal: str, key_id: str, ciphertext: bytes, item: Item) -> Result:
+        """Decrypts."""
+        used, context, plaintext = self._read(principal, "crypto.decrypt", key_id, ciphertext, item)
+        return _build_result(used, item, context, plaintext)
+
+    def rewrap_item(self, principal: str, key_id: str, ciphertext: bytes, item: Item) -> Result:
+        """Rewraps; a ciphertext that is under the target version already is returned unchanged."""
+        source, bound, plaintext = self._read(principal, "crypto.rewrap", key_id, ciphertext, item)
+        selection = self._versions.select(key_id, item.target)
+        if selection.default is None:  # this node may not know the version yet
+            self._wait_until_fresh(key_id, item.target, None, step="target")
+        # Data that is bound to its context stays so.
+        context = bound or _choose_context(selection, item.context)
+        self._guard.still(principal, "crypto.rewrap", key_id, context, selection.grade)
+        target = self._versions.to_protect_with(selection, ENCRYPTION, "rewrap")
+        require_context(target, context, REWRAP_ADVICE)
+        if target.version.version == source.version.version:
+            return _build_result(target, item, bound, ciphertext=ciphertext)
+        return _build_result(target, item, context, ciphertext=self._write(target, plaintext, context, item.aad))
+
+    def _admit_to_encrypt(
+        self, principal: str, action: str, key_id: str, item: Item, implied_by: str = ""
+    ) -> tuple[Usable[Scheme], Context]:
+        context = _choose_context(self._versions.select(key_id, item.target), item.context)
+        selection, _ = self._admit(principal, action, key_id, item.target, None, context, implied_by)
+        used = self._versions.to_protect_with(selection, ENCRYPTION, "encrypt")
+        _check_padding(used, item)
+        require_context(used, context)
+        return used, context
+
+    def _write(self, used: Usable[Scheme], plaintext: bytes, context: Context, aad: bytes) -> bytes:
+        if used.key.algorithm in PUBLIC_KEY_ENCRYPTION:
+            return self._encrypt_to_public_key(used, plaintext, context, aad)
+        if not formats.has_vault_format(used.version):
+            self._require_readable(plaintext, context)
+            return self._encrypt(used, plaintext, context, aad)
+        cipher = formats.build_vault_cipher(used, context)
+        if not formats.is_convergent(used.key):
+            return cipher.encrypt(plaintext, aad, next(self._nonces)[:NONCE_BYTES])
+        try:
+            return cipher.encrypt_convergent(plaintext, aad)
+        except InputRefused as error:
+            raise InvalidField(error.field, error.problem) from error
+
+    def _read(
+        self, principal: str, action: str, key_id: str, ciphertext: bytes, item: Item
+    ) -> tuple[Usable[Scheme], Context, bytes]:
+        """Decrypts; also returns the version, and the context that the ciphertext is bound to."""
+        context = _choose_context(self._versions.select(key_id, item.source), item.context)
+        selection, _ = self._admit(principal, action, key_id, item.source, None, context)
+        used = self._versions.to_process(selection, ENCRYPTION, action.removeprefix("crypto."))
+        _check_padding(used, item)
+        if formats.is_derived(used.key) and not context:
+            raise InvalidField("context", f"is missing, which the derived key {key_id} needs")
+        try:
+            if (scheme := PUBLIC_KEY_ENCRYPTION.get(used.key.algorithm)) is not None:
+                require_unbound(used.key.algorithm, context, item.aad)
+                plaintext = self._compute(principal, used, "decrypt", scheme.decrypt, used.material, ciphertext)
+                return used, context, plaintext
+            if formats.has_vault_format(used.version):
+                return used, context, formats.build_vault_cipher(used, context).decrypt(ciphertext, item.aad)
+            require_version(ciphertext, item.source)
+            try:
+                return used, context, used.derived.cipher(context).decrypt(ciphertext, item.aad)
+            except CiphertextRejected:
+                if context == item.context:
+                    raise
+            # CryptoService binds the context with every key.
+            self._guard.still(principal, action, key_id, item.context, selection.grade)
+            return used, item.context, used.derived.cipher(item.context).decrypt(ciphertext, item.aad)
+        except (CiphertextMalformed, CiphertextRejected) as error:
+            raise refuse_ciphertext(error) from error
+
+    def _require_readable(self, plaintext: bytes, context: Context) -> None:
+        """Refuses during a rolling upgrade what earlier nodes would refuse to decrypt."""
+        is_long = len(context.get(formats.VAULT_PAIR, "")) > _EARLIER_CONTEXT_CHARACTERS
+        if (is_long or len(plaintext) > MAX_BYTES) and (
+            now := self._versions.read_cluster_version()
+        ) < INTEGRATIONS:
+            raise InvalidField(
+                "context" if is_long else "plaintext",
+                f"is so long that it needs cluster version {INTEGRATIONS}, and the cluster has {now}; "
+                "upgrade every node first",
+                code="INVALID_FIELD" if is_long else "PLAINTEXT_TOO_LARGE",
+            )
+
+
+def _choose_context(selection: Selection, given: Context) -> Context:
+    """Drops the context where Vault ignores it, so that policies do not count it either.
+
+    Keys from other APIs and from earlier releases bind it, and so do those that require it.
+    """
+    key, version = selection.key, selection.version
+    if not given or key is None or formats.is_derived(key):
+        return given
+    if version is not None and formats.has_vault_format(version):
+        return {}
+    return given if not key.transit or formats.VAULT_PAIR in (key.required_context or ()) else {}
+
+
+def _check_padding(used: Usable[Scheme], item: Item) -> None:
+    if item.oaep and used.key.algorithm not in PUBLIC_KEY_ENCRYPTION:
+        raise InvalidField(
+            "padding_scheme", f"is for RSA, but {used.key.key_id} has algorithm {used.key.algorithm}"
+        )
+
+
+def _build_result(
+    used: Usable[Scheme], item: Item, bound: Context, plaintext: bytes = b"", ciphertext: bytes = b""
+) -> Result:
+    return Result(
+        plaintext, ciphertext, used.version.version, bound != item.context, formats.is_convergent(used.key)
+    )
