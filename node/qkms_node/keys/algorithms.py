@@ -68,7 +68,10 @@ ENCRYPTION: Mapping[str, SymmetricScheme | PublicKeyEncryptionScheme] = {**SYMME
 
 WITH_PUBLIC_KEY: Mapping[str, Scheme] = {**SIGNATURES, **PUBLIC_KEY_ENCRYPTION, **KEMS}
 
-ALGORITHMS: Mapping[str, Scheme] = {**SYMMETRIC, **MACS, **WITH_PUBLIC_KEY, "SECRET_DATA": SecretData()}
+WITH_HMAC_KEY: Mapping[str, Scheme] = {**SYMMETRIC, **MACS, **WITH_PUBLIC_KEY}
+"""Compute HMACs in Vault's API. Secret data does not: it may be a password, which an HMAC would help guess."""
+
+ALGORITHMS: Mapping[str, Scheme] = {**WITH_HMAC_KEY, "SECRET_DATA": SecretData()}
 
 ADDED_IN_VERSION_9 = frozenset(
     {"AES_128_GCM", "AES_192_GCM", "CHACHA20_POLY1305", "ECDSA_P521_SHA512", "SECRET_DATA", *RSA_GENERAL}

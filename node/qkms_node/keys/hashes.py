@@ -18,3 +18,8 @@ HASHES: Mapping[str, hashes.HashAlgorithm] = {
 
 NO_HASH = "none"
 """For signatures of a digest whose hash is not named."""
+
+
+def compute_hash(data: bytes, name: str) -> bytes:
+    """The digest of `data` with one of HASHES."""
+    return hashes.Hash.hash(HASHES[name], data)

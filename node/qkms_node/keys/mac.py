@@ -1,8 +1,8 @@
-"""HMAC (RFC 2104, FIPS 198-1) with SHA-256 and SHA-512. The material is as long as the hash.
+"""HMAC (RFC 2104, FIPS 198-1) with the algorithm's own hash, or one that the request names.
 
 A key is never used for both derivation and MACs: HKDF-Expand is an HMAC under the same key, so a
 caller who can request MACs of chosen data could compute derived keys. Only the key of the check value
-is derived from every kind of material, so the input whose MAC would reveal it is refused.
+is derived from every kind of material, so the input whose MAC would reveal it is refused, with every hash.
 """
 
 from hmac import compare_digest
@@ -10,14 +10,23 @@ from hmac import compare_digest
 from cryptography.hazmat.primitives.hashes import HashAlgorithm
 from cryptography.hazmat.primitives.hmac import HMAC
 
+from qkms.crypto.hkdf import Octets
 from qkms_node.keys.errors import InputRefused
+from qkms_node.keys.hashes import HASHES
 from qkms_node.keys.scheme import MacScheme, RandomBytes
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import CHECK_KEY_INPUT
 
 
+def compute_hmac(key: Octets, data: bytes, hash_name: str) -> bytes:
+    """The HMAC with one of HASHES, under a key from which nothing is derived."""
+    state = HMAC(key, HASHES[hash_name])
+    state.update(data)
+    return state.finalize()
+
+
 class Hmac(MacScheme):
-    """HMAC with one hash and its full output of 32 or 64 bytes."""
+    """HMAC with its full output."""
 
     def __init__(self, digest: HashAlgorithm) -> None:
         self._digest = digest
@@ -26,17 +35,19 @@ class Hmac(MacScheme):
         """A key as long as the hash; a longer one adds no security (NIST SP 800-107, 5.3.4)."""
         return VersionSecret(random(self._digest.digest_size))
 
-    def mac(self, material: VersionSecret, data: bytes) -> bytes:
-        """The MAC, 32 or 64 bytes. Raises InputRefused for the one input that is reserved for check values."""
+    def mac(self, material: VersionSecret, data: bytes, hash_name: str = "") -> bytes:
+        """The MAC. Raises InputRefused for the one input that is reserved for check values."""
         if data == CHECK_KEY_INPUT:
             raise InputRefused("data", "is reserved for computing check values of keys; send other data")
-        return self._mac(material, data)
+        return self._mac(material, data, hash_name)
 
-    def verify(self, material: VersionSecret, data: bytes, mac: bytes) -> bool:
+    def verify(self, material: VersionSecret, data: bytes, mac: bytes, hash_name: str = "") -> bool:
         """Returns True if `mac` is the full MAC of `data`; a truncated one does not match."""
-        return compare_digest(self._mac(material, data), mac)
+        return compare_digest(self._mac(material, data, hash_name), mac)
 
-    def _mac(self, material: VersionSecret, data: bytes) -> bytes:
+    def _mac(self, material: VersionSecret, data: bytes, hash_name: str) -> bytes:
+        if hash_name and HASHES[hash_name].name != self._digest.name:
+            return compute_hmac(material.reveal(), data, hash_name)
         state = material.loaded(self._load).copy()
         state.update(data)
         return state.finalize()

@@ -93,11 +93,11 @@ class MacScheme(Scheme):
     operations = ("mac", "verify mac")
 
     @abstractmethod
-    def mac(self, material: VersionSecret, data: bytes) -> bytes:
-        """The full MAC of `data`."""
+    def mac(self, material: VersionSecret, data: bytes, hash_name: str = "") -> bytes:
+        """The full MAC of `data`. `hash_name`: one of HASHES, instead of the algorithm's own."""
 
     @abstractmethod
-    def verify(self, material: VersionSecret, data: bytes, mac: bytes) -> bool:
+    def verify(self, material: VersionSecret, data: bytes, mac: bytes, hash_name: str = "") -> bool:
         """Returns True if `mac` is the MAC of `data`. Constant time."""
 
 

@@ -1,7 +1,6 @@
 """The forms of cryptographic methods that only Vault's transit API has: it names hashes, and exports in clear."""
 
-import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
@@ -9,17 +8,18 @@ from qkms_node.api.operations import Handlers, read
 from qkms_node.keys import algorithms
 from qkms_node.keys.encoding import ENCODINGS
 from qkms_node.keys.forms import Pkcs8
-from qkms_node.keys.scheme import SignatureOptions
+from qkms_node.keys.hashes import HASHES, compute_hash
+from qkms_node.keys.transit_signatures import TransitOptions as TransitOptions
 from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.crypto.exportable import ExportableKeys
-from qkms_node.service.crypto.macs import HASHES, Macs
+from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
 
 _RSA = {name for name in algorithms.ALGORITHMS if name.startswith("RSA_")}  # in Vault, these sign and encrypt
 EXPORTS = {
     "encryption-key": {*algorithms.ENCRYPTION, *algorithms.KEMS, *_RSA},
     "signing-key": {*algorithms.SIGNATURES, *_RSA},
-    "hmac-key": {*algorithms.MACS, *algorithms.SYMMETRIC},
+    "hmac-key": {*algorithms.WITH_HMAC_KEY},
     "public-key": {*algorithms.WITH_PUBLIC_KEY},
 }
 """The algorithms that have each type of export."""
@@ -34,12 +34,15 @@ class Message:
 
     name: str
     version: int
-    data: bytes
-    hash_name: str
-    """One of HASH_NAMES; for signatures it may be empty."""
+    data: bytes = b""
+    hash_name: str = ""
+    """Of a MAC or hash: one of HASH_NAMES, or empty for the key's default."""
     proof: bytes = b""
-    prehashed: bool = False
-    p1363: bool = False
+    former_hash: str = ""
+    """Of a MAC: replaces `hash_name` for keys without Vault's defaults."""
+    options: TransitOptions = field(default_factory=TransitOptions)
+    derivation: bytes = b""
+    """The context of a derived key for signatures."""
 
 
 @dataclass(slots=True)
@@ -53,7 +56,7 @@ class DataKeyRequest:
 
 @dataclass(slots=True)
 class ExportRequest:
-    """`name`: of a key version. `hmac_key`: of a key for encryption, export its HMAC key instead."""
+    """`name`: of a key version. `hmac_key`: export the key of its HMACs instead."""
 
     name: str
     hmac_key: bool = False
@@ -79,34 +82,32 @@ class TransitHandlers(Handlers):
 
     @read("crypto.mac", name="CryptoService/Mac")
     def mac(self, caller: Caller, request: Message) -> tuple[bytes, int]:
-        key_id = fields.key_name("name", request.name)
-        mac, version, _ = self._macs.mac(
-            caller.principal, key_id, request.version, request.data, None, request.hash_name
+        return self._macs.mac_transit(
+            *_select(caller, request), request.data, request.hash_name, request.former_hash
         )
-        return mac, version.version
 
     @read("crypto.verify_mac", name="CryptoService/VerifyMac")
     def verify_mac(self, caller: Caller, request: Message) -> bool:
-        key_id = fields.key_name("name", request.name)
-        return self._macs.verify(
-            caller.principal, key_id, request.version, request.data, request.proof, None, request.hash_name
-        )[0]
+        return self._macs.verify_transit(*_select(caller, request), request.data, request.proof, request.hash_name)
 
     @read("crypto.sign", name="CryptoService/Sign")
-    def sign(self, caller: Caller, request: Message) -> tuple[bytes, int]:
-        key_id, data, manner = _read_signed(request)
-        signature, version, _ = self._signing.sign(
-            caller.principal, key_id, request.version, data, manner, None, request.hash_name
+    def sign(self, caller: Caller, request: Message) -> tuple[bytes, int, bytes]:
+        """Also returns the public key, if it is derived."""
+        return self._signing.sign_transit(
+            *_select(caller, request), request.data, request.options, request.derivation
         )
-        return signature, version.version
 
     @read("crypto.verify", name="CryptoService/Verify")
     def verify(self, caller: Caller, request: Message) -> bool:
-        key_id, data, manner = _read_signed(request)
         signature = fields.ciphertext("signature", request.proof)
-        return self._signing.verify(
-            caller.principal, key_id, request.version, data, signature, manner, None, request.hash_name
-        )[0]
+        return self._signing.verify_transit(
+            *_select(caller, request), request.data, signature, request.options, request.derivation
+        )
+
+    @read("crypto.public_key", name="CryptoService/GetPublicKey")
+    def derive_public_key(self, caller: Caller, request: Message) -> bytes:
+        """Returns the 32 bytes of a derived Ed25519 key."""
+        return self._signing.derive_public_key(*_select(caller, request), request.derivation)
 
     @read("keys.export", name="KeyService/ExportVersion")
     def export(self, caller: Caller, request: ExportRequest) -> bytes:
@@ -117,9 +118,8 @@ class TransitHandlers(Handlers):
     @read(name="transit/hash")
     def hash(self, caller: Caller, request: Message) -> bytes:
         """Uses no key, and so needs no permission."""
-        return hashlib.new(HASHES[request.hash_name], request.data).digest()
+        return compute_hash(request.data, request.hash_name)
 
 
-def _read_signed(request: Message) -> tuple[str, bytes, SignatureOptions]:
-    data = fields.message("digest" if request.prehashed else "message", request.data)
-    return fields.key_name("name", request.name), data, SignatureOptions(request.prehashed, raw=request.p1363)
+def _select(caller: Caller, request: Message) -> tuple[str, str, int]:
+    return caller.principal, fields.key_name("name", request.name), request.version

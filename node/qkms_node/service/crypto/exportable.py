@@ -10,11 +10,12 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from qkms_node.errors import InvalidField
-from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC
+from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC, WITH_HMAC_KEY
 from qkms_node.keys.importing import encode_material
 from qkms_node.keys.scheme import SymmetricScheme
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
+from qkms_node.service.crypto.macs import read_hmac_key
 from qkms_node.service.keys.import_export import require_exportable
 from qkms_node.service.keys.versions import Usable
 from qkms_node.service.ledger.freshness import LINEARIZABLE
@@ -26,12 +27,12 @@ class ExportableKeys(KeyUseCases):
     """Exports material in clear, and uses it for plain AES-GCM. Methods raise QkmsError."""
 
     def export(self, principal: str, key_id: str, number: int, *, hmac_key: bool = False) -> bytes:
-        """Returns the material of a version. `hmac_key`: of a key for encryption, its HMAC key instead."""
+        """Returns the material of a version. `hmac_key`: the key of its HMACs instead."""
         selection, _ = self._admit(principal, "keys.export", key_id, number, LINEARIZABLE)
-        used = self._versions.to_process(selection, ALGORITHMS, "export")
+        used = self._versions.to_process(selection, WITH_HMAC_KEY if hmac_key else ALGORITHMS, "export")
         require_exportable(used.key)
-        if hmac_key and used.key.algorithm in SYMMETRIC:
-            return used.derived.hmac_key()
+        if hmac_key:
+            return read_hmac_key(used)
         return bytes(encode_material(used.key.algorithm, used.material))
 
     def encrypt(

@@ -4,10 +4,17 @@ Signatures use their standard encodings, so that other libraries can read them. 
 version. Signing therefore returns the version that it used, and callers pass it to verify.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import SIGNATURES, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import InputRefused
+from qkms_node.keys.pkcs8 import subject_public_key
 from qkms_node.keys.scheme import SignatureOptions, SignatureScheme
+from qkms_node.keys.secret import VersionSecret
+from qkms_node.keys.signing import Ed25519
+from qkms_node.keys.transit_signatures import TransitOptions, choose_to_sign, choose_to_verify, verify_any
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.keys.versions import Usable
@@ -15,9 +22,9 @@ from qkms_node.service.ledger.freshness import Consistency
 
 
 class Signing(KeyUseCases):
-    """Signs, verifies signatures, and returns public keys.
+    """Signs, verifies signatures, and returns public keys. Methods raise QkmsError.
 
-    `hash_name`: the hash that the caller expects the key to use, as Vault names it; empty: any.
+    In the methods for Vault's API, `context` selects the key pair of a derived key; other keys ignore it.
     """
 
     def sign(
@@ -28,12 +35,11 @@ class Signing(KeyUseCases):
         message: bytes,
         manner: SignatureOptions,
         wanted: Consistency | None,
-        hash_name: str = "",
     ) -> tuple[bytes, VersionRecord, Consistency]:
-        """Signs with the primary version, which must be `number` unless that is 0. Raises QkmsError."""
+        """Signs with the primary version, which must be `number` unless that is 0."""
         selection, effective = self._admit(principal, "crypto.sign", key_id, number, wanted)
         used = self._versions.to_protect(selection, SIGNATURES, "sign")
-        _check(used, message, manner, hash_name)
+        _check(used, message, manner)
         signature = self._compute(principal, used, "sign", used.scheme.sign, used.material, message, manner)
         return signature, used.version, effective
 
@@ -46,12 +52,11 @@ class Signing(KeyUseCases):
         signature: bytes,
         manner: SignatureOptions,
         wanted: Consistency | None,
-        hash_name: str = "",
     ) -> tuple[bool, VersionRecord, Consistency]:
-        """Verifies a signature by a version. Raises QkmsError."""
+        """Verifies a signature by a version."""
         selection, effective = self._admit(principal, "crypto.verify", key_id, number, wanted)
         used = self._versions.to_process(selection, SIGNATURES, "verify")
-        _check(used, message, manner, hash_name)
+        _check(used, message, manner)
         public_key = used.version.public_key
         valid = self._compute(
             principal, used, "verify", used.scheme.verify, public_key, message, signature, manner
@@ -61,20 +66,81 @@ class Signing(KeyUseCases):
     def public_key(
         self, principal: str, key_id: str, number: int, wanted: Consistency | None
     ) -> tuple[str, VersionRecord, Consistency]:
-        """Returns the algorithm, and the version with its public key; `number` 0: primary. Raises QkmsError."""
+        """Returns the algorithm, and the version with its public key; `number` 0: primary."""
         _, effective = self._admit(principal, "crypto.public_key", key_id, number, wanted)
         selection = self._versions.select(key_id, number or self._versions.primary_number(key_id))
         # Unwrapping checks the public key, so that one replaced in this node's ledger is not returned.
         used = self._versions.to_process(selection, WITH_PUBLIC_KEY, "get public key")
         return used.key.algorithm, used.version, effective
 
+    def sign_transit(
+        self, principal: str, key_id: str, number: int, message: bytes, asked: TransitOptions, context: bytes
+    ) -> tuple[bytes, int, bytes]:
+        """Returns the signature, the number of the version, and the raw public key if it is derived."""
+        selection, _ = self._admit(principal, "crypto.sign", key_id, number, None)
+        used = self._versions.to_protect_with(selection, SIGNATURES, "sign")
+        with _in_vaults_terms():
+            manner = choose_to_sign(used.scheme, asked, vault_defaults=bool(used.key.transit))
+            used.scheme.check(message, manner)
+        derived = _derive(used, context)
+        material = derived or used.material
+        signature = self._compute(principal, used, "sign", used.scheme.sign, material, message, manner)
+        public_key = subject_public_key(used.scheme.public_key(derived)) if derived else b""
+        return signature, used.version.version, public_key
 
-def _check(used: Usable[SignatureScheme], message: bytes, manner: SignatureOptions, hash_name: str) -> None:
-    if hash_name and used.key.algorithm != "ED25519":  # for which Vault ignores the hash
-        own = "sha2-384" if used.key.algorithm.endswith("_SHA384") else "sha2-256"
-        if hash_name != own:
-            raise InvalidField("hash_algorithm", f"is {hash_name}, but {used.key.key_id} is a key for {own}")
+    def verify_transit(
+        self,
+        principal: str,
+        key_id: str,
+        number: int,
+        message: bytes,
+        signature: bytes,
+        asked: TransitOptions,
+        context: bytes,
+    ) -> bool:
+        """Verifies a signature that this cluster or Vault has made."""
+        selection, _ = self._admit(principal, "crypto.verify", key_id, number, None)
+        used = self._versions.to_process(selection, SIGNATURES, "verify")
+        with _in_vaults_terms():
+            manners = choose_to_verify(used.scheme, asked, signature, vault_defaults=bool(used.key.transit))
+            used.scheme.check(message, manners[0])
+        derived = _derive(used, context)
+        signed = used.scheme.public_key(derived) if derived else used.version.public_key, message, signature
+        if len(manners) > 1:
+            return self._compute(principal, used, "verify", verify_any, used.scheme, *signed, manners)
+        return self._compute(principal, used, "verify", used.scheme.verify, *signed, manners[0])
+
+    def derive_public_key(self, principal: str, key_id: str, number: int, context: bytes) -> bytes:
+        """Returns the raw public key of a version for a context."""
+        selection, _ = self._admit(principal, "crypto.public_key", key_id, number, None)
+        used = self._versions.to_process(selection, SIGNATURES, "get public key")
+        return subject_public_key(used.scheme.public_key(_derive(used, context) or used.material))
+
+
+def _check(used: Usable[SignatureScheme], message: bytes, manner: SignatureOptions) -> None:
+    if used.key.transit and used.key.transit.derived:
+        raise InvalidField(
+            "name",
+            f"names {used.key.key_id}, which derives a key pair for each context; use it through Vault's API",
+        )
     try:
         used.scheme.check(message, manner)
     except InputRefused as error:
         raise InvalidField(error.field, error.problem) from error
+
+
+def _derive(used: Usable[SignatureScheme], context: bytes) -> VersionSecret | None:
+    """The material for this context; None if the key is not derived."""
+    if not (used.key.transit and used.key.transit.derived and isinstance(used.scheme, Ed25519)):
+        return None
+    if not context:
+        raise InvalidField("context", f"is missing; keys/{used.key.key_id} derives a key pair from it")
+    return used.scheme.derive(used.material, context)
+
+
+@contextmanager
+def _in_vaults_terms() -> Iterator[None]:
+    try:
+        yield
+    except InputRefused as error:
+        raise InvalidField("input" if error.field == "digest" else error.field, error.problem) from error

@@ -25,21 +25,6 @@ async def test_first_encryptions_at_once_all_succeed(node):
     assert "KEY_EXISTS" in {record["code"] for record in node.records()}
 
 
-async def test_only_a_derived_hmac_key_may_be_that_of_a_superseded_version(node):
-    for name, kind in (("index", "aes256-gcm96"), ("tags", "hmac"), ("releases", "ed25519")):
-        await node.transit(f"keys/{name}", type=kind)
-    before = await node.transit("hmac/index", input="")
-    for name in ("index", "tags", "releases"):
-        await node.transit(f"keys/{name}/rotate")
-    assert await node.transit("hmac/index", input="", key_version=1) == before
-    for path in ("hmac/tags", "sign/releases"):
-        assert "VERSION_CONFLICT" in (await node.vault(f"transit/{path}", input="", key_version=1)).text
-
-    await node.transit("keys/index/config", min_encryption_version=2)
-    assert (await node.vault("transit/hmac/index", input="", key_version=1)).status_code == 400
-    assert (await node.transit("verify/index", input="", **before))["valid"]
-
-
 async def test_a_key_is_shown_without_the_versions_that_no_longer_verify(node):
     await node.transit("keys/releases", type="ed25519")
     await node.transit("keys/releases/rotate")

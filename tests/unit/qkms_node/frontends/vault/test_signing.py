@@ -1,0 +1,133 @@
+"""Signatures and HMACs in Vault's API, where Vault cannot be the reference: older keys, other listeners."""
+
+import hmac
+from base64 import b64decode, b64encode
+from datetime import timedelta
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.hashes import SHA256, SHA384
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from frontend_node import frontend_node
+from qkms_client import errors
+from qkms_dev.cluster.waits import patient
+from qkms_node.keys.version import CHECK_KEY_INPUT
+
+MESSAGE = b"attack at dawn"
+INPUT = b64encode(MESSAGE).decode()
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with frontend_node(tmp_path) as started:
+        yield started
+
+
+async def import_pem(node, name, algorithm, private):
+    await node.admin.create_key(
+        name, algorithm=algorithm, skip_initial_version=True, max_staleness=timedelta(seconds=1)
+    )
+    pem = private.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
+    version = await node.admin.import_private_key(name, pem, timeout=patient(60))
+    await node.admin.validate_version(version)
+    await node.admin.activate_version(version)
+
+
+async def is_valid(node, name, signature, **options):
+    text = f"vault:v1:{b64encode(signature).decode()}"
+    return (await node.transit(f"verify/{name}", input=INPUT, signature=text, **options))["valid"]
+
+
+def unwrap(text):
+    return b64decode(text.split(":")[2])
+
+
+async def test_imported_p384_key_verifies_both_default_hashes_and_signs_with_its_own(node):
+    private = ec.generate_private_key(ec.SECP384R1())
+    await import_pem(node, "releases", "ECDSA_P384_SHA384", private)
+    by_vault, by_release = (private.sign(MESSAGE, ec.ECDSA(digest)) for digest in (SHA256(), SHA384()))
+    assert await is_valid(node, "releases", by_vault)
+    assert await is_valid(node, "releases", by_release)
+    assert await is_valid(node, "releases", by_release, algorithm="sha2-384")
+    assert not await is_valid(node, "releases", by_vault, hash_algorithm="sha2-384")
+    assert not await is_valid(node, "releases", by_release, hash_algorithm="sha2-256")
+    assert not await is_valid(node, "releases", b"not DER")
+    made = await node.transit("sign/releases", input=INPUT)
+    private.public_key().verify(unwrap(made["signature"]), MESSAGE, ec.ECDSA(SHA384()))
+
+
+async def test_imported_pss_key_verifies_both_default_salts_and_signs_with_its_own(node):
+    def pss(salt):
+        return padding.PSS(padding.MGF1(SHA256()), salt)
+
+    private = rsa.generate_private_key(65537, 3072)
+    await import_pem(node, "releases", "RSA_3072_PSS_SHA256", private)
+    by_vault, by_release = (private.sign(MESSAGE, pss(salt), SHA256()) for salt in (padding.PSS.MAX_LENGTH, 32))
+    assert await is_valid(node, "releases", by_vault)
+    assert not await is_valid(node, "releases", by_vault, salt_length="hash")
+    for options in ({}, {"salt_length": "auto"}, {"salt_length": "hash"}, {"salt_length": 20}):
+        assert await is_valid(node, "releases", by_release, **options)
+    for options, salt in (({}, 32), ({"salt_length": "auto"}, 350), ({"salt_length": 20}, 20)):
+        made = await node.transit("sign/releases", input=INPUT, **options)
+        private.public_key().verify(unwrap(made["signature"]), MESSAGE, pss(salt), SHA256())
+    assert "ALGORITHM_UNSUITABLE" in (await node.vault("transit/encrypt/releases", plaintext=INPUT)).text
+
+
+async def test_post_quantum_key_takes_no_hash(node):
+    await node.admin.create_key("releases", algorithm="ML_DSA_44")
+    made = await node.transit("sign/releases/sha2-256", input=INPUT, marshaling_algorithm="jws")
+    assert (await node.transit("verify/releases", input=INPUT, marshaling_algorithm="jws", **made))["valid"]
+    assert "hash_algorithm" in (await node.vault("transit/sign/releases/sha2-512", input=INPUT)).text
+
+
+async def test_superseded_version_protects_down_to_the_minimum_and_only_here(node):
+    for path, algorithm in (("hmac/index", "AES_256_GCM"), ("hmac/tags", "HMAC_SHA256"), ("sign/logs", "ED25519")):
+        name = path.split("/")[1]
+        await node.admin.create_key(name, algorithm=algorithm)
+        before = await node.transit(path, input="")
+        await node.admin.rotate_key(name)
+        assert await node.transit(path, input="", key_version=1) == before
+        await node.transit(f"keys/{name}/config", min_encryption_version=2)
+        assert "VERSION_TOO_OLD" in (await node.vault(f"transit/{path}", input="", key_version=1)).text
+        assert (await node.transit(f"verify/{name}", input="", **before))["valid"]
+    await node.admin.rotate_key("logs")
+    with pytest.raises(errors.VersionConflict):
+        await node.admin.sign("logs", MESSAGE, version=2)
+    await node.admin.disable_version("logs", 2)
+    assert "VERSION_DISABLED" in (await node.vault("transit/sign/logs", input="", key_version=2)).text
+
+
+@pytest.mark.parametrize("algorithm", ["AES_128_GCM", "HMAC_SHA512", "ED25519", "ECDSA_P256_SHA256", "ML_KEM_768"])
+async def test_exported_hmac_key_reproduces_hmacs(node, algorithm):
+    await node.admin.create_key("tags", algorithm=algorithm, exportable=True)
+    exported = (await node.vault("transit/export/hmac-key/tags/1", "GET")).json()["data"]["keys"]["1"]
+    made = await node.transit("hmac/tags/sha3-384", input=INPUT)
+    assert unwrap(made["hmac"]) == hmac.digest(b64decode(exported), MESSAGE, "sha3_384")
+
+
+async def test_older_key_keeps_its_hash_and_the_field_that_vault_ignores(node):
+    await node.admin.create_key("tags", algorithm="HMAC_SHA512")
+    made = await node.transit("hmac/tags", input=INPUT)
+    assert unwrap(made["hmac"]) == (await node.admin.mac("tags", MESSAGE)).mac
+    assert len(unwrap((await node.transit("hmac/tags", input=INPUT, hash_algorithm="sha2-384"))["hmac"])) == 48
+
+
+async def test_no_hash_reveals_the_key_of_the_check_value(node):
+    await node.admin.create_key("tags", algorithm="HMAC_SHA512")
+    refused = await node.vault("transit/hmac/tags/sha2-256", input=b64encode(CHECK_KEY_INPUT).decode())
+    assert (refused.status_code, "reserved" in refused.text) == (400, True)
+
+
+async def test_secret_data_computes_no_hmac(node):
+    await node.admin.create_key("password", algorithm="SECRET_DATA")
+    assert "ALGORITHM_UNSUITABLE" in (await node.vault("transit/hmac/password", input="")).text
+
+
+async def test_derived_key_signs_only_with_a_context(node):
+    await node.transit("keys/tenants", type="ed25519", derived=True)
+    made = [await node.transit("sign/tenants", input=INPUT, context=context) for context in ("YQ==", "Yg==")]
+    assert made[0]["public_key"] != made[1]["public_key"]
+    assert (await node.vault("transit/sign/tenants", input=INPUT)).status_code == 400
+    with pytest.raises(errors.InvalidField, match="for each context"):
+        await node.admin.sign("tenants", MESSAGE)
