@@ -45,6 +45,7 @@ ELSEWHERE = {
     "key material, ciphertexts, signatures, MACs: test_schemes": {
         *("qkms_node.keys.kem", "qkms_node.keys.rsa", "qkms_node.keys.scheme", "qkms_node.keys.signing"),
     },
+    "RSA keys of KMIP: test_rsa_formats": {"qkms_node.keys.rsa_formats"},
     "form fields of the console: test_console": {"qkms_client.console.audit", "qkms_client.console.key_tools"},
     "durations as options: test_durations": {"qkms.cli.parameters", "qkms_client.cli.periods"},
     "numbers of an already decoded key: test_rsa_soundness": {"qkms_node.keys.rsa_soundness"},
