@@ -4,8 +4,9 @@ Run as `python -m tests.vectors.generate_sealed [--check]`.
 """
 
 from tests.vectors.reference import (
-    aes256,
+    aes,
     blocks,
+    chacha_seal,
     expand,
     gcm_product,
     gcm_seal,
@@ -82,9 +83,9 @@ def context_hash(context: dict[str, str]) -> bytes:
     return sha256(lp(b"qkms/context/v1", *(part for pair in pairs for part in pair)))
 
 
-def context_key(material: bytes, version: int, context: dict[str, str]) -> bytes:
+def context_key(material: bytes, version: int, context: dict[str, str], algorithm: str = ALGORITHM) -> bytes:
     label = b"qkms/encryption-key/v1"
-    info = lp(label, ALGORITHM.encode(), KEY_ID.encode(), number(version), context_hash(context))
+    info = lp(label, algorithm.encode(), KEY_ID.encode(), number(version), context_hash(context))
     return expand(material, info, 32)
 
 
@@ -152,6 +153,35 @@ def data_cases() -> list[Case]:
     ]
 
 
+def cipher_case(algorithm: str, key_bytes: int, *, convergent: bool) -> Case:
+    material, context = sample("K_v", key_bytes).ljust(32, b"\0"), {"context": "YQ=="}
+    key, plaintext, aad = context_key(material, 3, context, algorithm), sample("plaintext", 70), b"order 17"
+    r = sample("r", 24)
+    if convergent:
+        r = mac(expand(key, lp(b"qkms/convergence-key/v1"), 32), number(len(aad)) + aad + plaintext)[:24]
+    block, header = expand(key, lp(b"qkms/sealed-data/v1", r), 64), b"\x01" + (3).to_bytes(4, "big") + r
+    encrypt = chacha_seal if algorithm == "CHACHA20_POLY1305" else gcm_seal
+    body = encrypt(block[:key_bytes], bytes(12), plaintext, lp(b"qkms/sealed-data/v1", header) + aad)
+    return {
+        "title": f"{algorithm}, {'convergent' if convergent else 'random'}",
+        "material": material,
+        "algorithm": algorithm,
+        "key_id": KEY_ID,
+        "version": 3,
+        "context": context,
+        "convergent": convergent,
+        "r": r,
+        "plaintext": plaintext,
+        "aad": aad,
+        "ciphertext": header + block[32:] + body,
+    }
+
+
+def cipher_cases() -> list[Case]:
+    sizes = {"AES_128_GCM": 16, "AES_192_GCM": 24, "AES_256_GCM": 32, "CHACHA20_POLY1305": 32}
+    return [cipher_case(name, size, convergent=each) for name, size in sizes.items() for each in (False, True)]
+
+
 def under_derived_key(good: Case) -> bytes:
     header = good["ciphertext"][:29]
     block = expand(good["derived_key"], lp(b"qkms/sealed-data/v1", good["r"]), 64)
@@ -183,8 +213,8 @@ def two_keys_case() -> Case:
     derived = [expand(key, lp(b"qkms/sealed-data/v1", r), 64) for key in keys]
     message_keys = [block[:32] for block in derived]
     first = gcm_stream(message_keys[0], bytes(12), b"what one may see")
-    hashes = [int.from_bytes(aes256(key, bytes(16)), "big") for key in message_keys]
-    masks = [int.from_bytes(aes256(key, bytes(12) + b"\0\0\0\1"), "big") for key in message_keys]
+    hashes = [int.from_bytes(aes(key, bytes(16)), "big") for key in message_keys]
+    masks = [int.from_bytes(aes(key, bytes(12) + b"\0\0\0\1"), "big") for key in message_keys]
     # The second block is free: chosen so that both tags, linear in it, come out the same.
     items = ghash_blocks(aad, first + bytes(16))
     free = len(items) - 2
@@ -242,6 +272,7 @@ if __name__ == "__main__":
         {
             "version.json": ("Key versions wrapped under an epoch. Bytes are hexadecimal.", version_cases()),
             "data.json": ("Sealed data and derived keys. Bytes are hexadecimal.", data_cases()),
+            "ciphers.json": ("Each cipher, also convergent. Bytes are hexadecimal.", cipher_cases()),
             "two_keys.json": ("A ciphertext crafted against two keys. Bytes are hexadecimal.", [two_keys_case()]),
             "local.json": ("A node's own store. Bytes are hexadecimal.", local_cases()),
         }

@@ -1,8 +1,8 @@
 """The constructions once more, from their standards, with hashlib, hmac and integers only.
 
 Shares nothing with the product: neither its code nor the libraries it calls.
-Slow and not constant time: for test vectors only. AES-256 (FIPS 197), GCM
-(NIST SP 800-38D), HKDF (RFC 5869), X25519 (RFC 7748).
+Slow and not constant time: for test vectors only. AES (FIPS 197), GCM
+(NIST SP 800-38D), ChaCha20-Poly1305 (RFC 8439), HKDF (RFC 5869), X25519 (RFC 7748).
 """
 
 import hashlib
@@ -91,28 +91,28 @@ SBOX = _substitution()
 
 
 def _round_keys(key: bytes) -> list[bytes]:
-    words = [key[i : i + 4] for i in range(0, 32, 4)]
-    constant = 1
-    for i in range(8, 60):
+    words = [key[i : i + 4] for i in range(0, len(key), 4)]
+    constant, width = 1, len(words)
+    for i in range(width, 4 * (width + 7)):
         word = words[-1]
-        if i % 8 == 0:
+        if i % width == 0:
             word = bytes(SBOX[b] for b in word[1:] + word[:1])
             word = bytes([word[0] ^ constant]) + word[1:]
             constant = _times(constant, 2)
-        elif i % 8 == 4:
+        elif width == 8 and i % 8 == 4:
             word = bytes(SBOX[b] for b in word)
-        words.append(bytes(a ^ b for a, b in zip(word, words[-8], strict=True)))
-    return [b"".join(words[i : i + 4]) for i in range(0, 60, 4)]
+        words.append(bytes(a ^ b for a, b in zip(word, words[-width], strict=True)))
+    return [b"".join(words[i : i + 4]) for i in range(0, len(words), 4)]
 
 
-def aes256(key: bytes, block: bytes) -> bytes:
-    """FIPS 197: one block under a key of 32 bytes."""
+def aes(key: bytes, block: bytes) -> bytes:
+    """FIPS 197: one block under a key of 16, 24 or 32 bytes."""
     keys = _round_keys(key)
     state = bytes(a ^ b for a, b in zip(block, keys[0], strict=True))
-    for turn in range(1, 15):
+    for turn in range(1, len(keys)):
         state = bytes(SBOX[b] for b in state)
         state = bytes(state[(i + 4 * (i % 4)) % 16] for i in range(16))
-        if turn < 14:
+        if turn < len(keys) - 1:
             state = b"".join(_mixed(state[i : i + 4]) for i in range(0, 16, 4))
         state = bytes(a ^ b for a, b in zip(state, keys[turn], strict=True))
     return state
@@ -153,14 +153,14 @@ def _ghash(h: int, items: list[int]) -> int:
 
 def gcm_stream(key: bytes, nonce: bytes, data: bytes) -> bytes:
     """The counter mode of GCM: encrypts and decrypts, checks nothing."""
-    stream = b"".join(aes256(key, nonce + struct.pack(">I", i)) for i in range(2, 2 + len(blocks(data))))
+    stream = b"".join(aes(key, nonce + struct.pack(">I", i)) for i in range(2, 2 + len(blocks(data))))
     return bytes(a ^ b for a, b in zip(data, stream, strict=False))
 
 
 def gcm_tag(key: bytes, nonce: bytes, aad: bytes, ciphertext: bytes) -> bytes:
     """The tag of a ciphertext."""
-    h = int.from_bytes(aes256(key, bytes(16)), "big")
-    mask = int.from_bytes(aes256(key, nonce + struct.pack(">I", 1)), "big")
+    h = int.from_bytes(aes(key, bytes(16)), "big")
+    mask = int.from_bytes(aes(key, nonce + struct.pack(">I", 1)), "big")
     return (_ghash(h, ghash_blocks(aad, ciphertext)) ^ mask).to_bytes(16, "big")
 
 
@@ -168,3 +168,30 @@ def gcm_seal(key: bytes, nonce: bytes, plaintext: bytes, aad: bytes = b"") -> by
     """AES-256-GCM: ciphertext and tag."""
     ciphertext = gcm_stream(key, nonce, plaintext)
     return ciphertext + gcm_tag(key, nonce, aad, ciphertext)
+
+
+def _chacha_block(key: bytes, counter: int, nonce: bytes) -> bytes:
+    start = struct.unpack("<16I", b"expand 32-byte k" + key + struct.pack("<I", counter) + nonce)
+    x = list(start)
+    columns = [(i, 4 + i, 8 + i, 12 + i) for i in range(4)]
+    diagonals = [(i, 4 + (i + 1) % 4, 8 + (i + 2) % 4, 12 + (i + 3) % 4) for i in range(4)]
+    for a, b, c, d in (columns + diagonals) * 10:
+        for total, term, mixed, shift in ((a, b, d, 16), (c, d, b, 12), (a, b, d, 8), (c, d, b, 7)):
+            x[total] = (x[total] + x[term]) % 2**32
+            word = x[mixed] ^ x[total]
+            x[mixed] = (word << shift | word >> 32 - shift) % 2**32
+    return struct.pack("<16I", *((one + other) % 2**32 for one, other in zip(x, start, strict=True)))
+
+
+def chacha_seal(key: bytes, nonce: bytes, plaintext: bytes, aad: bytes = b"") -> bytes:
+    """RFC 8439, 2.8: the ciphertext, then the tag."""
+    stream = b"".join(_chacha_block(key, 1 + i, nonce) for i in range(len(plaintext) // 64 + 1))
+    ciphertext = bytes(a ^ b for a, b in zip(plaintext, stream, strict=False))
+    once = _chacha_block(key, 0, nonce)
+    r = int.from_bytes(once[:16], "little") & 0x0FFFFFFC0FFFFFFC0FFFFFFC0FFFFFFF
+    data = b"".join(part + bytes(-len(part) % 16) for part in (aad, ciphertext))
+    data += struct.pack("<QQ", len(aad), len(ciphertext))
+    total = 0
+    for at in range(0, len(data), 16):
+        total = (total + int.from_bytes(data[at : at + 16] + b"\x01", "little")) * r % (2**130 - 5)
+    return ciphertext + ((total + int.from_bytes(once[16:32], "little")) % 2**128).to_bytes(16, "little")

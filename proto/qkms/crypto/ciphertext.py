@@ -8,8 +8,9 @@
 
 A fresh `ke` per message removes the 2^32 limit of random nonces. `kc` commits to key and context (not to the AAD):
 AES-GCM alone lets a crafted ciphertext decrypt under two keys (partitioning oracles, invisible salamanders).
-A key of another algorithm replaces AES-256-GCM with its own cipher, under the first bytes of `ke`. For a convergent
-key, r = HMAC-SHA256(HKDF-Expand(key, LP(label), 32), length of the AAD (8, big-endian) || AAD || plaintext)[:24].
+A key of another algorithm replaces AES-256-GCM with its own cipher, under the first bytes of `ke`.
+
+Convergent: r = HMAC-SHA256(HKDF-Expand(key, LP(label), 32), len(AAD) (8, big-endian) || AAD || plaintext)[:24]
 """
 
 import hmac

@@ -40,11 +40,11 @@ def require_native(used: Usable[Scheme], operation: str) -> None:
         problem = (
             f"has version {used.version.version} in Vault's format, which cannot {operation} through this API"
         )
-        raise _unsuitable(used.key, operation, f"{problem}; rotate the key, and use the new version")
+        raise _unsuitable(used.key, operation, f"{problem}; rotate the key, and rewrap its data")
 
 
 def require_plain_gcm(used: Usable[Scheme], operation: str) -> None:
-    """For leases and XKS, whose holders encrypt with AES-256-GCM and random nonces. Raises like `require_native`."""
+    """For leases and XKS, which encrypt with AES-256-GCM and random nonces. Raises like `require_native`."""
     require_native(used, operation)
     if used.key.algorithm != "AES_256_GCM" or is_convergent(used.key):
         kind = "is convergent" if is_convergent(used.key) else f"has algorithm {used.key.algorithm}"
