@@ -40,6 +40,7 @@ from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.certificates.administrator import AdministratorRecovery
 from qkms_node.service.certificates.use_cases import Revocations
 from qkms_node.service.cluster.endpoints import Endpoints
+from qkms_node.service.cluster.fleet import Fleet
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.service.cluster.status import Diagnostics, StatusReporter
@@ -110,6 +111,8 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     )
     recovery = AdministratorRecovery(config, base.members, revocations, base.inventory, store, proposer, freshness)
 
+    fleet = Fleet(config.node.id, roster, base.reports, replica, store, roots, freshness, base.calls, gate)
+
     return Api(
         pipeline,
         Screen(base.revocations, base.inventory.note_use),
@@ -146,7 +149,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         transit=TransitHandlers(encryption, macs, signing, exportable),
         kmip=KmipHandlers(key_handlers, import_handlers, keys, ObjectNames(guard, store, freshness), exportable),
         logins=LoginHandlers(tokens, gate),
-        xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), roster.list_local),
+        xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),
         metrics=MetricsHandlers(guard),
         sae=_build_sae_handlers(base),
     )

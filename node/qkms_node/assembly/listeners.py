@@ -31,6 +31,7 @@ from qkms_node.frontends.sae.api import SaeFrontend
 from qkms_node.frontends.vault.api import NodeStatus, VaultApi
 from qkms_node.frontends.xks.api import XksApi
 from qkms_node.frontends.xks.credentials import Credentials
+from qkms_node.frontends.xks.ping import Ping
 from qkms_node.service.audit.archiving import Archiver
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.keys.watch import Watch
@@ -123,6 +124,8 @@ class Listeners:
             return VaultApi(api, partial(self._read_vault_status, version("qkms")))
         if name == "xks" and xks is not None:
             return XksApi(api, Credentials(xks.credentials_file), xks.prefix, version("qkms"), xks.check_callers)
+        if name == "xks_ping":
+            return Ping(api.xks.is_serving)
         if name in _METRICS:
             return Endpoint(metrics, api if name == "metrics" else None)
         assert api.sae is not None

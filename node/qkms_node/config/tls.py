@@ -56,6 +56,8 @@ class XksSection(ListenerSection, frozen=True, kw_only=True):
     """Path before `/kms/xks/v1`."""
     check_callers: tuple[Literal["awsPrincipalArn", "kmsKeyArn"], ...] = ()
     """Fields of a request with ARNs that policy must allow too: the AWS caller, and the key in AWS KMS."""
+    ping_listen: Address | None = None
+    """Address that serves only `GET /ping`, without TLS, for a load balancer that cannot complete a handshake."""
 
 
 class IntegrationsSection(Section, frozen=True):

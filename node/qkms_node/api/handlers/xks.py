@@ -1,16 +1,17 @@
 """Operations for AWS KMS, whose keys keep their material in this cluster (External Key Store Proxy API)."""
 
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from qkms.v1 import key_pb2
+from qkms_node.access.aws_callers import has_rule, require_caller
 from qkms_node.access.guard import Guard
 from qkms_node.api.caller import Caller
 from qkms_node.api.handlers.keys import KeyHandlers
-from qkms_node.api.operations import Audited, Handlers, read
+from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import QkmsError
-from qkms_node.service.cluster.roster import MemberView
+from qkms_node.service.cluster.fleet import Fleet, Status
 from qkms_node.service.crypto import xks as cipher
 from qkms_node.service.crypto.xks import MessageKeys
 
@@ -19,11 +20,10 @@ CONTEXT = {"purpose": "aws-xks"}
 
 @dataclass(frozen=True, repr=False)
 class KeyRequest:
-    """A request for a key. `on_behalf_of`: ARNs of the callers in AWS, which policy must allow too."""
+    """A request for a key. `on_behalf_of`: the callers in AWS that policy must allow too, each with its names."""
 
     key_id: str
-    request_id: str
-    on_behalf_of: Sequence[str]
+    on_behalf_of: Sequence[tuple[str, ...]]
 
 
 @dataclass(frozen=True, repr=False)
@@ -55,29 +55,20 @@ class Encrypted:
 
 
 class XksHandlers(Handlers):
-    """The four methods of the API. `members` returns the nodes as this one sees them."""
+    """The four methods of the API."""
 
-    def __init__(
-        self,
-        guard: Guard,
-        keys: KeyHandlers,
-        message_keys: MessageKeys,
-        members: Callable[[], Sequence[MemberView]],
-    ) -> None:
+    def __init__(self, guard: Guard, keys: KeyHandlers, message_keys: MessageKeys, fleet: Fleet) -> None:
         self._guard = guard
         self._keys = keys
         self._message_keys = message_keys
-        self._members = members
+        self._fleet = fleet
 
     @read("keys.get", name="KeyService/GetKey")
     async def metadata(self, caller: Caller, request: KeyRequest) -> bool:
-        """Returns whether the key is enabled."""
+        """Returns whether the key can encrypt."""
         self._require_callers(request, "keys.get")
-        name = f"keys/{request.key_id}"
-        key = (await self._keys.GetKey.handler(caller, key_pb2.GetKeyRequest(name=name))).key
-        if key.algorithm != key_pb2.AES_256_GCM:
-            raise QkmsError("ALGORITHM_UNSUITABLE", f"{name} is not an AES-256-GCM key")
-        return key.state == key_pb2.KEY_STATE_ENABLED and bool(key.primary_version)
+        await self._keys.GetKey.handler(caller, key_pb2.GetKeyRequest(name=f"keys/{request.key_id}"))
+        return self._message_keys.can_encrypt(request.key_id, CONTEXT)
 
     @read("crypto.encrypt", name="CryptoService/Encrypt")
     def encrypt(self, caller: Caller, request: EncryptRequest) -> Encrypted:
@@ -110,11 +101,24 @@ class XksHandlers(Handlers):
                 "CIPHERTEXT_REJECTED", "the ciphertext or its authenticated data was altered"
             ) from None
 
-    @read(name="xks/health", urgent=True, audited=Audited.REFUSALS)
-    def health(self, caller: Caller, request: None) -> dict[str, bool]:
-        """Returns by node id whether it can serve keys, without witnesses. AWS asks every few seconds."""
-        return {m.node_id: m.connected and m.holds_root for m in self._members() if not m.witness}
+    @read(name="xks/health", urgent=True)
+    def health(self, caller: Caller, request: None) -> dict[str, Status]:
+        """Returns the status of each node, unless this one cannot serve keys."""
+        return self._fleet.list_statuses()
+
+    def is_serving(self) -> bool:
+        """Whether `health` would succeed; for load balancers, which have no credential."""
+        try:
+            self._fleet.require_serving()
+        except QkmsError:
+            return False
+        return True
+
+    def is_in_key_store(self, caller: Caller, key_id: str) -> bool:
+        """Whether a rule for the credential names the key, which need not exist."""
+        actions = (*self.metadata.actions, *self.encrypt.actions, *self.decrypt.actions)
+        return any(has_rule(self._guard, caller.principal, action, key_id, CONTEXT) for action in actions)
 
     def _require_callers(self, request: KeyRequest, action: str) -> None:
-        for arn in request.on_behalf_of:
-            self._guard.require(arn, action, request.key_id)
+        for names in request.on_behalf_of:
+            require_caller(self._guard, names, action, request.key_id)

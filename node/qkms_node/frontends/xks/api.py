@@ -2,8 +2,6 @@
 
 import re
 import time
-from base64 import b64decode, b64encode
-from binascii import Error as NotBase64
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
@@ -11,6 +9,7 @@ from typing import Any
 import grpc
 import msgspec
 
+from qkms_node.access.aws_callers import list_names
 from qkms_node.api.call import Call
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
@@ -19,14 +18,17 @@ from qkms_node.api.handlers.xks import DecryptRequest, Encrypted, EncryptRequest
 from qkms_node.api.operations import Operation
 from qkms_node.errors import QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
+from qkms_node.frontends.xks import requests
 from qkms_node.frontends.xks.credentials import Credentials
+from qkms_node.frontends.xks.ping import PING_PATH, Ping
+from qkms_node.frontends.xks.requests import XksError
 from qkms_node.frontends.xks.signature import NO_MATCH, SignatureRefused, Signed, read_claim, verify
+from qkms_node.service.cluster.fleet import Status
 
 VENDOR = "qkms"
-MAX_PLAINTEXT, MAX_AAD, MAX_FLEET = 65_536, 32_768, 10
-_PATH = re.compile(
-    r"(?P<prefix>.*)/kms/xks/v1/(?:keys/(?P<key>[^/]{1,128})/(?P<method>[a-zA-Z]+)|(?P<health>health))"
-)
+MAX_FLEET = 10
+_KEY_ID = re.compile(r"[A-Za-z0-9._-]{1,128}")
+_PATH = re.compile(r"(?P<prefix>.*)/kms/xks/v1/(?:keys/(?P<key>[^/]+)/(?P<method>[a-zA-Z]+)|health)")
 
 _INVALID = frozenset(
     {"CIPHERTEXT_REJECTED", "CIPHERTEXT_MALFORMED", "VERSION_NOT_FOUND", "VERSION_LOST", "VERSION_DESTROYED"}
@@ -46,16 +48,8 @@ _BY_STATUS = {
 }
 """For all other codes. What remains is the key's own state, for which AWS services take their data offline."""
 
-Decode = Callable[[KeyRequest, dict[str, Any]], KeyRequest]
-
-
-class XksError(QkmsError):
-    """A request that the API refuses by itself: status and name, with a message for the owner's log in AWS."""
-
-    def __init__(self, status: int, name: str, message: str) -> None:
-        super().__init__("INVALID_FIELD", message)
-        self.status = status
-        self.name = name
+Decode = Callable[[str, bytes], KeyRequest | None]
+"""Decodes a key id and a body."""
 
 
 class XksApi:
@@ -72,11 +66,13 @@ class XksApi:
         self._prefix = f"/{prefix.strip('/')}" if prefix.strip("/") else ""
         self._version = version
         self._check_callers = check_callers
-        self._methods: dict[str, tuple[Operation[Any, Any], Decode, Callable[[Any], object]]] = {
-            "metadata": (api.xks.metadata, lambda target, _: target, _encode_metadata),
-            "encrypt": (api.xks.encrypt, _decode_encrypt, _encode_ciphertext),
-            "decrypt": (api.xks.decrypt, _decode_decrypt, lambda plaintext: {"plaintext": _text(plaintext)}),
+        self._methods: dict[str | None, tuple[Operation[Any, Any], Decode, Callable[[Any], object]]] = {
+            None: (api.xks.health, _decode_health, self._encode_health),
+            "metadata": (api.xks.metadata, self._decode_metadata, _encode_metadata),
+            "encrypt": (api.xks.encrypt, self._decode_encrypt, _encode_ciphertext),
+            "decrypt": (api.xks.decrypt, self._decode_decrypt, lambda plaintext: {"plaintext": plaintext}),
         }
+        self._ping = Ping(api.xks.is_serving)
 
     async def authenticate(self, request: Request) -> Caller:
         """Verifies the signature. The body is read only for a known access key id and a current date."""
@@ -97,6 +93,8 @@ class XksApi:
 
     async def serve(self, caller: Caller, request: Request) -> Response:
         """Handles one request. Raises XksError if it names no operation."""
+        if request.path == PING_PATH:
+            return await self._ping.serve(caller, request)
         found = _PATH.fullmatch(request.path)
         if found is None or found["prefix"] != self._prefix:
             raise XksError(404, "InvalidUriPathException", "there is nothing at this path")
@@ -105,74 +103,89 @@ class XksApi:
         if not caller.principal:
             await self._pipeline.refuse(caller, "CryptoService/Authenticate", Unidentified(caller.problem))
             return _build_error(401, "AuthenticationFailedException", caller.problem)
-        if found["health"]:
-            _body(request.body)
-            return await self._run(Call(caller, self._handlers.health, None), self._encode_health)
         if found["method"] not in self._methods:
             raise XksError(404, "InvalidUriPathException", f"there is no method {found['method']}")
         operation, decode, encode = self._methods[found["method"]]
-        call = Call(caller, operation, KeyRequest(found["key"], "", ()))
+        call = Call(caller, operation, None, len(request.body))
         call.traceparent = request.headers.get("traceparent", "")
+        call.metadata = requests.read_audited(request.body)
+        call.request_id = call.metadata.get("kmsRequestId", "")
         try:
-            body = _body(request.body)
-            call.request = self._decode_target(found["key"], found["method"], body)
-            call.request = decode(call.request, body)
+            if key_id := found["key"]:
+                if not _KEY_ID.fullmatch(key_id):
+                    raise XksError(400, "ValidationException", "a key id of XKS is 1 to 128 of A-Z a-z 0-9 . _ -")
+                call.resource = f"keys/{key_id}"
+            call.request = decode(key_id, request.body)
         except XksError as error:
             call.error = error
-        return await self._run(call, encode)
+        try:
+            return Response(200, msgspec.json.encode(encode(await self._pipeline.run(call))))
+        except QkmsError as error:
+            is_denied = error.code == "PERMISSION_DENIED" and bool(call.decisions)
+            if is_denied and not self._handlers.is_in_key_store(caller, key_id):
+                # The same response whether or not the key exists.
+                problem = f"keys/{key_id} does not exist, or no policy of {caller.principal} names it"
+                return _build_error(404, "KeyNotFoundException", f"{problem} ({error.code})")
+            return _encode_error(error)
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
         """Audits the refusal if the caller is known."""
         if caller.principal:
-            await self._pipeline.refuse(caller, "xks/none", error)
+            await self._pipeline.refuse(caller, "xks/none", error, requests.read_audited(request.body))
         return _encode_error(error)
 
-    async def _run(self, call: Call[Any, Any], encode: Callable[[Any], object]) -> Response:
-        try:
-            return Response(200, msgspec.json.encode(encode(await self._pipeline.run(call))))
-        except QkmsError as error:
-            return _encode_error(error)
-
-    def _decode_target(self, key_id: str, method: str, body: dict[str, Any]) -> KeyRequest:
-        about = body.get("requestMetadata")
-        if not isinstance(about, dict):
-            raise XksError(400, "ValidationException", "requestMetadata is missing")
+    def _decode_metadata(self, key_id: str, content: bytes) -> KeyRequest:
+        about = requests.decode(content, requests.GetKeyMetadata).request_metadata
         # AWS asks for metadata before it creates its key.
-        fields = [field for field in self._check_callers if (method, field) != ("metadata", "kmsKeyArn")]
-        for field in fields:
-            if not isinstance(about.get(field), str) or not about[field]:
-                raise XksError(400, "ValidationException", f"requestMetadata.{field} is missing")
-        return KeyRequest(key_id, str(about.get("kmsRequestId", "")), [about[field] for field in fields])
+        return KeyRequest(key_id, self._list_callers(about, with_key=False))
 
-    def _encode_health(self, members: dict[str, bool]) -> dict[str, Any]:
+    def _decode_encrypt(self, key_id: str, content: bytes) -> EncryptRequest:
+        body = requests.decode(content, requests.Encrypt)
+        return EncryptRequest(
+            key_id,
+            self._list_callers(body.request_metadata),
+            body.plaintext,
+            body.additional_authenticated_data or b"",
+            with_integrity=body.ciphertext_data_integrity_value_algorithm is not None,
+        )
+
+    def _decode_decrypt(self, key_id: str, content: bytes) -> DecryptRequest:
+        body = requests.decode(content, requests.Decrypt)
+        return DecryptRequest(
+            key_id,
+            self._list_callers(body.request_metadata),
+            body.ciphertext,
+            body.additional_authenticated_data or b"",
+            body.ciphertext_metadata or b"",
+            body.initialization_vector or b"",
+            body.authentication_tag or b"",
+        )
+
+    def _list_callers(self, about: requests.KeyMetadata, *, with_key: bool = True) -> list[tuple[str, ...]]:
+        key_arn = about.kms_key_arn or ""
+        callers = {"awsPrincipalArn": list_names(about.aws_principal_arn, key_arn), "kmsKeyArn": (key_arn,)}
+        checked = [field for field in self._check_callers if with_key or field != "kmsKeyArn"]
+        for field in checked:
+            if not 0 < len(callers[field][0]) <= requests.MAX_AUDITED_CHARACTERS:
+                raise XksError(400, "ValidationException", f"requestMetadata.{field} is empty or too long")
+        return [callers[field] for field in checked]
+
+    def _encode_health(self, statuses: dict[str, Status]) -> dict[str, Any]:
         model = f"qkms {self._version}"
         return {
-            "xksProxyFleetSize": len(members),
+            "xksProxyFleetSize": len(statuses),
             "xksProxyVendor": VENDOR,
             "xksProxyModel": model,
             "ekmVendor": VENDOR,
             "ekmFleetDetails": [
-                {"id": name, "model": model, "healthStatus": "ACTIVE" if healthy else "UNAVAILABLE"}
-                for name, healthy in list(members.items())[:MAX_FLEET]
+                {"id": name, "model": model, "healthStatus": status.name}
+                for name, status in list(statuses.items())[:MAX_FLEET]
             ],
         }
 
 
-def _decode_encrypt(target: KeyRequest, body: dict[str, Any]) -> EncryptRequest:
-    plaintext, aad = _input(body, "plaintext")
-    algorithm = body.get("ciphertextDataIntegrityValueAlgorithm")
-    if algorithm not in (None, "SHA_256"):
-        raise XksError(400, "ValidationException", "ciphertextDataIntegrityValueAlgorithm must be SHA_256")
-    return EncryptRequest(target.key_id, target.request_id, target.on_behalf_of, plaintext, aad, bool(algorithm))
-
-
-def _decode_decrypt(target: KeyRequest, body: dict[str, Any]) -> DecryptRequest:
-    parts = [
-        _read_bytes(body, name) for name in ("ciphertextMetadata", "initializationVector", "authenticationTag")
-    ]
-    return DecryptRequest(
-        target.key_id, target.request_id, target.on_behalf_of, *_input(body, "ciphertext"), *parts
-    )
+def _decode_health(_: str, content: bytes) -> None:
+    requests.decode(content, requests.GetHealthStatus)
 
 
 def _encode_metadata(enabled: bool) -> dict[str, Any]:
@@ -183,16 +196,17 @@ def _encode_metadata(enabled: bool) -> dict[str, Any]:
     }
 
 
-def _encode_ciphertext(encrypted: Encrypted) -> dict[str, str]:
+def _encode_ciphertext(encrypted: Encrypted) -> dict[str, bytes]:
+    """msgspec encodes bytes in base64."""
     parts = encrypted.parts
     answer = {
-        "ciphertext": _text(parts.ciphertext),
-        "ciphertextMetadata": _text(parts.metadata),
-        "initializationVector": _text(parts.nonce),
-        "authenticationTag": _text(parts.tag),
+        "ciphertext": parts.ciphertext,
+        "ciphertextMetadata": parts.metadata,
+        "initializationVector": parts.nonce,
+        "authenticationTag": parts.tag,
     }
     if encrypted.integrity is not None:
-        answer["ciphertextDataIntegrityValue"] = _text(encrypted.integrity)
+        answer["ciphertextDataIntegrityValue"] = encrypted.integrity
     return answer
 
 
@@ -215,38 +229,5 @@ def _classify(error: QkmsError) -> tuple[int, str]:
 def _build_error(status: int, name: str, message: str) -> Response:
     """An error; AWS accepts up to 511 printable characters."""
     printable = "".join(character if " " <= character <= "~" else "?" for character in message[:500])
-    return Response(status, msgspec.json.encode({"errorName": name, "errorMessage": printable}))
-
-
-def _body(content: bytes) -> dict[str, Any]:
-    try:
-        return msgspec.json.decode(content, type=dict[str, Any])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        raise XksError(400, "ValidationException", "the body is not a JSON object") from None
-
-
-def _input(body: dict[str, Any], name: str) -> tuple[bytes, bytes]:
-    """The input of a cipher, and its authenticated data."""
-    if body.get("encryptionAlgorithm") != "AES_GCM":
-        raise XksError(400, "ValidationException", "encryptionAlgorithm must be AES_GCM")
-    if name not in body:
-        raise XksError(400, "ValidationException", f"{name} is missing")
-    content, aad = _read_bytes(body, name), _read_bytes(body, "additionalAuthenticatedData")
-    if len(content) > MAX_PLAINTEXT or len(aad) > MAX_AAD:
-        limit = f"at most {MAX_PLAINTEXT} bytes, with {MAX_AAD} of authenticated data"
-        raise XksError(501, "UnsupportedOperationException", f"{name} is too long: {limit}")
-    return content, aad
-
-
-def _read_bytes(body: dict[str, Any], name: str) -> bytes:
-    value = body.get(name) or ""
-    try:
-        if isinstance(value, str):
-            return b64decode(value, validate=True)
-    except (NotBase64, ValueError):
-        pass
-    raise XksError(400, "ValidationException", f"{name} is not base64")
-
-
-def _text(value: bytes) -> str:
-    return b64encode(value).decode()
+    body = msgspec.json.encode({"errorName": name, "errorMessage": printable})
+    return Response(status, body, {"Allow": "POST"} if status == 405 else {})

@@ -13,16 +13,19 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from qkms.crypto import labels
 from qkms.crypto.hkdf import expand
+from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import SYMMETRIC
+from qkms_node.keys.origin import Format
 from qkms_node.keys.scheme import Scheme
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
-from qkms_node.service.keys.versions import Usable
+from qkms_node.service.keys.versions import Selection, Usable
 
 FORMAT = 1
 SALT_BYTES, NONCE_BYTES, TAG_BYTES = 15, 12, 16
 METADATA_BYTES = 5 + SALT_BYTES
+ALGORITHM = "AES_256_GCM"
 
 
 class Altered(Exception):
@@ -49,7 +52,7 @@ def metadata(version: int, salt: bytes) -> bytes:
 
 def version_and_salt(content: bytes) -> tuple[int, bytes]:
     """Reads metadata. Raises Altered."""
-    if len(content) != METADATA_BYTES or content[0] != FORMAT:
+    if len(content) != METADATA_BYTES or content[0] != FORMAT or not any(content[1:5]):
         raise Altered
     return int.from_bytes(content[1:5], "big"), content[5:]
 
@@ -86,16 +89,54 @@ class MessageKeys(KeyUseCases):
     ) -> tuple[bytes, VersionRecord]:
         """The key for a new message, under the primary version. Raises QkmsError."""
         selection, _ = self._admit(principal, "crypto.encrypt", key_id, 0, None, context)
-        used = self._versions.to_protect(selection, SYMMETRIC, "encrypt")
-        require_context(used, context)
+        used = self._to_protect(selection, context)
         return _message_key(used, context, salt), used.version
 
     def to_decrypt(
         self, principal: str, key_id: str, number: int, context: Mapping[str, str], salt: bytes
     ) -> bytes:
-        """The key of a message under version `number`. Raises QkmsError."""
+        """The key of a message under version `number`. Raises QkmsError, Altered."""
         selection, _ = self._admit(principal, "crypto.decrypt", key_id, number, None, context)
-        return _message_key(self._versions.to_process(selection, SYMMETRIC, "decrypt"), context, salt)
+        self._require_algorithm(selection)
+        used = self._versions.to_process(selection, SYMMETRIC, "decrypt")
+        if not _is_native(used.version):
+            raise Altered
+        return _message_key(used, context, salt)
+
+    def can_encrypt(self, key_id: str, context: Mapping[str, str]) -> bool:
+        """Whether the key's state and settings let `to_encrypt` succeed. The caller authorizes the question.
+
+        Raises QkmsError if the key never can, or if this node cannot tell.
+        """
+        selection = self._versions.select(key_id)
+        self._require_algorithm(selection)
+        try:
+            self._to_protect(selection, context)
+        except QkmsError as error:
+            if error.retry_after_s is not None or error.code == "INTERNAL":
+                raise
+            return False
+        return True
+
+    def _to_protect(self, selection: Selection, context: Mapping[str, str]) -> Usable[Scheme]:
+        self._require_algorithm(selection)
+        used = self._versions.to_protect(selection, SYMMETRIC, "encrypt")
+        if not _is_native(used.version):
+            problem = f"the primary version of keys/{selection.key_id} has Vault's format"
+            raise QkmsError("ALGORITHM_UNSUITABLE", f"{problem}, which XKS cannot use; rotate the key")
+        require_context(used, context)
+        return used
+
+    def _require_algorithm(self, selection: Selection) -> None:
+        key = selection.key
+        if key is not None and (key.algorithm != ALGORITHM or (key.transit and key.transit.convergent)):
+            kind = "is convergent" if key.algorithm == ALGORITHM else f"has algorithm {key.algorithm}"
+            advice = f"XKS needs a key with {ALGORITHM} and random nonces"
+            raise QkmsError("ALGORITHM_UNSUITABLE", f"keys/{key.key_id} {kind}; {advice}")
+
+
+def _is_native(version: VersionRecord) -> bool:
+    return not version.origin or version.origin.format is Format.NATIVE
 
 
 def _message_key(used: Usable[Scheme], context: Mapping[str, str], salt: bytes) -> bytes:
