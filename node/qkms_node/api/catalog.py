@@ -37,6 +37,7 @@ from qkms_node.api.handlers.staging import StagingHandlers
 from qkms_node.api.handlers.status import MetricsHandlers, StatusHandlers
 from qkms_node.api.handlers.tokens import TokenHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
+from qkms_node.api.handlers.transit_keys import TransitKeyHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.operations import Handlers, Operation
 from qkms_node.api.pipeline import Pipeline
@@ -87,6 +88,7 @@ class Api:
     enrolment: EnrolHandlers
     certificates: CertificateHandlers
     transit: TransitHandlers
+    transit_keys: TransitKeyHandlers
     kmip: KmipHandlers
     logins: LoginHandlers
     xks: XksHandlers

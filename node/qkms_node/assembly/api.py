@@ -26,6 +26,7 @@ from qkms_node.api.handlers.staging import StagingHandlers
 from qkms_node.api.handlers.status import MetricsHandlers, StatusHandlers
 from qkms_node.api.handlers.tokens import TokenHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
+from qkms_node.api.handlers.transit_keys import TransitKeyHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.pipeline import Pipeline
@@ -55,6 +56,7 @@ from qkms_node.service.keys.import_export import ImportExport
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.object_names import ObjectNames
 from qkms_node.service.keys.staging import Staging
+from qkms_node.service.keys.transit import TransitKeys
 from qkms_node.service.keys.voters import Voters
 from qkms_node.service.keys.watch import Watch
 from qkms_node.service.qkd.status import LinkReporter
@@ -147,6 +149,9 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         ),
         certificates=CertificateHandlers(revocations, recovery, headers),
         transit=TransitHandlers(encryption, macs, signing, exportable),
+        transit_keys=TransitKeyHandlers(
+            TransitKeys(guard, store, proposer, freshness, materials, keys), config.limits
+        ),
         kmip=KmipHandlers(key_handlers, import_handlers, keys, ObjectNames(guard, store, freshness), exportable),
         logins=LoginHandlers(tokens, gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),

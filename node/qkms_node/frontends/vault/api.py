@@ -12,8 +12,8 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
 from qkms_node.errors import InvalidField, QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
-from qkms_node.frontends.vault import auth, encryption, hashes, keys, responses, signing
-from qkms_node.frontends.vault.routes import MOUNT, VaultRequest
+from qkms_node.frontends.vault import auth, encryption, fields, hashes, keys, responses, signing
+from qkms_node.frontends.vault.routes import MOUNT, WRITE, VaultRequest
 
 MAX_VALUES = 32_768
 """JSON values in a request. Each takes twenty times the memory of its text."""
@@ -61,8 +61,8 @@ class VaultApi:
     async def serve(self, caller: Caller, request: Request) -> Response:
         """Handles one request."""
         path = request.path.removeprefix("/v1/").rstrip("/")
-        method = "LIST" if request.method == "GET" and request.query.get("list") == "true" else request.method
         try:
+            method = "LIST" if request.method == "GET" and fields.flag(request.query, "list") else request.method
             if request.headers.get("x-vault-namespace", "").strip("/") not in ("", "root"):
                 raise InvalidField(
                     "X-Vault-Namespace", "is not supported: give each team keys with a prefix instead"
@@ -80,7 +80,7 @@ class VaultApi:
             for route in () if path.startswith(MOUNT) else ROUTES:
                 if method in route.methods and (found := route.pattern.fullmatch(general)) is not None:
                     call = VaultRequest(self._api, caller, request, mount, {})
-                    call.body = route.admit(_body(request.body), found.groupdict(), call.warnings)
+                    call.body = route.admit(_read_fields(request), found.groupdict(), call.warnings)
                     return responses.respond(await route.serve(call), call.warnings)
             return responses.encode_errors(404, f"there is no {method} {path}: this is the transit engine alone")
         except QkmsError as error:
@@ -96,6 +96,13 @@ class VaultApi:
             # Every node serves every request, so clients need not look for another.
             return responses.encode_json({"ha_enabled": False, "is_self": True, "leader_address": ""})
         return None
+
+
+def _read_fields(request: Request) -> dict[str, Any]:
+    """As in Vault, writes have their fields in the body, and other requests in the query."""
+    if request.method in WRITE:
+        return _body(request.body)
+    return {name: value for name, value in request.query.items() if name != "list"}
 
 
 def _body(content: bytes) -> dict[str, Any]:

@@ -1,10 +1,7 @@
 """`transit/keys` and `transit/export`: creates, shows, configures, rotates and exports keys."""
 
-import asyncio
-from collections.abc import AsyncIterator, Mapping
-from datetime import UTC
+from collections.abc import AsyncIterator
 from textwrap import wrap
-from typing import Any
 
 from google.protobuf.field_mask_pb2 import FieldMask
 
@@ -14,36 +11,20 @@ from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
 from qkms_node.api.handlers.transit import EXPORTS, IN_PKCS8, ExportRequest
+from qkms_node.api.handlers.transit_keys import KeyView, NewKey, TransitRecord, VersionsRequest
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
+from qkms_node.frontends.vault.fields import Body
+from qkms_node.frontends.vault.key_descriptions import describe
+from qkms_node.frontends.vault.key_types import DEFAULT_TYPE, NAMES, TYPES, find_algorithm
 from qkms_node.frontends.vault.responses import Envelope
 from qkms_node.frontends.vault.routes import DELETE, LIST, READ, WRITE, Route, VaultRequest
 
-DEFAULT_TYPE = "aes256-gcm96"
-TYPES: Mapping[str, Any] = {
-    DEFAULT_TYPE: pb.AES_256_GCM,
-    "hmac": pb.HMAC_SHA256,
-    "ed25519": pb.ED25519,
-    "ecdsa-p256": pb.ECDSA_P256_SHA256,
-    "ecdsa-p384": pb.ECDSA_P384_SHA384,
-    "rsa-3072": pb.RSA_3072_PSS_SHA256,
-    "rsa-4096": pb.RSA_4096_PSS_SHA256,
-    "ml-dsa": pb.ML_DSA_65,
-}
-_MORE_NAMES: dict[Any, str] = {
-    pb.HMAC_SHA512: "hmac",
-    pb.RSA_3072_OAEP_SHA256: "rsa-3072",
-    pb.RSA_4096_OAEP_SHA256: "rsa-4096",
-    pb.ML_DSA_44: "ml-dsa",
-    pb.ML_DSA_87: "ml-dsa",
-}
-NAMES = {algorithm: name for name, algorithm in TYPES.items()} | _MORE_NAMES
-SYMMETRIC = frozenset({pb.AES_256_GCM, pb.HMAC_SHA256, pb.HMAC_SHA512})
-ENCRYPTING = frozenset({pb.AES_256_GCM, pb.RSA_3072_OAEP_SHA256, pb.RSA_4096_OAEP_SHA256})
+__all__ = ["DEFAULT_TYPE", "ROUTES", "TYPES", "create_key", "key_name", "read_new_key"]
+
 USABLE = (pb.ACTIVE, pb.DEACTIVATED)
 ED25519_BYTES = 32
 PAGE = 1_000
-ATTEMPTS = 5
 
 
 def key_name(name: str) -> str:
@@ -51,54 +32,44 @@ def key_name(name: str) -> str:
     return f"keys/{name}"
 
 
-async def create(call: VaultRequest) -> Envelope:
-    """Creates a key, or shows the one that there is."""
-    api, caller, body = call.api, call.caller, call.body
-    name = call.key_id
-    kind = fields.text(body, "type") or DEFAULT_TYPE
-    if kind not in TYPES:
-        raise InvalidField("type", f"is {kind[:40]!r}; the types are {', '.join(TYPES)}")
-    for refused in ("convergent_encryption", "allow_plaintext_backup"):
-        if fields.flag(body, refused):
-            raise InvalidField(refused, "is not supported")
-    request = pb.CreateKeyRequest(
+def read_new_key(call: VaultRequest, body: Body) -> NewKey:
+    """The key that `body` describes, with the name in the request's path."""
+    general = pb.CreateKeyRequest(
         request_id=new_id(),
-        key_id=name,
-        algorithm=TYPES[kind],
+        key_id=call.key_id,
+        algorithm=find_algorithm(fields.text(body, "type") or DEFAULT_TYPE, str(body.get("parameter_set") or "")),
         exportable=fields.flag(body, "exportable"),
-        # In Vault, a derived key requires a context for every use.
-        required_context=["context"] if fields.flag(body, "derived") else [],
         deletion_protection=True,
     )
-    period = fields.duration(body, "auto_rotate_period")
-    if period:
-        request.rotation_period.FromTimedelta(period)
-    try:
-        await api.pipeline.call(caller, api.keys.CreateKey, request)
-    except QkmsError as error:
-        if error.code != "KEY_EXISTS":
-            raise
-    return await read(call)
+    if period := fields.duration(body, "auto_rotate_period"):
+        general.rotation_period.FromTimedelta(period)
+    settings = TransitRecord(
+        derived=fields.flag(body, "derived"),
+        convergent=fields.flag(body, "convergent_encryption"),
+        allow_plaintext_backup=fields.flag(body, "allow_plaintext_backup"),
+        key_size=fields.number(body, "key_size"),
+    )
+    return NewKey(general.key_id, general.request_id, general, settings)
+
+
+async def create_key(call: VaultRequest, body: Body, *, is_upsert: bool = False) -> KeyView | None:
+    """Creates the request's key with the settings in `body`, unless it exists.
+
+    `is_upsert`: for `encrypt`; raises QkmsError KEY_NOT_FOUND if the mount has `disable_upsert`.
+    """
+    return await call.call(call.api.transit_keys.create, read_new_key(call, body))
+
+
+async def create(call: VaultRequest) -> Envelope:
+    """Creates a key, or shows the one that there is."""
+    view = await create_key(call, call.body)
+    return Envelope(None if view is None else await describe(call, view))
 
 
 async def read(call: VaultRequest) -> Envelope:
     """Shows a key and its versions."""
-    api, caller = call.api, call.caller
-    name = call.key_id
-    key = await _get(api, caller, name)
-    versions: dict[str, Any] = {}
-    async for version in _versions(api, caller, key):
-        begun = version.create_time.ToDatetime(UTC)
-        if key.algorithm in SYMMETRIC:
-            versions[str(version.version)] = int(begun.timestamp())
-        else:
-            public = await _public(api, caller, name, version.version)
-            versions[str(version.version)] = {
-                "creation_time": begun.isoformat(),
-                "name": NAMES.get(key.algorithm, "other"),
-                "public_key": public,
-            }
-    return Envelope(_describe(key, versions))
+    view = await call.call(call.api.transit_keys.describe, VersionsRequest(call.key_name))
+    return Envelope(await describe(call, view))
 
 
 async def list_names(call: VaultRequest) -> Envelope:
@@ -115,22 +86,8 @@ async def list_names(call: VaultRequest) -> Envelope:
 
 async def rotate(call: VaultRequest) -> Envelope:
     """Adds a version and makes it the latest."""
-    api, caller = call.api, call.caller
-    name = call.key_id
-    for _ in range(ATTEMPTS):
-        key = await _get(api, caller, name)
-        request = pb.RotateKeyRequest(
-            request_id=new_id(), name=key_name(name), expected_primary_version=key.primary_version
-        )
-        try:
-            await api.pipeline.call(caller, api.keys.RotateKey, request)
-        except QkmsError as error:
-            if error.code != "VERSION_CONFLICT":
-                raise
-            await asyncio.sleep(0)
-        else:
-            return await read(call)
-    raise QkmsError("VERSION_CONFLICT", f"{name} was rotated by others at every attempt; nothing was changed")
+    request = pb.RotateKeyRequest(request_id=new_id(), name=call.key_name)
+    return Envelope(await describe(call, await call.call(call.api.transit_keys.rotate, request)))
 
 
 async def configure(call: VaultRequest) -> Envelope:
@@ -232,29 +189,6 @@ async def refuse_deletion(call: VaultRequest) -> Envelope:
     )
 
 
-def _describe(key: pb.Key, versions: dict[str, Any]) -> dict[str, Any]:
-    encrypts, symmetric = key.algorithm in ENCRYPTING, key.algorithm in SYMMETRIC
-    return {
-        "name": key.name.removeprefix("keys/"),
-        "type": NAMES.get(key.algorithm, "other"),
-        "keys": versions,
-        "latest_version": key.primary_version,
-        "min_available_version": 0,
-        "min_decryption_version": max(1, key.min_decrypt_version),
-        "min_encryption_version": key.min_encrypt_version,
-        "exportable": key.exportable,
-        "deletion_allowed": not key.deletion_protection,
-        "derived": "context" in key.required_context,
-        "allow_plaintext_backup": False,
-        "imported_key": False,
-        "auto_rotate_period": int(key.rotation_period.seconds),
-        "supports_encryption": encrypts,
-        "supports_decryption": encrypts,
-        "supports_derivation": key.algorithm == pb.AES_256_GCM,
-        "supports_signing": not encrypts and not symmetric,
-    }
-
-
 def _pem(label: str, der: bytes) -> str:
     return "\n".join(
         (f"-----BEGIN {label}-----", *wrap(fields.encode_base64(der), 64), f"-----END {label}-----", "")
@@ -267,7 +201,8 @@ ROUTES = (
         WRITE,
         "MOUNT/keys/{name}",
         create,
-        "type exportable derived auto_rotate_period convergent_encryption allow_plaintext_backup",
+        "type exportable derived auto_rotate_period convergent_encryption allow_plaintext_backup key_size "
+        "parameter_set",
     ),
     Route(READ, "MOUNT/keys/{name}", read),
     Route(WRITE, "MOUNT/keys/{name}/rotate", rotate),

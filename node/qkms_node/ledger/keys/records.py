@@ -79,6 +79,8 @@ class TransitRecord(Record, frozen=True, omit_defaults=True):
 
     `derived`: every use needs a context. `convergent`: equal plaintexts give equal ciphertexts.
     `imported`: created by Vault's `import`; such a key is rotated only with `allow_rotation`.
+    `key_size`: the bytes of an HMAC key; 0: the default. `min_available`: versions below it were trimmed.
+    `pinned`: an operator has turned on the deletion protection, which Vault's API then cannot take off.
     """
 
     derived: bool = False
@@ -86,6 +88,9 @@ class TransitRecord(Record, frozen=True, omit_defaults=True):
     allow_plaintext_backup: bool = False
     imported: bool = False
     allow_rotation: bool = False
+    key_size: int = 0
+    min_available: int = 0
+    pinned: bool = False
 
 
 class KeyRecord(Record, frozen=True):
@@ -99,6 +104,7 @@ class KeyRecord(Record, frozen=True):
     fraction, allowed on the links that delivered the QKD keys of its root; 0 means any.
     `deactivate_ms`: when the primary version was deactivated; omitted like the two above while it was not.
     The later fields need cluster version 9. `creator`: the principal that created the key.
+    `purge_ms`: when a key that was discarded at `delete_ms` is erased (`discarding`).
     `run_starts`: the numbers of imported versions that follow a gap (see `numbers`).
     """
 
@@ -128,6 +134,7 @@ class KeyRecord(Record, frozen=True):
     required_context: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     allow_leases: bool | msgspec.UnsetType = msgspec.UNSET
     deactivate_ms: int | msgspec.UnsetType = msgspec.UNSET
+    purge_ms: int | msgspec.UnsetType = msgspec.UNSET
     creator: str | msgspec.UnsetType = msgspec.UNSET
     transit: TransitRecord | msgspec.UnsetType = msgspec.UNSET
     run_starts: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET

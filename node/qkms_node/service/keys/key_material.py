@@ -10,7 +10,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import CheckValueMismatch, VersionBinding, check_version, unwrap_version
-from qkms_node.ledger.commands import AnyCommand, NewVersion, Outcome
+from qkms_node.ledger.commands import AnyCommand, CreateKey, NewVersion, Outcome
 from qkms_node.ledger.keys.conditions import PROPOSAL_STALE
 from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
@@ -43,9 +43,17 @@ class Materials:
         self._proposer = proposer
         self._freshness = freshness
 
-    async def generate(self, principal: str, key_id: str, algorithm: str) -> NewVersion:
-        """Generates the next version of a key. Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED."""
-        return await self._factory.generate(principal, key_id, self._next_number(key_id), algorithm)
+    async def generate(
+        self, principal: str, key_id: str, algorithm: str, creation: CreateKey | None = None
+    ) -> NewVersion:
+        """Generates the next version of a key, or the first for `creation`.
+
+        Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED.
+        """
+        with self._store.view() as state:
+            number, key = next_number(state, key_id), creation or state.keys.get(key_id)
+        size = key.transit.key_size if key is not None and key.transit else 0
+        return await self._factory.generate(principal, key_id, number, algorithm, size)
 
     def wrap(self, material: VersionSecret, key_id: str, algorithm: str) -> NewVersion:
         """Validates material and wraps it as the next version of a key. Raises QkmsError ROOT_NOT_READY."""

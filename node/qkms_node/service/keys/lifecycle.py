@@ -72,7 +72,9 @@ class Keys:
         async def propose() -> CreateKey:
             if not with_version:
                 return command
-            new = await self._materials.generate(command.request.principal, command.key_id, command.algorithm)
+            new = await self._materials.generate(
+                command.request.principal, command.key_id, command.algorithm, command
+            )
             return replace(command, new=new)
 
         return await self._materials.submit(propose)

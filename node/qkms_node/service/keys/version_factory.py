@@ -28,9 +28,19 @@ class VersionFactory:
         self._work = work
         self._generated: defaultdict[Scheme, list[VersionSecret]] = defaultdict(list)
 
-    async def generate(self, principal: str, key_id: str, version: int, algorithm: str) -> NewVersion:
-        """Generates a version, ready to be proposed. Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED."""
-        with await self._material(principal, ALGORITHMS[algorithm]) as material:
+    async def generate(
+        self, principal: str, key_id: str, version: int, algorithm: str, size: int = 0
+    ) -> NewVersion:
+        """Generates a version, ready to be proposed. Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED.
+
+        `size`: the bytes of an HMAC key, if not the algorithm's default.
+        """
+        scheme = ALGORITHMS[algorithm]
+        with (
+            VersionSecret(secrets.token_bytes(size))
+            if size
+            else await self._material(principal, scheme) as material
+        ):
             # Look up the root afterwards: generating a key may take longer than an epoch lasts.
             return self.wrap(material, key_id, version, algorithm)
 

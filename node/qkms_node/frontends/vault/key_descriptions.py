@@ -1,0 +1,102 @@
+"""Describes a key with the fields that Vault has for it."""
+
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime
+from textwrap import wrap
+from typing import Any
+
+from qkms.v1 import crypto_pb2
+from qkms_node.api.handlers.transit_keys import KeyView, VersionsRequest, VersionView
+from qkms_node.frontends.vault import fields
+from qkms_node.frontends.vault.key_types import name_parameter_set, name_type
+from qkms_node.frontends.vault.routes import VaultRequest
+
+ED25519_BYTES = 32
+_CURVES = {"ecdsa-p256": "P-256", "ecdsa-p384": "P-384", "ecdsa-p521": "P-521"}
+
+
+async def describe(call: VaultRequest, view: KeyView) -> dict[str, Any]:
+    """The settings of a key, and its versions if the caller may read them."""
+    data = _describe_settings(view)
+    if view.versions is not None:
+        data["keys"] = {
+            str(version.number): await _describe_version(call, view, version)
+            async for version in iterate_versions(call, view)
+        }
+    return data
+
+
+async def iterate_versions(call: VaultRequest, view: KeyView) -> AsyncIterator[VersionView]:
+    """Yields the versions of a view, and those of the following pages."""
+    while True:
+        for version in view.versions or ():
+            yield version
+        if not view.after:
+            return
+        view = await call.call(call.api.transit_keys.describe, VersionsRequest(call.key_name, view.after))
+
+
+async def fetch_public_key(call: VaultRequest, number: int) -> bytes:
+    """The SubjectPublicKeyInfo of a version, in DER."""
+    request = crypto_pb2.GetPublicKeyRequest(name=call.key_name, version=number)
+    return (await call.call(call.api.crypto.GetPublicKey, request)).public_key
+
+
+def encode_public_key(algorithm: str, der: bytes) -> str:
+    """PEM; of Ed25519, the 32 bytes alone in base64."""
+    return fields.encode_base64(der[-ED25519_BYTES:]) if algorithm == "ED25519" else encode_pem("PUBLIC KEY", der)
+
+
+def encode_pem(label: str, der: bytes) -> str:
+    """One PEM block, with a final newline."""
+    lines = wrap(fields.encode_base64(der), 64)
+    return "\n".join((f"-----BEGIN {label}-----", *lines, f"-----END {label}-----", ""))
+
+
+def _describe_settings(view: KeyView) -> dict[str, Any]:
+    key, settings = view.key, view.settings
+    data: dict[str, Any] = {
+        "name": key.key_id.rpartition(":")[2],
+        "type": name_type(key.algorithm),
+        "latest_version": key.primary,
+        "min_available_version": settings.min_available,
+        "min_decryption_version": max(1, key.min_decrypt),
+        "min_encryption_version": key.min_encrypt,
+        "exportable": key.exportable,
+        "deletion_allowed": not key.deletion_protection,
+        "derived": settings.derived,
+        "allow_plaintext_backup": settings.allow_plaintext_backup,
+        "imported_key": settings.imported,
+        "auto_rotate_period": key.rotation_period_ms // 1000,
+        "supports_encryption": view.supports("encrypt"),
+        "supports_decryption": view.supports("decrypt"),
+        "supports_derivation": view.supports("derive") or (key.algorithm == "ED25519" and bool(key.transit)),
+        "supports_signing": view.supports("sign"),
+    }
+    if settings.imported:
+        data["imported_key_allow_rotation"] = settings.allow_rotation
+    if settings.key_size:
+        data["key_size"] = settings.key_size
+    if parameter_set := name_parameter_set(key.algorithm):
+        data["parameter_set"] = parameter_set
+    if settings.derived:
+        data |= {"kdf": "hkdf_sha256", "convergent_encryption": settings.convergent}
+    if settings.convergent:
+        data["convergent_encryption_version"] = -1  # in Vault: each version has its own
+    return data
+
+
+async def _describe_version(call: VaultRequest, view: KeyView, version: VersionView) -> int | dict[str, str]:
+    key, kind = view.key, name_type(view.key.algorithm)
+    if not view.supports("get public key"):
+        return version.create_ms // 1000
+    public_key = ""
+    if view.may_read_public_keys and not key.disabled and not view.settings.derived:
+        public_key = encode_public_key(key.algorithm, await fetch_public_key(call, version.number))
+    return {
+        "certificate_chain": "",
+        "creation_time": datetime.fromtimestamp(version.create_ms / 1000, UTC).isoformat().replace("+00:00", "Z"),
+        "hybrid_public_key": "",
+        "name": _CURVES.get(kind, kind),
+        "public_key": public_key,
+    }
