@@ -13,6 +13,8 @@ from difflib import get_close_matches
 from functools import lru_cache
 from unicodedata import category
 
+from qkms.key_ids import DEFAULT_MOUNT, KEY_ID_RULE, is_key_id, join_key_id
+
 EXTERNAL = "external:"
 """Begins the principal of every client of a listener's own CA, and no other."""
 
@@ -58,10 +60,10 @@ PART_OF = {"backup.save_to_recovery_key": "backup.save"}
 rules that were written before keep their meaning."""
 
 PAIRS = "saePairs/"
-MAX_KEY_ID = 63
 
 _ACTION_PATTERN = re.compile(r"[a-z._*]+")
-_KEY_PATTERN = re.compile(r"[a-z0-9*]([a-z0-9._*-]*[a-z0-9*])?")
+_STARS = re.compile(r"\*+")
+_VAULT_PATH = re.compile(r"(.+?)/(?:(?:keys|encrypt|decrypt|rewrap|sign|verify|hmac)/)?([^/]+)")
 _PAIR_PATTERN = re.compile(r"[\w.:@%*-]+(/[\w.:@%*-]+){0,2}", re.ASCII)
 _SPIFFE_SCHEME = re.compile(r"(?:uri:)?spiffe(?::/*|//)", re.IGNORECASE)
 _SEPARATORS = re.compile(r"[,;|\s]+")
@@ -89,15 +91,26 @@ def check_key(pattern: str) -> str:
         return ""
     if pattern.lower().startswith(PAIRS.lower()):
         return _describe(pattern, "SAE pair", f"write {PAIRS}MASTER/SLAVE, with %2F for a / in an SAE id")
-    parts = [part.strip("/").removeprefix("keys/").partition("/versions/")[0] for part in _split(pattern.lower())]
+    parts = [_repair_key(part) for part in _split(pattern)]
     if parts and all(map(_find_scope, parts)):
         return _describe(pattern, "key", _suggest(parts))
-    return _describe(
-        pattern,
-        "key",
-        f"a key id is 1 to {MAX_KEY_ID} of a-z 0-9 . _ - with a letter or digit at both ends, "
-        "and * is the only wildcard",
-    )
+    return _describe(pattern, "key", f"a key id is {KEY_ID_RULE}; * is the only wildcard")
+
+
+def fold_denied_keys(actions: Sequence[str], keys: Sequence[str]) -> tuple[str, ...]:
+    """Returns the valid patterns of a deny with key ids in lower case, which denies the same.
+
+    Nodes before 0.2.0 compare case, and have only such ids. The ids of SAEs keep their case.
+    """
+    matched = frozenset[str]().union(*map(_match_actions, actions))
+    folded = []
+    for pattern in keys:
+        scope = matched & _find_scope(pattern)
+        if scope & PAIR_ACTIONS:
+            folded.append(pattern)
+        if not scope or scope - PAIR_ACTIONS:
+            folded.append(pattern.lower())
+    return tuple(dict.fromkeys(folded))
 
 
 def check_principal(pattern: str) -> str:
@@ -115,7 +128,11 @@ def find_errors(actions: Sequence[str], keys: Sequence[str], *, allow: bool) -> 
 
 
 def find_problems(
-    actions: Sequence[str], keys: Sequence[str], context_keys: Sequence[str] = (), grades: Sequence[int] = ()
+    actions: Sequence[str],
+    keys: Sequence[str],
+    context_keys: Sequence[str] = (),
+    grades: Sequence[int] = (),
+    own_keys: bool = False,
 ) -> Iterator[Problem]:
     """Yields each pattern of a rule that can match nothing, by itself or with the rest of the rule."""
     if invalid := list(_find_invalid(actions, keys)):
@@ -130,6 +147,8 @@ def find_problems(
             yield "actions", f"{pattern!r} matches nothing with an encryption context; give it a rule of its own"
         elif grades and matched <= KEYLESS_ACTIONS:
             yield "actions", f"{pattern!r} matches nothing with a grade; give it a rule of its own"
+        elif own_keys and not matched & KEY_ACTIONS:
+            yield "actions", f"{pattern!r} matches nothing on own keys; give it a rule of its own"
     usable = scope & frozenset[str]().union(*map(_match_actions, actions))
     for pattern in keys:
         if usable and not usable & _find_scope(pattern):
@@ -159,7 +178,7 @@ def _find_scope(pattern: str) -> frozenset[str]:
     if pattern == "*":
         return ACTIONS
     scope = frozenset[str]()
-    if _KEY_PATTERN.fullmatch(pattern) and len(pattern.replace("*", "")) <= MAX_KEY_ID:
+    if is_key_id(_STARS.sub("a", pattern)) or is_key_id(pattern.replace("*", "")):
         scope |= KEY_ACTIONS
     head, star, _ = pattern.partition("*")
     if (
@@ -173,7 +192,7 @@ def _find_scope(pattern: str) -> frozenset[str]:
 
 def _describe_scope(actions: frozenset[str]) -> str:
     if actions & KEY_ACTIONS:
-        return "actions on keys need key ids, in lower case"
+        return "actions on keys need key ids"
     if actions & PAIR_ACTIONS:
         return f"actions on SAE pairs need {PAIRS}MASTER/SLAVE as keys"
     return "actions that involve no key need a rule with keys '*'"
@@ -184,6 +203,15 @@ def _guess_actions(word: str) -> list[str]:
         return [f"{word}.*"]
     areas = {f"{action.partition('.')[0]}.*" for action in ACTIONS}
     return sorted(_match_actions(f"*.{word}")) or get_close_matches(word, ACTIONS | areas, n=1)
+
+
+def _repair_key(text: str) -> str:
+    """Turns a resource name, or a path of Vault's API, into a key id."""
+    text = text.strip("/").removeprefix("keys/").partition("/versions/")[0]
+    if path := _VAULT_PATH.fullmatch(text):
+        text = join_key_id(path[1], path[2])
+    mount, _, name = text.rpartition(":")
+    return name if mount.lower() == DEFAULT_MOUNT else text
 
 
 def _repair_principal(text: str) -> str:

@@ -21,7 +21,7 @@ KEY_ID_RULE = (
 )
 
 _PART = r"[A-Za-z0-9_](?:[A-Za-z0-9._-]*[A-Za-z0-9_])?"
-_KEY_ID = re.compile(rf"(?!{DEFAULT_MOUNT}:[^:]*$){_PART}(?::{_PART})*")
+_KEY_ID = re.compile(rf"(?!(?i:{DEFAULT_MOUNT}):[^:]*$){_PART}(?::{_PART})*")
 _BASIC = re.compile(BASIC_NAME)
 _TENANT = re.compile(r"([^.:]*)[.:]")
 _OBJECT = re.compile(rf"(?:[^.:]+\.)?{OBJECT_PREFIX}[^:]*")

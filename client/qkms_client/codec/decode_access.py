@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from qkms.access_patterns import fold_denied_keys
 from qkms.v1 import audit_pb2, policy_pb2
 from qkms_client.codec.decode import header as head_of
 from qkms_client.codec.mapping import record
@@ -52,9 +53,10 @@ def encode_rules(rules: Iterable[t.Rule]) -> list[policy_pb2.Rule]:
     """Converts rules to messages."""
     return [
         policy_pb2.Rule(
-            effect=policy_pb2.ALLOW if rule.allow else policy_pb2.DENY,
+            effect=_encode_effect(rule),
             actions=rule.actions,
-            keys=rule.keys,
+            keys=rule.keys if rule.allow else fold_denied_keys(rule.actions, rule.keys),
+            creators=rule.creators,
             context_keys=rule.context_keys,
             grades=[int(grade) for grade in rule.grades],  # type: ignore[misc]
             rate_limit=policy_pb2.RateLimit(per_minute=rule.rate_limit.per_minute, burst=rule.rate_limit.burst)
@@ -105,4 +107,11 @@ def audit_heads(message: audit_pb2.GetAuditHeadResponse) -> t.AuditHeads:
 
 
 def _rule(message: policy_pb2.Rule) -> t.Rule:
-    return record(t.Rule, message, allow=message.effect == policy_pb2.ALLOW)
+    own_keys = message.effect == policy_pb2.ALLOW_OWN_KEYS
+    return record(t.Rule, message, allow=own_keys or message.effect == policy_pb2.ALLOW, own_keys=own_keys)
+
+
+def _encode_effect(rule: t.Rule) -> policy_pb2.Effect.ValueType:
+    if not rule.allow:
+        return policy_pb2.DENY
+    return policy_pb2.ALLOW_OWN_KEYS if rule.own_keys else policy_pb2.ALLOW

@@ -20,6 +20,10 @@ def validate_rules(rules: Iterable[Rule]) -> list[Rule]:
     for number, rule in enumerate(rules):
         for field, problem in find_errors(rule.actions, rule.keys, allow=rule.allow):
             raise _build_error(f"rules[{number}].{field}", problem)
+        if rule.own_keys and not rule.allow:
+            raise _build_error(f"rules[{number}].own_keys", "is a condition, and a deny has none")
+        if rule.creators and not rule.own_keys:
+            raise _build_error(f"rules[{number}].creators", "needs own_keys")
     return rules
 
 

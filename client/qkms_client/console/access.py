@@ -95,7 +95,8 @@ def add_page(monitor: Monitor) -> None:
 
 
 def _describe_rule(rule: Rule) -> str:
-    conditions = [f"context {', '.join(rule.context_keys)}"] if rule.context_keys else []
+    conditions = [f"created by {' or '.join(('the caller', *rule.creators))}"] if rule.own_keys else []
+    conditions += [f"context {', '.join(rule.context_keys)}"] if rule.context_keys else []
     conditions += [f"grade {', '.join(map(str, rule.grades))}"] if rule.grades else []
     conditions += [f"{rule.rate_limit.per_minute} per minute"] if rule.rate_limit else []
     effect = "allow" if rule.allow else "deny"

@@ -51,6 +51,7 @@ def _show_key(monitor: Monitor, key: Key, reload: Callable[[], object]) -> None:
         else "rotated only on request",
         *(["exportable"] if key.exportable else []),
         *(["protected from deletion"] if key.deletion_protection else []),
+        *([f"created by {key.creator}"] if key.creator else []),
         *(f"{name}={value}" for name, value in key.labels.items()),
     ]
     ui.label(", ".join(facts))

@@ -98,11 +98,13 @@ class KeyCalls(Runner):
         max_qber: float | None = None,
         required_context: Iterable[str] | None = None,
         allow_leases: bool | None = None,
+        creator: str | None = None,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Key:
         """Changes the given settings. `labels` and `required_context` are replaced as a whole; a `rotation_period`
-        of 0 ends rotation, and a `max_qber` of 0 allows any.
+        of 0 ends rotation, and a `max_qber` of 0 allows any. `creator` hands the key to another principal, and
+        also needs the permission `policies.update`.
 
         With the `etag` of a Key, changes it only if nobody has since. Raises EtagMismatch, GradeTooLow,
         RelaysRefused, QberTooHigh, MinVersionTooHigh, InvalidField, and ValueError if nothing is given.
@@ -121,6 +123,7 @@ class KeyCalls(Runner):
             "max_qber": max_qber,
             "required_context": required_context,
             "allow_leases": allow_leases,
+            "creator": creator,
         }
         identifier = new_request_id(request_id)
         return self._run(flows.update_key(self._rules, key, etag, identifier, settings, timeout))

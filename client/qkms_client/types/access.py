@@ -21,8 +21,10 @@ class RateLimit:
 @checked_calls
 @dataclass(frozen=True)
 class Rule:
-    """A rule of a policy. Patterns support `*`. The last three fields are conditions, and only valid if `allow` is
-    true. `keys` holds key ids, without `keys/`, and must not be empty.
+    """A rule of a policy. Patterns support `*`. The fields after `allow` are conditions, and only valid if it is
+    true. `keys` holds key ids, without `keys/`, and must not be empty; a deny is stored with them in lower case.
+
+    `own_keys`: only keys that the caller has created, or a principal that matches a pattern in `creators`.
     """
 
     actions: tuple[str, ...]
@@ -31,11 +33,13 @@ class Rule:
     context_keys: tuple[str, ...] = ()
     grades: tuple[Grade, ...] = ()
     rate_limit: RateLimit | None = None
+    own_keys: bool = False
+    creators: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
 class Policy:
-    """A named list of rules. Roles assign it to principals."""
+    """A named list of rules. Roles assign it to principals. `warnings`: allows that miss a key by their case."""
 
     name: str
     description: str
@@ -46,6 +50,7 @@ class Policy:
     revision: int
     replayed: bool = field(default=False, compare=False)
     header: Header | None = field(default=None, compare=False, repr=False)
+    warnings: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def policy_id(self) -> str:
@@ -76,7 +81,7 @@ class AccessRole:
 
 @dataclass(frozen=True)
 class Tenant:
-    """Quotas on the keys whose ids start with `{tenant_id}.`; 0: unlimited.
+    """Quotas on the keys whose ids start with `{tenant_id}.` or `{tenant_id}:`; 0: unlimited.
 
     `keys`, `versions` and `sessions` are the current numbers. They are missing in the response to a change.
     """

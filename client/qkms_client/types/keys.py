@@ -18,7 +18,8 @@ class Key:
     """A key's settings and state, without its material. `Client.create_key` explains the settings.
 
     `max_qber`: a fraction; 0: any QBER is allowed. `required_context`: names that the context of new ciphertexts,
-    data keys and derived keys must have. `allow_leases`: see `Client.leased_key`.
+    data keys and derived keys must have. `allow_leases`: see `Client.leased_key`. `creator`: the principal that
+    owns the key for rules with `own_keys`; empty for a key from before 0.2.0, until `update_key` assigns one.
     """
 
     name: str
@@ -48,6 +49,7 @@ class Key:
     header: Header | None = field(default=None, compare=False, repr=False)
     required_context: tuple[str, ...] = ()
     allow_leases: bool = False
+    creator: str = ""
 
     @property
     def key_id(self) -> str:

@@ -20,6 +20,8 @@ _OF_NODES = {
     "ledger-filling": r"^the ledger holds ",
     "upgrade-pending": r"^cluster version \d+ stays",
     "access-pattern": r"^access\.|^(policies|roles|tenants)/|patterns match nothing",
+    "shared-objects": r"^KMIP objects are open to ",
+    "objects-without-creator": r"^KMIP objects without a creator",
     "root-policy": r"^root\.policy: ",
 }
 """Nodes of every release report their warnings as text. The first pattern that matches names one."""

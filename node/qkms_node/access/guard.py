@@ -4,6 +4,9 @@ Rules are compiled from the configuration and the ledger, again whenever the led
 Until then, decisions are cached. A decision is as fresh as this node's ledger: changes made at another node take
 effect here when they have been replicated. Use cases that bound the staleness of a key therefore decide again
 after waiting for a fresh ledger.
+
+A rule for own keys depends on the key's creator, which changes without the access revision. So the creator is part
+of a cached decision, a read is decided again before it is answered, and the ledger checks it for a mutation.
 """
 
 import logging
@@ -15,12 +18,25 @@ from contextlib import AbstractContextManager, nullcontext
 import structlog
 
 from qkms_node.access.pattern_index import PatternIndex
-from qkms_node.access.policy import Call, Decision, Explanation, Reason, Rule, Rules, decide, explain, holds
+from qkms_node.access.policy import (
+    FILTERED,
+    Call,
+    Decision,
+    Explanation,
+    Reason,
+    Rule,
+    Rules,
+    decide,
+    explain,
+    holds,
+)
 from qkms_node.access.rate import Buckets
 from qkms_node.access.rules import ConfiguredRule, compile_configured, compile_rules
 from qkms_node.audit.trail import MAX_DECISIONS as MAX_NOTED
 from qkms_node.audit.trail import NotedDecision, Trail, trail
 from qkms_node.errors import QkmsError
+from qkms_node.ledger.command import Ownership
+from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.state import State
 
 log = structlog.get_logger(__name__)
@@ -30,8 +46,9 @@ MAX_DECISIONS = 32_768
 _ALONE = State()
 _NO_KEYS: frozenset[str] = frozenset()
 
-_Question = tuple[str, str, str, frozenset[str], int, str]
-"""Principal, action, key_id, the context keys that some rule requires, grade, and the action that implies it."""
+_Question = tuple[str, str, str, frozenset[str], int, str, str | None]
+"""Principal, action, key_id, the context keys that some rule requires, grade, the action that implies it, and the
+key's creator if some rule asks for it."""
 
 
 def _principals(rule: Rule) -> tuple[str, ...]:
@@ -42,6 +59,10 @@ def _primary_grade(state: State, key_id: str) -> int:
     key = state.keys.get(key_id) if key_id else None
     version = state.versions.get((key_id, key.primary)) if key else None
     return int(version.grade) if version else 0
+
+
+def _creator(key: KeyRecord | None) -> str | None:
+    return None if key is None else key.creator or ""
 
 
 class Guard:
@@ -67,6 +88,7 @@ class Guard:
         self._by_principal: PatternIndex[Rule] = PatternIndex((), _principals)
         self._concerning: OrderedDict[str, Rules] = OrderedDict()
         self._conditions = _NO_KEYS
+        self._has_owners = False
         self._decisions: dict[_Question, tuple[Decision, NotedDecision]] = {}
         self._logs_decisions = bool(log.is_enabled_for(logging.DEBUG))
 
@@ -78,15 +100,16 @@ class Guard:
         context: Collection[str] = (),
         grade: int = 0,
         implied_by: str = "",
+        key: KeyRecord | None = None,
     ) -> None:
         """Raises QkmsError unless the rules allow the action: PERMISSION_DENIED, or RATE_LIMITED if it may be
         retried.
 
         `context`: the encryption context; only its keys matter. `grade`: grade of the key version in question;
         0: that of the primary version, if there is one. `implied_by`: an action that suffices as well, unless a
-        rule allows or denies `action` itself.
+        rule allows or denies `action` itself. `key`: its record, if the caller has read it already.
         """
-        decision = self._decide(principal, action, key_id, context, grade, implied_by)
+        decision = self._decide(principal, action, key_id, context, grade, implied_by, key)
         if not decision.limits:
             return
         call, charge = trail.get() or Trail(), (principal, action, key_id)
@@ -99,9 +122,17 @@ class Guard:
         if (call := trail.get()) is not None:
             call.note(NotedDecision(action, "", True, reason))
 
-    def unlimited(self, principal: str, action: str, key_id: str, context: Collection[str], grade: int) -> None:
+    def unlimited(
+        self,
+        principal: str,
+        action: str,
+        key_id: str,
+        context: Collection[str],
+        grade: int,
+        key: KeyRecord | None = None,
+    ) -> None:
         """Like `require`, but also refuses an action with a rate limit, which a leased key would evade."""
-        decision = self._decide(principal, action, key_id, context, grade)
+        decision = self._decide(principal, action, key_id, context, grade, key=key)
         if decision.limits:
             raise QkmsError(
                 "LEASE_REFUSED",
@@ -121,43 +152,58 @@ class Guard:
         """Like `require`, for a call admitted before the wait for a fresh ledger: takes no second token."""
         self._decide(principal, action, key_id, context, grade, implied_by)
 
-    def confirm(self) -> None:
-        """Like `still`, for everything that the current call was allowed: the ledger may have changed since."""
-        for question in call.granted if (call := trail.get()) is not None else ():
-            self._decide(*question)
+    def confirm(self) -> tuple[Ownership, ...]:
+        """Like `still`, for everything that the current call was allowed: the ledger may have changed since.
 
-    def allows(self, principal: str, action: str, key_id: str = "", grade: int = 0) -> bool:
-        """Whether `principal` may do `action` to `key_id`. For filtering what to show; leaves no trail."""
-        rules, primary_grade, now_ms = self._current(principal, key_id)
-        return decide(rules, Call(principal, action, key_id, grade=grade or primary_grade), now_ms).allowed
+        Returns the conditions on creators that the call depends on.
+        """
+        granted = call.granted if (call := trail.get()) is not None else ()
+        claims = (self._decide(*question[:-1]).owned for question in granted)
+        return tuple(dict.fromkeys(claim for claim in claims if claim is not None))
+
+    def allows(
+        self, principal: str, action: str, key_id: str = "", grade: int = 0, creator: str | None = None
+    ) -> bool:
+        """Whether `principal` may do `action` to `key_id`. For filtering what to show; leaves no trail.
+
+        `creator`: that of the record or event to show, empty for none. Default: that of the key of this name.
+        """
+        return decide(*self._complete(Call(principal, action, key_id, grade=grade, creator=creator))).allowed
 
     def holds(self, principal: str, action: str, key_id: str, context: Collection[str]) -> bool:
         """Whether rules, not a grant, allow the action to `principal`, so that it may delegate it."""
-        rules, grade, _ = self._current(principal, key_id)
-        return holds(rules, Call(principal, action, key_id, frozenset(context), grade))
+        rules, call, _ = self._complete(Call(principal, action, key_id, frozenset(context)))
+        return holds(rules, call)
 
     def explain(self, call: Call) -> Explanation:
         """The decision on `call` and everything considered for it. Takes no token and leaves no trail."""
-        rules, grade, now_ms = self._current(call.principal, call.key_id)
-        if not call.grade:
-            call = Call(call.principal, call.action, call.key_id, call.context_keys, grade)
-        return explain(rules, call, now_ms)
+        return explain(*self._complete(call))
 
     def _decide(
-        self, principal: str, action: str, key_id: str, context: Collection[str], grade: int, implied_by: str = ""
+        self,
+        principal: str,
+        action: str,
+        key_id: str,
+        context: Collection[str],
+        grade: int,
+        implied_by: str = "",
+        key: KeyRecord | None = None,
     ) -> Decision:
         with self._view() as state:
             if state.access_revision != self._revision:
                 self._compile(state)
             grade = grade or _primary_grade(state, key_id)
+            creator = _creator(key or state.keys.get(key_id)) if self._has_owners else None
             now_ms = state.time_ms
         relevant = self._conditions.intersection(context) if self._conditions else _NO_KEYS
-        question = (principal, action, key_id, relevant, grade, implied_by)
+        question = (principal, action, key_id, relevant, grade, implied_by, creator)
         decision, noted = self._decisions.get(question) or self._evaluate(question, now_ms)
         if (call := trail.get()) is not None:
             call.note(noted, context)
             if decision.allowed and len(call.granted) < MAX_NOTED and question not in call.granted:
                 call.granted += (question,)
+                if decision.owned is not None:
+                    call.confirm = self.confirm
         if self._logs_decisions:
             log.debug(
                 "access.decision",
@@ -178,11 +224,11 @@ class Guard:
         return decision
 
     def _evaluate(self, question: _Question, now_ms: int) -> tuple[Decision, NotedDecision]:
-        principal, action, key_id, context, grade, implied_by = question
+        principal, action, key_id, context, grade, implied_by, creator = question
         rules = self._of(principal)
-        decision = decide(rules, Call(principal, action, key_id, context, grade), now_ms)
+        decision = decide(rules, Call(principal, action, key_id, context, grade, creator), now_ms)
         if implied_by and decision.reason is Reason.NO_RULE:
-            decision = decide(rules, Call(principal, implied_by, key_id, context, grade), now_ms)
+            decision = decide(rules, Call(principal, implied_by, key_id, context, grade, creator), now_ms)
         found = decision, NotedDecision(action, key_id, decision.allowed, decision.rule)
         if decision.reason is not Reason.GRANTED:  # a grant expires without a new access revision
             if len(self._decisions) >= MAX_DECISIONS:
@@ -204,13 +250,18 @@ class Guard:
             rule=limits[0].name,
         )
 
-    def _current(self, principal: str, key_id: str) -> tuple[Rules, int, int]:
-        """The rules for a principal, the grade of a key's primary version, and the ledger's time."""
+    def _complete(self, call: Call) -> tuple[Rules, Call, int]:
+        """The rules for a call, the call with its key's grade and creator, and the ledger's time."""
         with self._view() as state:
             if state.access_revision != self._revision:
                 self._compile(state)
-            grade, now_ms = _primary_grade(state, key_id), state.time_ms
-        return self._of(principal), grade, now_ms
+            grade, now_ms = call.grade or _primary_grade(state, call.key_id), state.time_ms
+            key = state.keys.get(call.key_id)
+            if key is None and call.action in FILTERED:
+                key = state.tombstones.get(call.key_id)
+        creator = _creator(key) if call.creator is None else call.creator
+        completed = Call(call.principal, call.action, call.key_id, call.context_keys, grade, creator)
+        return self._of(call.principal), completed, now_ms
 
     def _compile(self, state: State) -> None:
         self._all = rules = compile_rules(self._fixed, self._admins, state)
@@ -218,6 +269,7 @@ class Guard:
         self._conditions = _NO_KEYS.union(
             *(rule.context_keys for rule in rules.rules), *(grant.context_keys for grant in rules.grants)
         )
+        self._has_owners = any(rule.own_keys for rule in rules.rules)
         self._concerning.clear()
         self._decisions.clear()
         self._revision = state.access_revision

@@ -15,22 +15,25 @@ except for listings, which decide separately for each key shown.
 Another CA chooses the names of its clients, so they are never admins, and only patterns that begin with
 `external:` allow them anything, even a login.
 
-Only allows can have conditions (context keys, grades, a rate limit). Unknown values do not satisfy them: an action
-without a context has no context keys. The order of rules is irrelevant: if several match, the decision names the
-first by name. `rules` loads the rules, and `rate` counts tokens.
+Only allows can have conditions (context keys, grades, own keys, a rate limit). Unknown values do not satisfy them:
+an action without a context has no context keys. A key that does not exist counts as the caller's own, so that the
+caller can create it, or learn that it is missing. The order of rules is irrelevant: if several match, the decision
+names the first by name, those for own keys last. `rules` loads the rules, and `rate` counts tokens.
 
 The time of a decision depends on how many rules match, not on how many there are.
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from functools import cached_property
 from typing import TypeVar
 
-from qkms.access_patterns import EXTERNAL, PART_OF
+from qkms.access_patterns import EXTERNAL, PAIRS, PART_OF
 from qkms_node.access.pattern_index import PatternIndex
-from qkms_node.ledger.access.patterns import any_matches
+from qkms_node.ledger.access.ownership import is_owner
+from qkms_node.ledger.access.patterns import allows_key, any_matches, denies_key
+from qkms_node.ledger.command import Ownership
 
 N = TypeVar("N", "Rule", "Grant")
 
@@ -68,6 +71,8 @@ class Rule:
     context_keys: tuple[str, ...] = ()
     grades: tuple[int, ...] = ()
     rate: Rate | None = None
+    own_keys: bool = False
+    creators: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -86,13 +91,17 @@ class Grant:
 
 @dataclass(frozen=True)
 class Call:
-    """The call to decide on. `key_id` empty: it concerns no key. `grade` 0: unknown."""
+    """The call to decide on. `key_id` empty: it concerns no key. `grade` 0: unknown.
+
+    `creator`: that of the key; empty if it has none, None if there is no such key.
+    """
 
     principal: str
     action: str
     key_id: str = ""
     context_keys: frozenset[str] = frozenset()
     grade: int = 0
+    creator: str | None = None
 
 
 @dataclass(frozen=True)
@@ -105,14 +114,15 @@ class Rules:
     _indexes: dict[tuple[str, bool], PatternIndex[Rule]] = field(default_factory=dict, init=False, compare=False)
 
     def near(self, call: Call, *, allow: bool) -> Iterator[Rule]:
-        """Rules with this effect for the action and key, by name; principals and conditions may still differ."""
+        """Rules with this effect for the action and key, in order; case, principals and conditions may differ."""
         index = self._indexes.get((call.action, allow))
         if index is None:
             if len(self._indexes) >= MAX_INDEXES:
                 self._indexes.clear()
             chosen = (r for r in self.rules if r.allow is allow and _names_action(r, call.action))
-            index = self._indexes[call.action, allow] = PatternIndex(_by_name(chosen), lambda rule: rule.keys)
-        return index.find(call.key_id) if call.key_id else iter(index.items)
+            ordered = sorted(chosen, key=lambda rule: (rule.own_keys, rule.name))
+            index = self._indexes[call.action, allow] = PatternIndex(ordered, lambda r: map(str.lower, r.keys))
+        return index.find(call.key_id.lower()) if call.key_id else iter(index.items)
 
     @cached_property
     def lent(self) -> PatternIndex[Grant]:
@@ -136,7 +146,7 @@ class Decision:
     """The decision, and the name of the rule or grant that determined it; empty: none.
 
     If `limits` is not empty, the call must take a token under one of these rules, from the bucket of
-    `payer`: the caller, or the grantor of the grant that allows it.
+    `payer`: the caller, or the grantor of the grant that allows it. `owned`: the condition of a rule for own keys.
     """
 
     allowed: bool
@@ -144,6 +154,7 @@ class Decision:
     rule: str = ""
     limits: tuple[Rule, ...] = ()
     payer: str = ""
+    owned: Ownership | None = None
 
 
 @dataclass(frozen=True)
@@ -172,7 +183,7 @@ def decide(rules: Rules, call: Call, now_ms: int = 0) -> Decision:
         if grant_mismatch(rules, grant, call, now_ms):
             continue
         lent = _by_rules(rules, _as_grantor(call, grant))
-        return Decision(True, Reason.GRANTED, grant.name, lent.limits, lent.payer)
+        return Decision(True, Reason.GRANTED, grant.name, lent.limits, lent.payer, lent.owned)
     return decision
 
 
@@ -205,7 +216,8 @@ def rule_mismatch(rule: Rule, call: Call) -> str:
     if not _names_action(rule, call.action):
         return f"is for actions {', '.join(rule.actions)}"
     if call.key_id:
-        if not any_matches(rule.keys, call.key_id):
+        covers = allows_key if rule.allow else denies_key
+        if not any(covers(pattern, call.key_id) for pattern in rule.keys):
             return f"is for keys {', '.join(rule.keys)}"
     elif "*" not in rule.keys:
         if not rule.allow:
@@ -247,11 +259,12 @@ def _by_rules(rules: Rules, call: Call) -> Decision:
         if rule_mismatch(rule, call):
             continue
         if rule.rate is None:
-            return Decision(True, Reason.ALLOWED, rule.name)
+            return Decision(True, Reason.ALLOWED, rule.name, owned=_claim(rule, call))
         if not by_default or call.action in rule.actions:
             limited.append(rule)
     if limited:
-        return Decision(True, Reason.ALLOWED, limited[0].name, tuple(limited), call.principal)
+        first = limited[0]
+        return Decision(True, Reason.ALLOWED, first.name, tuple(limited), call.principal, _claim(first, call))
     if by_default:
         return Decision(True, Reason.DEFAULT, "default")
     return Decision(False, Reason.NO_RULE)
@@ -266,7 +279,11 @@ def _names_external(rule: Rule, principal: str) -> bool:
 
 
 def _as_grantor(call: Call, grant: Grant) -> Call:
-    return Call(grant.grantor, call.action, call.key_id, call.context_keys, call.grade)
+    return replace(call, principal=grant.grantor)
+
+
+def _claim(rule: Rule, call: Call) -> Ownership | None:
+    return Ownership(call.key_id, call.principal, rule.creators) if rule.own_keys and call.key_id else None
 
 
 def _condition_unmet(rule: Rule, call: Call) -> str:
@@ -276,7 +293,18 @@ def _condition_unmet(rule: Rule, call: Call) -> str:
     if rule.grades and call.grade not in rule.grades:
         known = f"is {call.grade}" if call.grade else "is not known"
         return f"needs a grade of {', '.join(map(str, rule.grades))}; the grade {known}"
-    return ""
+    return _ownership_unmet(rule, call) if rule.own_keys else ""
+
+
+def _ownership_unmet(rule: Rule, call: Call) -> str:
+    claim = _claim(rule, call)
+    if claim is None or call.key_id.startswith(PAIRS):
+        return "" if call.action in FILTERED else f"is for own keys, and {call.action} concerns no key"
+    if call.creator is None or is_owner(claim, call.creator):
+        return ""
+    others = f" and those of {', '.join(rule.creators)}" if rule.creators else ""
+    origin = f"was created by {call.creator}" if call.creator else "has no creator"
+    return f"is for own keys{others}, and {call.key_id} {origin}"
 
 
 def _missing(wanted: tuple[str, ...], call: Call) -> str:

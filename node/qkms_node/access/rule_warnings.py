@@ -1,14 +1,18 @@
-"""Reports configured and stored access rules that can match nothing. They stay in force as written."""
+"""Reports access rules that can match nothing, or do not fit the keys. They stay in force as written."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
+from itertools import chain
 
 from qkms.access_patterns import check_principal, find_problems
-from qkms_node.access.rules import ConfiguredRule
+from qkms_node.access import key_warnings
+from qkms_node.access.rules import ConfiguredRule, compile_configured, compile_rules
 from qkms_node.ledger.access.records import PolicyRecord, RoleRecord, TenantRecord
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.ledger.state import State
 
 MAX_WARNINGS = 20
+MAX_CAPITALIZED = 200
 
 Record = PolicyRecord | RoleRecord | TenantRecord
 
@@ -34,18 +38,44 @@ class RuleWarnings:
         view: Callable[[], AbstractContextManager[State]],
     ) -> None:
         self._configured = tuple(check_configured(rules, admins))
+        self._fixed, self._admins = compile_configured(rules), tuple(admins)
         self._view = view
+        self._capitalized: list[tuple[str, str]] = []
+        self._shared_for: tuple[int, set[str]] | None = None
+        self._shared: list[str] = []
         self._revision = -1
         self._checked: dict[Record, tuple[str, ...]] = {}
         self._warnings: tuple[str, ...] = ()
 
     def collect(self) -> tuple[str, ...]:
-        """Returns the warnings of the configuration, and up to MAX_WARNINGS of the ledger."""
+        """Returns the warnings of the configuration, and a limited number of the ledger."""
+        return (*self._check_patterns(), *self._check_capitals(), *self._check_objects())
+
+    def _check_capitals(self) -> list[str]:
+        with self._view() as state:
+            found = [key_warnings.check_capitals(state, *each) for each in self._capitalized]
+        return list(filter(None, found))[:MAX_WARNINGS]
+
+    def _check_objects(self) -> list[str]:
+        with self._view() as state:
+            counts = state.keys.counts["object_creator"]
+            ownerless, creators, tenants = counts[""], counts.keys() - {""}, sorted(state.tenants)
+            inputs, can_assign = (state.access_revision, creators), cluster_version(state) >= INTEGRATIONS
+            rules = compile_rules(self._fixed, self._admins, state) if inputs != self._shared_for else None
+        if not can_assign:
+            return []
+        if rules is not None:
+            self._shared_for, self._shared = inputs, key_warnings.check_shared_objects(rules, tenants, creators)
+        return [*self._shared, key_warnings.describe_ownerless(ownerless)] if ownerless else self._shared
+
+    def _check_patterns(self) -> tuple[str, ...]:
         with self._view() as state:
             if state.access_revision == self._revision:
                 return self._warnings
             self._revision = state.access_revision
             records: list[Record] = [*state.policies.values(), *state.roles.values(), *state.tenants.values()]
+        policies = (each for each in records if isinstance(each, PolicyRecord))
+        self._capitalized = sorted(chain(*map(key_warnings.list_capitalized, policies)))[:MAX_CAPITALIZED]
         known = self._checked
         self._checked = {each: known[each] if each in known else tuple(_check_record(each)) for each in records}
         stored = sorted(warning for warnings in self._checked.values() for warning in warnings)
@@ -62,7 +92,8 @@ def _check_record(record: Record) -> Iterator[str]:
     match record:
         case PolicyRecord():
             for number, rule in enumerate(record.rules):
-                for field, problem in find_problems(rule.actions, rule.keys, rule.context_keys, rule.grades):
+                conditions = rule.context_keys, rule.grades, bool(rule.own_keys)
+                for field, problem in find_problems(rule.actions, rule.keys, *conditions):
                     yield f"policies/{record.policy_id}: rules[{number}].{field}: {problem}"
         case RoleRecord():
             yield from _check_principals(f"roles/{record.role_id}: principals", record.principals)

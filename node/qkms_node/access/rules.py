@@ -54,6 +54,8 @@ def _rule(role: RoleRecord, policy: PolicyRecord, number: int, record: RuleRecor
         context_keys=record.context_keys,
         grades=record.grades,
         rate=Rate(record.per_minute, record.burst) if record.per_minute else None,
+        own_keys=bool(record.own_keys),
+        creators=record.creators or (),
     )
 
 

@@ -28,8 +28,9 @@ _RESOURCE_FIELDS = {
     "node_id": "nodes/",
 }
 # A caller may send a token in place of its name.
-_NAME = re.compile(r"(?!tokens/(?![0-9a-f]{32}$))[A-Za-z]{1,32}/[A-Za-z0-9._/-]{1,160}")
+_NAME = re.compile(r"(?!tokens/(?![0-9a-f]{32}$))[A-Za-z]{1,32}/[A-Za-z0-9._:/-]{1,280}")
 _ID = re.compile(r"[A-Za-z0-9._-]{1,80}")
+_RESOURCE_ID = re.compile(r"[A-Za-z0-9._:-]{1,255}")
 _DESCRIBED: dict[type, tuple[list[tuple[str, str]], str]] = {}
 
 
@@ -115,7 +116,7 @@ def resource_of(request: object) -> str:
     """The name of the resource in a request; empty if there is none or it is malformed."""
     for field, collection in _describe(type(request))[0]:
         value = getattr(request, field)
-        if isinstance(value, str) and (_ID if collection else _NAME).fullmatch(value):
+        if isinstance(value, str) and (_RESOURCE_ID if collection else _NAME).fullmatch(value):
             return collection + value
     return ""
 

@@ -310,6 +310,8 @@ class Pipeline:
             self._end(call, task.exception())
 
     def _require_authorized(self, call: AnyCall) -> None:
+        if call.confirm is not None and not call.operation.writes:
+            call.confirm()
         actions = call.operation.actions
         for decision in call.decisions:
             if decision.allowed and decision.action in actions:

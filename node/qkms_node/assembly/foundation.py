@@ -5,6 +5,8 @@ import time
 from collections.abc import Callable
 from importlib.metadata import version
 
+from msgspec.structs import replace
+
 from qkms.audit import Head, calls_genesis
 from qkms_node.access.guard import Guard
 from qkms_node.access.revocations import RevocationCheck
@@ -99,7 +101,9 @@ class Foundation:
 
     def _check(self, command: AnyCommand) -> AnyCommand:
         if isinstance(command, ClientCommand):
-            self.guard.confirm()  # a use case may have waited, for example until this node caught up
+            # A use case may have waited, for example until this node caught up.
+            if owned := self.guard.confirm():
+                command = replace(command, request=replace(command.request, owned=owned))
             if isinstance(call := trail.get(), Call):
                 self.revocations.require_valid(call.caller.certificate_id)
         self.versions.check(command)

@@ -5,7 +5,7 @@ call inherit it. Outside a call there is no trail, and nothing is recorded.
 """
 
 from asyncio import Future
-from collections.abc import Collection, Hashable, Mapping
+from collections.abc import Callable, Collection, Hashable, Mapping
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
@@ -41,6 +41,8 @@ class Trail:
     """The decisions that have been counted against a rate limit: a call that runs again pays once."""
     granted: tuple[Any, ...] = ()
     """What the guard has allowed, so that it can decide again before the call writes."""
+    confirm: Callable[[], object] | None = None
+    """Set by the guard if a decision depends on a key's creator; decides again before a read is answered."""
     results: "dict[Hashable, Future[Any]] | None" = None
     """What the call has waited for (`service.work.waiting`)."""
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 # Rules register themselves when their modules are imported.
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.access import audit, quotas, tokens
+from qkms_node.ledger.access import audit, ownership, quotas, tokens
 from qkms_node.ledger.access import rules as access_rules
 from qkms_node.ledger.backups import rules as backup_rules  # noqa: F401
 from qkms_node.ledger.certificates import inventory, revocations  # noqa: F401
@@ -50,6 +50,8 @@ def apply(state: State, command: c.AnyCommand, time_ms: int) -> c.Outcome:
             remembered = _replay(state, command.request)
             if remembered is not None:
                 return remembered
+        if isinstance(command, c.ClientCommand):
+            ownership.check_ownership(state, command.request)
         quotas.check_quota(state, command)
         outcome = RULES[type(command)](state, command)
     except Refusal as refusal:

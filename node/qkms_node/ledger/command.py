@@ -8,19 +8,29 @@ under `t`. The commands themselves are in the folders of their subjects;
 import msgspec
 
 
+class Ownership(msgspec.Struct, frozen=True):
+    """The condition that `principal`, or one that matches a pattern in `creators`, has created a key."""
+
+    key_id: str
+    principal: str
+    creators: tuple[str, ...] = ()
+
+
 class Request(msgspec.Struct, frozen=True):
     """The caller, and the identity of the request for deduplication.
 
     `request_id` is a UUID chosen by the caller; `fingerprint` is SHA-256 (32
     bytes) over the principal, the method and the canonical request.
     `forget`: the ledger does not remember the outcome, so a retry is applied
-    again. Needs cluster version 6.
+    again. Needs cluster version 6. `owned`: the conditions on which the caller
+    was authorized (`access.ownership`). Needs cluster version 9.
     """
 
     request_id: str
     fingerprint: bytes
     principal: str
     forget: bool | msgspec.UnsetType = msgspec.UNSET
+    owned: tuple[Ownership, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class Command(msgspec.Struct, frozen=True, tag_field="t", forbid_unknown_fields=True):

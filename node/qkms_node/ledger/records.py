@@ -35,7 +35,10 @@ class EventType(IntEnum):
 
 
 class EventRecord(Record, frozen=True):
-    """An event sent to watchers; metadata only. `state`: of the version or epoch, or an alarm's severity."""
+    """An event sent to watchers; metadata only. `state`: of the version or epoch, or an alarm's severity.
+
+    `creator`: that of the key at the time, if it has one. Its name may belong to another's key by now.
+    """
 
     revision: int
     type: EventType
@@ -43,6 +46,7 @@ class EventRecord(Record, frozen=True):
     version: int
     state: int
     time_ms: int
+    creator: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class RequestRecord(Record, frozen=True):

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from typing import Any
 
+from msgspec import UNSET
 from sortedcontainers import SortedList
 
 from qkms.audit import MUTATIONS_GENESIS
@@ -230,7 +231,10 @@ class State:
 
     def emit(self, kind: EventType, name: str, version: int = 0, state: int = 0) -> None:
         """Adds an event at the revision that the current command will have."""
-        event = EventRecord(self.revision + 1, kind, name, version, state, self.time_ms)
+        collection, _, key_id = name.partition("/")
+        key = self.keys.get(key_id) or self.tombstones.get(key_id) if collection == "keys" else None
+        creator = key.creator if key else UNSET
+        event = EventRecord(self.revision + 1, kind, name, version, state, self.time_ms, creator)
         self.events.append(event)
         self.total.add(EVENTS, event)
         while len(self.events) > EVENT_HISTORY:

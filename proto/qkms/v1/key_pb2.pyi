@@ -3,8 +3,9 @@
 isort:skip_file
 Keys and their versions: creation, rotation, states, events.
 
-Names: `keys/{key_id}` and `keys/{key_id}/versions/{n}`; a key_id has 1 to 63
-characters of [a-z0-9._-], and begins and ends with a letter or digit.
+Names: `keys/{key_id}` and `keys/{key_id}/versions/{n}`; a key_id has 1 to 255
+characters of [A-Za-z0-9._-], with neither . nor - at its ends. A key in a mount of Vault's API
+other than `transit` is `{mount}:{name}`, with a colon for each slash of the mount.
 
 Mutations carry a `request_id` (a UUID). Retrying a request with the same id returns
 the original response with `replayed = true`; using the id for another request returns
@@ -358,6 +359,7 @@ class Key(_message.Message):
     MAX_QBER_FIELD_NUMBER: _builtins.int
     REQUIRED_CONTEXT_FIELD_NUMBER: _builtins.int
     ALLOW_LEASES_FIELD_NUMBER: _builtins.int
+    CREATOR_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     algorithm: Global___KeyAlgorithm.ValueType
@@ -392,6 +394,10 @@ class Key(_message.Message):
     """Refuse the same for a root epoch with a higher `qber`; a fraction up to 0.11. 0 means no limit."""
     allow_leases: _builtins.bool
     """Allow services to hold keys derived from this one for a while (CryptoService.LeaseKey). Only for AES_256_GCM."""
+    creator: _builtins.str
+    """The principal that created the key, for rules with ALLOW_OWN_KEYS. Empty for a key from before
+    cluster version 9, until UpdateKey assigns one.
+    """
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -444,10 +450,11 @@ class Key(_message.Message):
         max_qber: _builtins.float = ...,
         required_context: _abc.Iterable[_builtins.str] | None = ...,
         allow_leases: _builtins.bool = ...,
+        creator: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "delete_time", b"delete_time", "max_staleness", b"max_staleness", "next_rotation_time", b"next_rotation_time", "rotation_period", b"rotation_period"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "create_time", b"create_time", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "labels", b"labels", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "create_time", b"create_time", "creator", b"creator", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "labels", b"labels", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1263,7 +1270,8 @@ class UpdateKeyRequest(_message.Message):
     def update_mask(self) -> _field_mask_pb2.FieldMask:
         """Any of labels, required_grade, max_staleness, rotation_period (absent for none),
         min_decrypt_version, min_encrypt_version, deletion_protection, allow_compromised_decrypt,
-        prefer_qkd, refuse_relays, max_qber (0 for no limit), required_context, allow_leases.
+        prefer_qkd, refuse_relays, max_qber (0 for no limit), required_context, allow_leases,
+        creator (which also needs `policies.update`).
         """
 
     def __init__(

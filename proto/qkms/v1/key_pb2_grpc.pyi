@@ -3,8 +3,9 @@
 isort:skip_file
 Keys and their versions: creation, rotation, states, events.
 
-Names: `keys/{key_id}` and `keys/{key_id}/versions/{n}`; a key_id has 1 to 63
-characters of [a-z0-9._-], and begins and ends with a letter or digit.
+Names: `keys/{key_id}` and `keys/{key_id}/versions/{n}`; a key_id has 1 to 255
+characters of [A-Za-z0-9._-], with neither . nor - at its ends. A key in a mount of Vault's API
+other than `transit` is `{mount}:{name}`, with a colon for each slash of the mount.
 
 Mutations carry a `request_id` (a UUID). Retrying a request with the same id returns
 the original response with `replayed = true`; using the id for another request returns

@@ -6,12 +6,13 @@ deny rules take precedence.
 
 A policy is a list of rules, which allow or deny actions on key name patterns. A role
 assigns policies to principals. A grant delegates permissions to another principal for a
-limited time. A tenant owns the key_ids with the prefix `{tenant_id}.` and has quotas.
+limited time. A tenant has quotas, and owns the key_ids that begin with `{tenant_id}.` or
+`{tenant_id}:`.
 Rules in the node's configuration always apply as well, and its `access.admin`
 principals may always call this service.
 
-Patterns have one wildcard, `*`, which matches any number of characters. Ids have the
-format of a key_id. Mutations carry a `request_id`, as in KeyService. If an `etag` is
+Patterns have one wildcard, `*`, which matches any number of characters. Ids have 1 to 63
+of [a-z0-9._-], with a letter or digit at both ends. Mutations carry a `request_id`, as in KeyService. If an `etag` is
 sent and the record has changed since, the call returns ABORTED / ETAG_MISMATCH.
 A pattern that can match nothing is refused with INVALID_FIELD.
 
@@ -47,6 +48,10 @@ class _EffectEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Effect.ValueTy
     ALLOW: _Effect.ValueType  # 1
     DENY: _Effect.ValueType  # 2
     """Takes precedence over every ALLOW. Must have no conditions: no context keys, grades or rate limit."""
+    ALLOW_OWN_KEYS: _Effect.ValueType  # 3
+    """Like ALLOW, but only on keys that the caller has created (`Key.creator`), or that do not exist.
+    An effect rather than a field, so that older nodes refuse it. Needs cluster version 9.
+    """
 
 class Effect(_Effect, metaclass=_EffectEnumTypeWrapper): ...
 
@@ -54,6 +59,10 @@ EFFECT_UNSPECIFIED: Effect.ValueType  # 0
 ALLOW: Effect.ValueType  # 1
 DENY: Effect.ValueType  # 2
 """Takes precedence over every ALLOW. Must have no conditions: no context keys, grades or rate limit."""
+ALLOW_OWN_KEYS: Effect.ValueType  # 3
+"""Like ALLOW, but only on keys that the caller has created (`Key.creator`), or that do not exist.
+An effect rather than a field, so that older nodes refuse it. Needs cluster version 9.
+"""
 Global___Effect: _TypeAlias = Effect  # noqa: Y015
 
 @_typing.final
@@ -94,6 +103,7 @@ class Rule(_message.Message):
     CONTEXT_KEYS_FIELD_NUMBER: _builtins.int
     GRADES_FIELD_NUMBER: _builtins.int
     RATE_LIMIT_FIELD_NUMBER: _builtins.int
+    CREATORS_FIELD_NUMBER: _builtins.int
     effect: Global___Effect.ValueType
     @_builtins.property
     def actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -101,7 +111,9 @@ class Rule(_message.Message):
 
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Patterns of key_ids; empty for all."""
+        """Patterns of key_ids; empty for all. A deny ignores case, and is stored in lower case. In an allow,
+        only `*` and patterns with a colon match keys in mounts other than `transit`.
+        """
 
     @_builtins.property
     def context_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -115,6 +127,10 @@ class Rule(_message.Message):
     def rate_limit(self) -> Global___RateLimit:
         """Absent for no limit. Does not apply to calls that another ALLOW rule without a limit matches."""
 
+    @_builtins.property
+    def creators(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With ALLOW_OWN_KEYS: patterns of further principals whose keys count as the caller's own; up to 32."""
+
     def __init__(
         self,
         *,
@@ -124,10 +140,11 @@ class Rule(_message.Message):
         context_keys: _abc.Iterable[_builtins.str] | None = ...,
         grades: _abc.Iterable[_common_pb2.Grade.ValueType] | None = ...,
         rate_limit: Global___RateLimit | None = ...,
+        creators: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["rate_limit", b"rate_limit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "context_keys", b"context_keys", "effect", b"effect", "grades", b"grades", "keys", b"keys", "rate_limit", b"rate_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "context_keys", b"context_keys", "creators", b"creators", "effect", b"effect", "grades", b"grades", "keys", b"keys", "rate_limit", b"rate_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -144,6 +161,7 @@ class Policy(_message.Message):
     UPDATE_TIME_FIELD_NUMBER: _builtins.int
     ETAG_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """policies/{policy_id}"""
     description: _builtins.str
@@ -155,6 +173,10 @@ class Policy(_message.Message):
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
     def update_time(self) -> _timestamp_pb2.Timestamp: ...
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Allows that miss an existing key only by their capitals."""
+
     def __init__(
         self,
         *,
@@ -165,10 +187,11 @@ class Policy(_message.Message):
         update_time: _timestamp_pb2.Timestamp | None = ...,
         etag: _builtins.str = ...,
         revision: _builtins.int = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "description", b"description", "etag", b"etag", "name", b"name", "revision", b"revision", "rules", b"rules", "update_time", b"update_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "description", b"description", "etag", b"etag", "name", b"name", "revision", b"revision", "rules", b"rules", "update_time", b"update_time", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -243,7 +266,7 @@ class Tenant(_message.Message):
     ETAG_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """tenants/{tenant_id}; the tenant owns the key_ids that begin with `{tenant_id}.`"""
+    """tenants/{tenant_id}; the tenant owns the key_ids that begin with `{tenant_id}.` or `{tenant_id}:`."""
     description: _builtins.str
     max_keys: _builtins.int
     """Quotas; 0 means no limit. Versions count until they are destroyed, sessions while they are open."""
@@ -261,7 +284,7 @@ class Tenant(_message.Message):
     revision: _builtins.int
     @_builtins.property
     def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Patterns of the principals whose sessions count towards the tenant's quota."""
+        """Patterns of the principals whose sessions and KMIP objects count towards the tenant's quota."""
 
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...

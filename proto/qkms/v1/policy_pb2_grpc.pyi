@@ -6,12 +6,13 @@ deny rules take precedence.
 
 A policy is a list of rules, which allow or deny actions on key name patterns. A role
 assigns policies to principals. A grant delegates permissions to another principal for a
-limited time. A tenant owns the key_ids with the prefix `{tenant_id}.` and has quotas.
+limited time. A tenant has quotas, and owns the key_ids that begin with `{tenant_id}.` or
+`{tenant_id}:`.
 Rules in the node's configuration always apply as well, and its `access.admin`
 principals may always call this service.
 
-Patterns have one wildcard, `*`, which matches any number of characters. Ids have the
-format of a key_id. Mutations carry a `request_id`, as in KeyService. If an `etag` is
+Patterns have one wildcard, `*`, which matches any number of characters. Ids have 1 to 63
+of [a-z0-9._-], with a letter or digit at both ends. Mutations carry a `request_id`, as in KeyService. If an `etag` is
 sent and the record has changed since, the call returns ABORTED / ETAG_MISMATCH.
 A pattern that can match nothing is refused with INVALID_FIELD.
 

@@ -55,7 +55,7 @@ SAES = st.from_regex(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,8}", fullmatch=True)
 
 @given(
     with_wildcards(st.sampled_from(sorted(patterns.KEY_ACTIONS))),
-    with_wildcards(st.from_regex(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?", fullmatch=True)),
+    with_wildcards(st.from_regex(r"(\w{1,6}:){0,2}\w([\w.-]{0,200}\w)?", fullmatch=True, alphabet="aZ0_.:-")),
     with_wildcards(st.builds(pair_name, SAES, SAES)),
     with_wildcards(st.sampled_from([SERVICE, "Acme, Inc.", "arn:aws:iam::1:role/a,b", "spiffe://A.b/x_Y", "é"])),
 )
@@ -82,12 +82,18 @@ def test_patterns_that_match_something_pass(action, key, pair, principal):
         ("*", "\ufeffa\n", "mean 'a'?"),
         ("*", "pay-?", "only wildcard"),
         ("*", ".*", "only wildcard"),
-        ("*", "a" * 64, "1 to 63"),
+        ("*", "a" * 256, "1 to 255"),
+        ("*", "transit:Orders", "mean 'Orders'?"),
+        ("*", "Transit:orders", "mean 'orders'?"),
+        ("*", "transit/keys/pay*", "mean 'pay*'?"),
+        ("*", "team/prod/encrypt/orders", "mean 'team:prod:orders'?"),
+        ("*", "team/*", "mean 'team:*'?"),
+        ("*", "team::orders", "MOUNT:NAME"),
         ("*", "saepairs/a/b", "saePairs/MASTER/SLAVE"),
         ("*", "saePairs/a", "saePairs/MASTER/SLAVE"),
         ("*", "saePairs/a/b/c", "%2F"),
         ("northbound.draw", "enc-a", "saePairs/MASTER/SLAVE"),
-        ("crypto.decrypt", "*Payments", "lower case"),
+        ("crypto.decrypt", "saePairs/*", "need key ids"),
         ("backup.*", "**", "keys '*'"),
     ],
 )
@@ -108,6 +114,18 @@ def test_ineffective_deny_gets_advice(action, key, advice):
 def test_allow_that_works_in_part_is_reported_but_valid(rule):
     assert len(list(patterns.find_problems(*rule))) == 1
     assert not list(patterns.find_errors(*rule[:2], allow=True))
+
+
+@pytest.mark.parametrize(
+    ("action", "given", "stored"),
+    [
+        ("crypto.*", ["Pay*", "pay*", "*Cards"], ("pay*", "*cards")),
+        ("*", ["saePairs/A/b", "*"], ("saePairs/A/b", "*")),
+        ("*", ["*Paris"], ("*Paris", "*paris")),
+    ],
+)
+def test_deny_is_folded_for_older_nodes_except_for_saes(action, given, stored):
+    assert patterns.fold_denied_keys([action], given) == stored
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,14 @@ def warn_about_policy(policy: Policy) -> None:
     """Names each pattern that can match nothing."""
     for number, rule in enumerate(policy.rules):
         where = f"{policy.name}: rules[{number}]"
-        for field, problem in find_problems(rule.actions, rule.keys, rule.context_keys, rule.grades):
+        for field, problem in find_problems(
+            rule.actions, rule.keys, rule.context_keys, rule.grades, rule.own_keys
+        ):
             warn(f"{where}.{field}: {problem}")
         warn_about_context_keys(where, rule.context_keys)
+        warn_about_principals(f"{where}.creators", rule.creators)
+    for warning in policy.warnings:
+        warn(warning)
 
 
 def warn_about_principals(where: str, patterns: Iterable[str]) -> None:

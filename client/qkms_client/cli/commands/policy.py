@@ -25,6 +25,7 @@ def policy() -> None:
     \b
     Examples:
       qkms policy create billing --allow 'crypto.*' --allow keys.get --key 'pay.*'
+      qkms policy create kmip --allow 'keys.*' --key 'kmip-*' --own-keys
       qkms policy create strict --file strict.toml
       qkms role create payments --policy billing --principal 'spiffe://qkms.dev/service/payments'
       qkms policy explain spiffe://qkms.dev/service/payments crypto.encrypt pay.cards
@@ -182,7 +183,9 @@ def _show_policies(settings: Settings, policies: list[Policy], *, single: bool =
 
 
 def _conditions(rule: Rule) -> str:
-    parts = [f"context {','.join(rule.context_keys)}"] if rule.context_keys else []
+    parts = ["own keys"] if rule.own_keys else []
+    parts += [f"also those of {','.join(rule.creators)}"] if rule.creators else []
+    parts += [f"context {','.join(rule.context_keys)}"] if rule.context_keys else []
     parts += [f"grade {','.join(str(grade) for grade in rule.grades)}"] if rule.grades else []
     if rule.rate_limit:
         parts.append(f"{rule.rate_limit.per_minute}/min, burst {rule.rate_limit.burst}")

@@ -14,7 +14,17 @@ from qkms_client.cli.output import warn
 from qkms_client.types.access import RateLimit, Rule
 
 _NUMBER = re.compile("[0-9]{1,9}")
-_RULE_FIELDS = {"effect", "actions", "keys", "context_keys", "grades", "per_minute", "burst"}
+_RULE_FIELDS = {
+    "effect",
+    "actions",
+    "keys",
+    "own_keys",
+    "creators",
+    "context_keys",
+    "grades",
+    "per_minute",
+    "burst",
+}
 
 
 def rule_options(command: Command) -> Command:
@@ -33,6 +43,14 @@ def rule_options(command: Command) -> Command:
             multiple=True,
             metavar="PATTERN",
             help="Key ids that the rules cover; may be repeated. Default: all.",
+        ),
+        click.option("--own-keys", is_flag=True, help="With --allow: only keys that the caller has created."),
+        click.option(
+            "--creator",
+            "creators",
+            multiple=True,
+            metavar="PATTERN",
+            help="With --own-keys: also keys that these principals have created; may be repeated.",
         ),
         click.option(
             "--context-key",
@@ -55,7 +73,8 @@ def rule_options(command: Command) -> Command:
             type=FileName(),
             multiple=True,
             callback=_require_single,
-            help="TOML file with [[rules]]: effect, actions, keys, context_keys, grades, per_minute, burst.",
+            help="TOML file with [[rules]]: effect, actions, keys, own_keys, creators, context_keys, grades, "
+            "per_minute, burst.",
         ),
         click.option("--description", default="", help="Free text to store with the record."),
     ):
@@ -71,9 +90,17 @@ def rules_of(
     grades: tuple[str, ...],
     rate: str | None,
     file: str | None,
+    own_keys: bool = False,
+    creators: tuple[str, ...] = (),
 ) -> list[Rule]:
     """Builds the rules from the options or the file. Raises click.UsageError."""
-    conditions = {"--context-key": context_keys, "--grade": grades, "--rate": rate}
+    conditions = {
+        "--context-key": context_keys,
+        "--grade": grades,
+        "--rate": rate,
+        "--own-keys": own_keys,
+        "--creator": creators,
+    }
     if file is not None:
         others = {"--allow": allow, "--deny": deny, "--key": keys, **conditions}
         for option in (option for option, value in others.items() if value):
@@ -83,12 +110,14 @@ def rules_of(
         raise click.UsageError("a policy needs a rule: give --allow, --deny or --file")
     for option in (option for option, value in conditions.items() if value and not allow):
         raise click.UsageError(f"{option} needs --allow: --deny has no conditions and refuses every matching call")
+    if creators and not own_keys:
+        raise click.UsageError("--creator needs --own-keys")
     if allow and deny and len(keys) > 1:
         warn("every --key applies to both --allow and --deny; for rules on different keys, use --file")
     rules = []
     if allow:
         chosen = tuple(GRADES[grade] for grade in grades)
-        rules.append(Rule(allow, keys or ("*",), True, context_keys, chosen, _rate(rate)))
+        rules.append(Rule(allow, keys or ("*",), True, context_keys, chosen, _rate(rate), own_keys, creators))
     if deny:
         rules.append(Rule(deny, keys or ("*",), allow=False))
     return rules
@@ -136,10 +165,12 @@ def _from_table(where: str, given: Any) -> Rule:
     effect = given.get("effect", "allow")
     if effect not in ("allow", "deny"):
         raise click.UsageError(f"{where}: effect: {effect!r} must be allow or deny")
-    names = {field: given.get(field, []) for field in ("actions", "keys", "context_keys", "grades")}
+    names = {field: given.get(field, []) for field in ("actions", "keys", "creators", "context_keys", "grades")}
     for field, value in names.items():
         if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
             raise click.UsageError(f"{where}: {field}: must be a list of strings")
+    if not isinstance(own_keys := given.get("own_keys", False), bool):
+        raise click.UsageError(f"{where}: own_keys: must be true or false")
     if given.get("keys") == []:
         raise click.UsageError(f'{where}: keys: is empty; name the keys, or write ["*"] for all')
     unknown_grades = [grade for grade in names["grades"] if grade not in GRADES]
@@ -153,6 +184,8 @@ def _from_table(where: str, given: Any) -> Rule:
         context_keys=tuple(names["context_keys"]),
         grades=tuple(GRADES[grade] for grade in names["grades"]),
         rate_limit=_rate(f"{given.get('per_minute', '')}:{given.get('burst', '')}") if limited else None,
+        own_keys=own_keys,
+        creators=tuple(names["creators"]),
     )
 
 

@@ -3,6 +3,8 @@
 import re
 from collections.abc import Sequence
 
+from msgspec import UNSET
+
 from qkms import access_patterns
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.api.convert import fields
@@ -21,18 +23,18 @@ _TOKEN_ID = re.compile(r"[0-9a-f]{32}")
 
 
 def resource(field: str, collection: str, value: str) -> str:
-    """The id of `{collection}/{id}`; ids are those of keys."""
+    """The id of `{collection}/{id}`."""
     prefix, _, identifier = value.partition("/")
     if prefix != collection:
         raise InvalidField(field, f"is {value[:80]!r}; write {collection}/{{id}}")
-    return fields.key_id(field, identifier)
+    return fields.basic_id(field, identifier)
 
 
 def tenant_id(field: str, value: str) -> str:
-    """A tenant's id: as a key_id, without a dot, because a dot ends it in the key_ids it owns."""
+    """A tenant's id: it has no dot, because a dot ends it in the key_ids it owns."""
     if "." in value:
         raise InvalidField(field, f"is {value[:80]!r}; a tenant_id has no dot, which ends it in its key_ids")
-    return fields.key_id(field, value)
+    return fields.basic_id(field, value)
 
 
 def etag(value: str) -> int:
@@ -52,11 +54,11 @@ def description(value: str) -> str:
     return value
 
 
-def principals(value: Sequence[str], *, needed: bool = True) -> tuple[str, ...]:
+def principals(value: Sequence[str], *, needed: bool = True, field: str = "principals") -> tuple[str, ...]:
     """Patterns of principals."""
-    patterns = _patterns("principals", value, needed=needed)
+    patterns = _patterns(field, value, needed=needed)
     for problem in filter(None, map(access_patterns.check_principal, patterns)):
-        raise InvalidField("principals", problem)
+        raise InvalidField(field, problem)
     return patterns
 
 
@@ -150,11 +152,14 @@ def quota(field: str, value: int) -> int:
 
 
 def _rule(field: str, rule: pb.Rule) -> RuleRecord:
-    if rule.effect not in (pb.ALLOW, pb.DENY):
-        raise InvalidField(f"{field}.effect", "is missing or unknown; use ALLOW or DENY")
+    if rule.effect not in (pb.ALLOW, pb.ALLOW_OWN_KEYS, pb.DENY):
+        raise InvalidField(f"{field}.effect", "is missing or unknown; use ALLOW, ALLOW_OWN_KEYS or DENY")
+    allow, own_keys = rule.effect != pb.DENY, rule.effect == pb.ALLOW_OWN_KEYS
+    if rule.creators and not own_keys:
+        raise InvalidField(f"{field}.creators", "needs the effect ALLOW_OWN_KEYS")
     actions = _patterns(f"{field}.actions", rule.actions)
     keys = _patterns(f"{field}.keys", rule.keys, needed=False) or ("*",)
-    for part, problem in access_patterns.find_errors(actions, keys, allow=rule.effect == pb.ALLOW):
+    for part, problem in access_patterns.find_errors(actions, keys, allow=allow):
         raise InvalidField(f"{field}.{part}", problem)
     limited = rule.HasField("rate_limit")
     if rule.effect == pb.DENY and (rule.context_keys or rule.grades or limited):
@@ -168,12 +173,14 @@ def _rule(field: str, rule: pb.Rule) -> RuleRecord:
         )
     return RuleRecord(
         actions=actions,
-        keys=keys,
-        effect="allow" if rule.effect == pb.ALLOW else "deny",
+        keys=keys if allow else access_patterns.fold_denied_keys(actions, keys),
+        effect="allow" if allow else "deny",
         context_keys=context_keys(f"{field}.context_keys", rule.context_keys),
         grades=tuple(sorted({_grade(f"{field}.grades", each) for each in rule.grades})),
         per_minute=rule.rate_limit.per_minute,
         burst=rule.rate_limit.burst,
+        own_keys=own_keys or UNSET,
+        creators=principals(rule.creators, needed=False, field=f"{field}.creators") or UNSET,
     )
 
 

@@ -23,6 +23,7 @@ def _etag(record: PolicyRecord | RoleRecord | TenantRecord) -> str:
 policy = MessageOf(
     pb.Policy,
     PolicyRecord,
+    given=("warnings",),
     name=lambda record: f"policies/{record.policy_id}",
     rules=lambda record: map(_rule, record.rules),
     etag=_etag,
@@ -88,7 +89,8 @@ def explanation(found: Explanation) -> pb.ExplainPolicyResponse:
 
 def _rule(record: RuleRecord) -> pb.Rule:
     message = pb.Rule(
-        effect=pb.ALLOW if record.effect == "allow" else pb.DENY,
+        effect=pb.ALLOW_OWN_KEYS if record.own_keys else pb.ALLOW if record.effect == "allow" else pb.DENY,
+        creators=record.creators or (),
         actions=record.actions,
         keys=record.keys,
         context_keys=record.context_keys,

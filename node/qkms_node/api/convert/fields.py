@@ -8,7 +8,7 @@ from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 
-from qkms.key_ids import MAX_KEY_ID, is_basic, is_key_id
+from qkms.key_ids import KEY_ID_RULE, is_basic, is_key_id
 from qkms.v1 import common_pb2
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
@@ -55,11 +55,7 @@ def session_name(field: str, value: str) -> str:
 def key_id(field: str, value: str) -> str:
     """A key_id (`qkms.key_ids`)."""
     if not is_key_id(value):
-        raise InvalidField(
-            field,
-            f"is {value[:80]!r}; a key_id is 1 to {MAX_KEY_ID} letters, digits and . _ -, with neither . nor - "
-            "at its ends; a key in a mount other than transit is MOUNT:NAME",
-        )
+        raise InvalidField(field, f"is {value[:80]!r}; a key_id is {KEY_ID_RULE}")
     return value
 
 
@@ -81,11 +77,16 @@ def version_name(field: str, value: str) -> tuple[str, int]:
 
 
 def node_id(field: str, value: str) -> str:
-    """A node id: 1 to 63 characters of [a-z0-9._-], with a letter or digit at both ends."""
+    """The id of a node."""
+    return basic_id(field, value, "a node id")
+
+
+def basic_id(field: str, value: str, noun: str = "an id") -> str:
+    """1 to 63 characters of [a-z0-9._-], with a letter or digit at both ends."""
     if not is_basic(value):
         raise InvalidField(
             field,
-            f"is {value[:80]!r}; a node id is 1 to 63 of a-z 0-9 . _ - and begins and ends with a letter or digit",
+            f"is {value[:80]!r}; {noun} is 1 to 63 of a-z 0-9 . _ - and begins and ends with a letter or digit",
         )
     return value
 

@@ -9,7 +9,7 @@ from typing import Any
 from msgspec import UNSET
 
 from qkms.v1 import key_pb2 as pb
-from qkms_node.api.convert import fields
+from qkms_node.api.convert import access_fields, fields
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
 from qkms_node.keys.grade import Grade
@@ -116,6 +116,7 @@ _VALIDATORS: dict[str, Callable[[str, Any], object]] = {
     "rotation_period": _rotation_period,
     "max_qber": lambda field, message: _max_qber(field, message.max_qber),
     "required_context": lambda field, message: _required_context(field, message.required_context),
+    "creator": lambda field, message: access_fields.principal(field, message.creator),
 }
 """Settings with limits: the path in the protocol, and a function of that path (for errors) and the message."""
 

@@ -17,7 +17,7 @@ from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK
 
 CHAINS = {pb.MUTATIONS: MUTATIONS, pb.CALLS: CALLS}
 NUMBERS = {name: number for number, name in CHAINS.items()}
-MAX_PATTERN = 256
+MAX_PATTERN = 320
 
 
 class AuditHandlers(Handlers):

@@ -10,6 +10,7 @@ from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.handlers.tokens import MAX_TTL_MS, MIN_TTL_MS
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.access.records import PolicyRecord
 from qkms_node.service.access.policies import Access
 from qkms_node.service.ledger.freshness import LINEARIZABLE
 
@@ -28,14 +29,14 @@ class PolicyHandlers(Handlers):
     async def CreatePolicy(self, caller: Caller, request: pb.CreatePolicyRequest) -> pb.CreatePolicyResponse:
         command = c.CreatePolicy(
             mutation_request(caller.principal, request),
-            fields.key_id("policy_id", request.policy_id),
+            fields.basic_id("policy_id", request.policy_id),
             own.description(request.description),
             own.rules(request.rules),
         )
         outcome = await self._access.change("policies.create", command)
         assert outcome.policy is not None
         return pb.CreatePolicyResponse(
-            header=self._headers.make(), policy=messages.policy(outcome.policy), replayed=outcome.replayed
+            header=self._headers.make(), policy=self._describe(outcome.policy), replayed=outcome.replayed
         )
 
     @write("policies.update", urgent=True)
@@ -50,7 +51,7 @@ class PolicyHandlers(Handlers):
         outcome = await self._access.change("policies.update", command)
         assert outcome.policy is not None
         return pb.UpdatePolicyResponse(
-            header=self._headers.make(), policy=messages.policy(outcome.policy), replayed=outcome.replayed
+            header=self._headers.make(), policy=self._describe(outcome.policy), replayed=outcome.replayed
         )
 
     @write("policies.delete", urgent=True)
@@ -65,17 +66,17 @@ class PolicyHandlers(Handlers):
         wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         identifier = own.resource("name", "policies", request.name)
         record = await self._access.policy(caller.principal, identifier, wanted)
-        return pb.GetPolicyResponse(header=self._headers.make(wanted), policy=messages.policy(record))
+        return pb.GetPolicyResponse(header=self._headers.make(wanted), policy=self._describe(record))
 
     @read("policies.list", cost=fields.estimate_page)
     async def ListPolicies(self, caller: Caller, request: pb.ListPoliciesRequest) -> pb.ListPoliciesResponse:
         wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
-        after = fields.key_id("page_token", request.page_token) if request.page_token else ""
+        after = fields.basic_id("page_token", request.page_token) if request.page_token else ""
         records = await self._access.policies(caller.principal, after, size, wanted)
         return pb.ListPoliciesResponse(
             header=self._headers.make(wanted),
-            policies=[messages.policy(record) for record in records],
+            policies=[self._describe(record) for record in records],
             next_page_token=records[-1].policy_id if len(records) == size else "",
         )
 
@@ -83,7 +84,7 @@ class PolicyHandlers(Handlers):
     async def CreateRole(self, caller: Caller, request: pb.CreateRoleRequest) -> pb.CreateRoleResponse:
         command = c.CreateRole(
             mutation_request(caller.principal, request),
-            fields.key_id("role_id", request.role_id),
+            fields.basic_id("role_id", request.role_id),
             own.description(request.description),
             own.principals(request.principals),
             own.policies(request.policies),
@@ -128,7 +129,7 @@ class PolicyHandlers(Handlers):
     async def ListRoles(self, caller: Caller, request: pb.ListRolesRequest) -> pb.ListRolesResponse:
         wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
-        after = fields.key_id("page_token", request.page_token) if request.page_token else ""
+        after = fields.basic_id("page_token", request.page_token) if request.page_token else ""
         records = await self._access.roles(caller.principal, after, size, wanted)
         return pb.ListRolesResponse(
             header=self._headers.make(wanted),
@@ -193,7 +194,7 @@ class PolicyHandlers(Handlers):
     async def ListTenants(self, caller: Caller, request: pb.ListTenantsRequest) -> pb.ListTenantsResponse:
         wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         size = fields.page_size(request.page_size)
-        after = fields.key_id("page_token", request.page_token) if request.page_token else ""
+        after = fields.basic_id("page_token", request.page_token) if request.page_token else ""
         records = await self._access.tenants(caller.principal, after, size, wanted)
         return pb.ListTenantsResponse(
             header=self._headers.make(wanted),
@@ -250,3 +251,6 @@ class PolicyHandlers(Handlers):
         response = messages.explanation(await self._access.explain(caller.principal, call, wanted))
         response.header.CopyFrom(self._headers.make(wanted))
         return response
+
+    def _describe(self, record: PolicyRecord) -> pb.Policy:
+        return messages.policy(record, warnings=self._access.check_capitals(record))

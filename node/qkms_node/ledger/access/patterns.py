@@ -25,3 +25,18 @@ def matches(pattern: str, value: str) -> bool:
 def any_matches(patterns: tuple[str, ...], value: str) -> bool:
     """Returns True if any of `patterns` matches `value`."""
     return any(matches(pattern, value) for pattern in patterns)
+
+
+def allows_key(pattern: str, key_id: str) -> bool:
+    """Like `matches`, for an allow. Only `*` and patterns with a colon reach into mounts: `app*` is not `app:*`.
+
+    `key_id` may also name a pair of SAEs, which has a slash.
+    """
+    if ":" in key_id and ":" not in pattern and "/" not in key_id:
+        return pattern == "*"
+    return matches(pattern, key_id)
+
+
+def denies_key(pattern: str, key_id: str) -> bool:
+    """Like `matches`, for a deny, which ignores the case of key ids, but not that of SAEs."""
+    return matches(pattern, key_id) if "/" in key_id else matches(pattern.lower(), key_id.lower())

@@ -13,6 +13,8 @@ class RuleRecord(Record, frozen=True):
     """One rule of a policy. Patterns may contain `*`. `grades` holds numbers of Grade; empty means any.
 
     `per_minute` 0 means no rate limit; otherwise a token bucket of `burst` calls refills at that rate.
+    `own_keys`: only keys that the caller, or a principal that matches `creators`, has created. Both need cluster
+    version 9.
     """
 
     actions: tuple[str, ...]
@@ -22,6 +24,8 @@ class RuleRecord(Record, frozen=True):
     grades: tuple[int, ...] = ()
     per_minute: int = 0
     burst: int = 0
+    own_keys: bool | UnsetType = UNSET
+    creators: tuple[str, ...] | UnsetType = UNSET
 
 
 class PolicyRecord(Record, frozen=True):
@@ -48,7 +52,7 @@ class RoleRecord(Record, frozen=True):
 
 
 class TenantRecord(Record, frozen=True):
-    """Quotas on keys whose key_id begins with `{tenant_id}.` and on sessions; 0 means no limit."""
+    """Quotas on keys whose key_id begins with `{tenant_id}.` or `{tenant_id}:`, and on sessions; 0: no limit."""
 
     tenant_id: str
     description: str

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from qkms_node.ledger.access.records import GrantRecord, PolicyRecord, RoleRecord, TenantRecord
+from qkms_node.ledger.access.records import GrantRecord, PolicyRecord, RoleRecord, RuleRecord, TenantRecord
 from qkms_node.ledger.commands import (
     CreateGrant,
     CreatePolicy,
@@ -57,6 +57,7 @@ def update_policy(state: State, command: UpdatePolicy) -> Outcome:
     """Replaces a policy's description and rules."""
     old = find_record("policies", state.policies, command.policy_id)
     _same("policies", command.policy_id, old.revision, command.expected_revision)
+    _require_understood(old, command)
     record = replace(
         old,
         description=command.description,
@@ -256,6 +257,22 @@ def _same(collection: str, identifier: str, actual: int, expected: int) -> None:
             expected=expected,
             actual=actual,
         )
+
+
+def _require_understood(old: PolicyRecord, command: UpdatePolicy) -> None:
+    """Clients before 0.2.0 read a rule for own keys as a deny. Refuses to store that in its place."""
+    misread = [_fold(rule) for rule in old.rules if rule.own_keys]
+    for number, rule in enumerate(command.rules):
+        if rule.effect == "deny" and rule not in old.rules and _fold(rule) in misread:
+            raise Refusal(
+                "INVALID_FIELD",
+                f"rules[{number}]: denies what policies/{old.policy_id} allows on own keys, which is how clients "
+                "before 0.2.0 read that rule; upgrade the client, or remove the rule before you add the deny",
+            )
+
+
+def _fold(rule: RuleRecord) -> tuple[tuple[str, ...], set[str]]:
+    return rule.actions, {pattern.lower() for pattern in rule.keys}
 
 
 def _known_policies(state: State, policies: tuple[str, ...]) -> None:

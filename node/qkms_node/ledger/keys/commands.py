@@ -59,6 +59,7 @@ class KeyChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     max_qber: float | None = None
     required_context: tuple[str, ...] | None = None
     allow_leases: bool | None = None
+    creator: str | None = None
 
 
 class UpdateKey(Mutation, frozen=True, tag="update_key"):

@@ -27,6 +27,7 @@ from qkms_node.ledger.commands import (
     BootstrapTopology,
     ClientCommand,
     CreateKey,
+    CreatePolicy,
     CreateToken,
     DeactivateVersion,
     DeclareTopology,
@@ -51,6 +52,7 @@ from qkms_node.ledger.commands import (
     StartHistory,
     UnknownCommand,
     UpdateKey,
+    UpdatePolicy,
 )
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.records import AlarmKind
@@ -108,6 +110,12 @@ def required_version(command: AnyCommand) -> int:
 
 def _needs_integrations(command: AnyCommand) -> bool:
     match command:
+        case ClientCommand() if command.request.owned:
+            return True
+        case UpdateKey() if command.changes.creator is not None:
+            return True
+        case CreatePolicy() | UpdatePolicy():
+            return any(rule.own_keys for rule in command.rules)
         case ImportKey():
             return True
         case CreateKey():

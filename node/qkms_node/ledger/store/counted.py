@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from qkms.key_ids import tenant_of
+from qkms.key_ids import is_object_id, tenant_of
 from qkms_node.ledger.access.records import GrantRecord, TokenRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord, SessionState
@@ -170,8 +170,12 @@ class TokenTable(CountedTable[str, TokenRecord]):
 
 
 def key_tally() -> NameTable[KeyRecord]:
-    """Counts keys by tenant and by algorithm."""
-    return NameTable(tenant=lambda key_id, _: tenant_of(key_id), algorithm=lambda _, key: key.algorithm)
+    """Counts keys by tenant and by algorithm, and KMIP objects by creator."""
+    return NameTable(
+        tenant=lambda key_id, _: tenant_of(key_id),
+        algorithm=lambda _, key: key.algorithm,
+        object_creator=lambda key_id, key: (key.creator or "") if is_object_id(key_id) else None,
+    )
 
 
 def version_tally() -> CountedTable[tuple[str, int], VersionRecord]:

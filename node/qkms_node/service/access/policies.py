@@ -8,9 +8,11 @@ permission that it delegates. If the grantor later loses a permission, the grant
 from collections.abc import Mapping
 from dataclasses import dataclass
 from heapq import nsmallest
+from itertools import islice
 from typing import TypeVar
 
 from qkms_node.access.guard import Guard
+from qkms_node.access.key_warnings import check_capitals, list_capitalized
 from qkms_node.access.policy import Call, Explanation
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.access.quotas import sessions_of
@@ -24,6 +26,8 @@ from qkms_node.service.ledger.proposer import Proposer
 from qkms_node.service.ledger.store import LedgerStore
 
 T = TypeVar("T")
+
+MAX_CHECKED = 8
 
 
 @dataclass(frozen=True)
@@ -95,6 +99,12 @@ class Access:
         await admit(self._guard, self._freshness, wanted, principal, "policies.list")
         with self._store.view() as state:
             return _page(state.policies, after, limit)
+
+    def check_capitals(self, policy: PolicyRecord) -> list[str]:
+        """Returns warnings about a policy that the caller may read; checks its first patterns with capitals."""
+        with self._store.view() as state:
+            found = [check_capitals(state, *each) for each in islice(list_capitalized(policy), MAX_CHECKED)]
+        return list(filter(None, found))
 
     async def role(self, principal: str, role_id: str, wanted: Consistency) -> RoleRecord:
         """Returns one role."""

@@ -46,7 +46,7 @@ class KeyUseCases:
         """
         selection = self._versions.select(key_id, number)
         try:
-            self._guard.require(principal, action, key_id, context, selection.grade, implied_by)
+            self._guard.require(principal, action, key_id, context, selection.grade, implied_by, selection.key)
         except QkmsError as error:
             if error.code == "PERMISSION_DENIED" and wanted is not None and wanted.level in EXACT:
                 self._wait_until_fresh(key_id, number, wanted)  # this node may lack a new permission

@@ -58,9 +58,9 @@ class Leasing(KeyUseCases):
         `check_value`: that of the material which the caller holds; empty if unknown.
         """
         selection = self._versions.select(key_id, number)
-        self._guard.unlimited(principal, "crypto.lease", key_id, context, selection.grade)
-        self._guard.unlimited(principal, "crypto.encrypt", key_id, context, selection.grade)
-        self._guard.unlimited(principal, "crypto.decrypt", key_id, context, selection.grade)
+        self._guard.unlimited(principal, "crypto.lease", key_id, context, selection.grade, selection.key)
+        self._guard.unlimited(principal, "crypto.encrypt", key_id, context, selection.grade, selection.key)
+        self._guard.unlimited(principal, "crypto.decrypt", key_id, context, selection.grade, selection.key)
         # With a state at most half as old as allowed, at least half of the time is left.
         wanted = Consistency(Level.BOUNDED, 0, max(1, selection.key.max_staleness_ms // 2 if selection.key else 0))
         effective = self._versions.is_fresh(selection, wanted) or self._wait_until_fresh(key_id, number, wanted)

@@ -94,6 +94,8 @@ class Keys:
     async def update(self, request: Request, key_id: str, changes: KeyChanges, expected_revision: int) -> Outcome:
         """Changes settings of a key; only if it is at `expected_revision`, unless that is 0."""
         self._guard.require(request.principal, "keys.update", key_id)
+        if changes.creator is not None:  # it decides whom rules for own keys allow
+            self._guard.require(request.principal, "policies.update")
         return await self._proposer.execute(UpdateKey(request, key_id, changes, expected_revision))
 
     async def switch(self, action: str, request: Request, key_id: str) -> Outcome:

@@ -9,10 +9,13 @@ from qkms_node.service.ledger.store import LedgerStore
 
 
 def choose_object_id(guard: Guard, store: LedgerStore, principal: str) -> str:
-    """Returns `kmip-UUID`, or `TENANT.kmip-UUID` for the principal's first tenant in which it may create keys."""
+    """Returns `kmip-UUID`, or `TENANT.kmip-UUID` for the principal's first tenant in which it may create keys.
+
+    Rules for `kmip-*` and `*` predate objects of tenants, and keep their ids, unless they are for own keys.
+    """
     unique = str(uuid.uuid4())
     plain = join_object_id("", unique)
-    if guard.allows(principal, "keys.create", plain):
+    if guard.allows(principal, "keys.create", plain, creator=""):
         return plain
     with store.view() as state:
         tenants = sorted(name for name, tenant in state.tenants.items() if belongs(tenant, principal))

@@ -141,7 +141,7 @@ class Watch:
             events += (
                 EventRecord(revision, EventType.KEY_UPDATED, f"keys/{key.key_id}", 0, 0, now_ms)
                 for key in page.keys
-                if self._guard.allows(principal, "keys.watch", key.key_id)
+                if self._guard.allows(principal, "keys.watch", key.key_id, creator=key.creator or "")
             )
             if not (last := page.after):
                 break
@@ -204,4 +204,6 @@ class Watch:
         if event.type is EventType.MEMBER_CHANGED:
             return not key_id and self._guard.allows(principal, "cluster.status")
         name = event.name.removeprefix("keys/")
-        return (not key_id or name == key_id) and self._guard.allows(principal, "keys.watch", name)
+        if key_id and name != key_id:
+            return False
+        return self._guard.allows(principal, "keys.watch", name, creator=event.creator or "")

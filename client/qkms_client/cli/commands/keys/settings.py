@@ -124,6 +124,13 @@ SETTINGS = (
     _flag("deletion_protection", "Refuse to destroy the key's versions."),
     _flag("allow_leases", "Let services lease the key, to encrypt and decrypt locally."),
     _flag("allow_compromised_decrypt", "Let compromised versions still decrypt."),
+    Setting(
+        "creator",
+        None,
+        click.option(
+            "--creator", metavar="PRINCIPAL", help="Owner for rules with --own-keys. Also needs policies.update."
+        ),
+    ),
 )
 
 _CLEARS = {

@@ -28,6 +28,7 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
             ",".join(k.required_context) or None,
             "yes" if k.allow_leases else None,
             _labels(k),
+            k.creator,
         )
         for k in keys
     ]
@@ -46,6 +47,7 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
         "required context",
         "leases",
         "labels",
+        "creator",
     )
     click.echo(table(columns, rows))
 

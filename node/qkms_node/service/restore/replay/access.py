@@ -114,6 +114,8 @@ def _describe(record: PolicyRecord | RoleRecord | None) -> str:
 
 def _describe_rule(rule: RuleRecord) -> str:
     parts = [f"{rule.effect} {', '.join(rule.actions)} on {', '.join(rule.keys)}"]
+    if rule.own_keys:
+        parts.append(f"if created by {' or '.join(('the caller', *(rule.creators or ())))}")
     if rule.context_keys:
         parts.append(f"with context {', '.join(rule.context_keys)}")
     if rule.grades:

@@ -1,11 +1,12 @@
 """Combines the policies and roles of a backup with later ones: all later denies, and the allows of both."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from qkms.access_patterns import EXTERNAL
-from qkms_node.ledger.access.patterns import matches
+from qkms_node.ledger.access.patterns import allows_key, matches
 from qkms_node.ledger.access.records import PolicyRecord, RoleRecord, RuleRecord
 
 Policies = Mapping[str, PolicyRecord]
@@ -44,10 +45,11 @@ def _allows(rule: RuleRecord) -> bool:
 
 def _intersect_rules(allowed: list[RuleRecord], new: RuleRecord) -> Iterator[RuleRecord]:
     for old in allowed:
-        actions, keys = _intersect(old.actions, new.actions), _intersect(old.keys, new.keys)
+        actions, keys = _intersect(old.actions, new.actions), _intersect(old.keys, new.keys, _covers_keys)
         grades = tuple(grade for grade in new.grades or old.grades if grade in (old.grades or new.grades))
         if actions and keys and (grades or not (old.grades or new.grades)):
             limited = [rule for rule in (new, old) if rule.per_minute] or [new]
+            shared = [rule.creators or () for rule in (old, new) if rule.own_keys]
             yield replace(
                 new,
                 actions=actions,
@@ -56,17 +58,27 @@ def _intersect_rules(allowed: list[RuleRecord], new: RuleRecord) -> Iterator[Rul
                 context_keys=tuple(dict.fromkeys(new.context_keys + old.context_keys)),
                 per_minute=min(rule.per_minute for rule in limited),
                 burst=min(rule.burst for rule in limited),
+                own_keys=new.own_keys or old.own_keys,
+                creators=(_intersect(shared[0], shared[-1]) if shared else ()) or UNSET,
             )
 
 
-def _intersect(old: tuple[str, ...], new: tuple[str, ...]) -> tuple[str, ...]:
-    """The patterns of each side that a pattern of the other covers. Patterns that only overlap are dropped."""
-    kept = tuple(pattern for pattern in new if _is_covered(pattern, old))
-    return kept + tuple(pattern for pattern in old if _is_covered(pattern, new) and not _is_covered(pattern, kept))
-
-
-def _is_covered(pattern: str, others: tuple[str, ...]) -> bool:
+def _covers(wider: str, pattern: str) -> bool:
     # `*` allows nothing to the clients of another CA.
-    return any(
-        matches(each, pattern) and each.startswith(EXTERNAL) == pattern.startswith(EXTERNAL) for each in others
-    )
+    return matches(wider, pattern) and wider.startswith(EXTERNAL) == pattern.startswith(EXTERNAL)
+
+
+def _covers_keys(wider: str, pattern: str) -> bool:
+    return wider == "*" or (pattern != "*" and allows_key(wider, pattern))
+
+
+def _intersect(
+    old: tuple[str, ...], new: tuple[str, ...], covers: Callable[[str, str], bool] = _covers
+) -> tuple[str, ...]:
+    """The patterns of each side that a pattern of the other covers. Patterns that only overlap are dropped."""
+
+    def is_covered(pattern: str, others: tuple[str, ...]) -> bool:
+        return any(covers(each, pattern) for each in others)
+
+    kept = tuple(pattern for pattern in new if is_covered(pattern, old))
+    return kept + tuple(pattern for pattern in old if is_covered(pattern, new) and not is_covered(pattern, kept))

@@ -1,0 +1,82 @@
+"""Reports access rules that are valid, but do not fit the keys that exist. Pure."""
+
+from collections.abc import Collection, Iterator
+from itertools import islice
+
+from qkms.key_ids import OBJECT_PREFIX, join_object_id
+from qkms_node.access.pattern_index import PatternIndex
+from qkms_node.access.policy import Call, Rule, Rules, holds, rule_mismatch
+from qkms_node.ledger.access.patterns import allows_key, any_matches
+from qkms_node.ledger.access.records import PolicyRecord
+from qkms_node.ledger.state import State
+
+MAX_COMPARED = 100
+"""Keys that a pattern is compared with."""
+MAX_NAMED = 3
+
+_REACHING = ("keys.export", "keys.destroy", "crypto.decrypt")
+_UNIQUE = "00000000-0000-4000-8000-000000000000"
+
+
+def list_capitalized(policy: PolicyRecord) -> Iterator[tuple[str, str]]:
+    """Yields the place and the pattern for each allow on key ids with capitals."""
+    for number, rule in enumerate(policy.rules):
+        for pattern in rule.keys if rule.effect == "allow" else ():
+            if pattern != pattern.lower() and "/" not in pattern:
+                yield f"policies/{policy.policy_id}: rules[{number}].keys", pattern
+
+
+def check_capitals(state: State, where: str, pattern: str) -> str:
+    """Returns a warning if the pattern of an allow matches no key, but would in lower case."""
+
+    def finds(wanted: str) -> bool:
+        names = state.keys.after("", wanted.partition("*")[0])
+        return any(allows_key(wanted, name) for name in islice(names, MAX_COMPARED))
+
+    if not finds(pattern.lower()) or finds(pattern):
+        return ""
+    return f"{where}: {pattern!r} matches no key, because case matters; did you mean {pattern.lower()!r}?"
+
+
+def describe_ownerless(count: int) -> str:
+    """The warning about KMIP objects that rules with `own_keys` do not cover."""
+    return (
+        f"KMIP objects without a creator: {count}; no rule with --own-keys covers them. "
+        "Assign one with `qkms keys update KEY --creator PRINCIPAL`"
+    )
+
+
+def check_shared_objects(rules: Rules, tenants: Collection[str], creators: Collection[str]) -> list[str]:
+    """Returns a warning if several principals reach each other's KMIP objects.
+
+    `creators`: those of the existing objects. A rule counts if it is written for objects, or for one of them.
+    """
+    unconditional = (rule for rule in rules.rules if rule.allow and not rule.own_keys)
+    index = PatternIndex((rule for rule in unconditional if _is_for_objects(rule, creators)), lambda r: r.keys)
+    names: set[str] = set()
+    for tenant in ("", *tenants) if index.items else ():
+        uid = join_object_id(tenant, _UNIQUE)
+        reaching = {(r.name, p) for r in index.find(uid) for p in r.principals if _reaches(rules, r, p, uid)}
+        principals = {pattern for _, pattern in reaching}
+        if len(principals) > 1 or any("*" in pattern for pattern in principals):
+            names.update(name for name, _ in reaching)
+        if len(names) > MAX_NAMED:
+            break
+    if not names:
+        return []
+    named = ", ".join(sorted(names)[:MAX_NAMED]) + (" and more" if len(names) > MAX_NAMED else "")
+    return [f"KMIP objects are open to several principals by {named}; limit each to its own with --own-keys"]
+
+
+def _is_for_objects(rule: Rule, creators: Collection[str]) -> bool:
+    return any(OBJECT_PREFIX.rstrip("-") in pattern for pattern in rule.keys) or any(
+        any_matches(rule.principals, creator) for creator in creators
+    )
+
+
+def _reaches(rules: Rules, rule: Rule, pattern: str, uid: str) -> bool:
+    """Whether the rule lets principals of this pattern, other than admins, read or destroy another's object."""
+    if any_matches(rules.admins, pattern):
+        return False
+    calls = (Call(pattern, action, uid, creator="") for action in _REACHING)
+    return any(not rule_mismatch(rule, call) and holds(rules, call) for call in calls)
