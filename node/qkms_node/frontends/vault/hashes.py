@@ -23,6 +23,11 @@ def check_name(field: str, name: str, names: Sequence[str]) -> str:
     return name
 
 
+def read_first(body: Body, *names: str) -> str:
+    """The first of these text fields that is not empty. As in Vault, the others must be text as well."""
+    return next(filter(None, [fields.text(body, name) for name in names]), "")
+
+
 def read_input(body: Body) -> bytes:
     """Reads `input`, which may be empty but not missing: a misspelled name would always give the same result."""
     if body.get("input") is None:
@@ -33,7 +38,7 @@ def read_input(body: Body) -> bytes:
 async def hash_input(call: VaultRequest) -> Envelope:
     """The hash of `input`."""
     body, encode = call.body, _read_format(call.body, "hex")
-    name = check_name("algorithm", fields.text(body, "urlalgorithm") or fields.text(body, "algorithm"), _DIGESTS)
+    name = check_name("algorithm", read_first(body, "urlalgorithm", "algorithm"), _DIGESTS)
     digest = await call.call(call.api.transit.hash, Message("", 0, read_input(body), name or "sha2-256"))
     return Envelope({"sum": encode(digest)})
 
@@ -46,7 +51,9 @@ async def draw_random(call: VaultRequest) -> Envelope:
         source, count = "", source
     check_name("source", source, ("platform", "seal", "all"))
     check_name("drbg", fields.text(body, "drbg"), ("auto", "hmacdrbg"))
-    size = fields.integer({"bytes": count.lstrip("0")} if count else body, "bytes", 32)
+    size = fields.integer(body, "bytes", 32)
+    if count:
+        size = fields.integer({"bytes": count.lstrip("0")}, "bytes")
     if not 1 <= size <= MAX_RANDOM:
         raise InvalidField("bytes", f"must be 1 to {MAX_RANDOM}")
     drawn = b""
@@ -62,7 +69,11 @@ def _read_format(body: Body, default: str) -> Callable[[bytes], str]:
 
 
 _EMPTY = "empty means the default"
-_HASH_NOTES = {"input": "null counts as missing", "algorithm": _EMPTY, "format": _EMPTY}
+_HASH_NOTES = {
+    "input": "must be given and not null, although Vault's `sys/tools` does not check that",
+    "algorithm": _EMPTY,
+    "format": _EMPTY,
+}
 _RANDOM_NOTES = {
     "bytes": f"up to {MAX_RANDOM}; null means the default",
     "format": _EMPTY,

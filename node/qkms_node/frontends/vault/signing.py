@@ -8,7 +8,7 @@ from qkms_node.api.handlers.transit import HASH_NAMES, Message, TransitOptions
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.hashes import check_name, read_input
+from qkms_node.frontends.vault.hashes import check_name, read_first, read_input
 from qkms_node.frontends.vault.items import PARTIAL_STATUS, Items, Results
 from qkms_node.frontends.vault.responses import Envelope
 from qkms_node.frontends.vault.routes import WRITE, Route, VaultRequest
@@ -47,7 +47,7 @@ async def mac(call: VaultRequest) -> Envelope:
     """Computes HMACs."""
     body, name, version = call.body, call.key_name, fields.number(call.body, "key_version")
     in_path = fields.text(body, "urlalgorithm")
-    hash_name = check_name("algorithm", in_path or fields.text(body, "algorithm"), HASH_NAMES)
+    hash_name = check_name("algorithm", read_first(body, "urlalgorithm", "algorithm"), HASH_NAMES)
     former = "" if in_path else check_name("hash_algorithm", fields.text(body, "hash_algorithm"), HASH_NAMES)
     if former:
         call.warnings.append("hash_algorithm is ignored by Vault, and by keys with its defaults; send algorithm")
@@ -93,8 +93,8 @@ async def _verify_signatures(call: VaultRequest) -> Results:
 
 async def _verify_macs(call: VaultRequest) -> Results:
     body, name = call.body, call.key_name
-    named = (fields.text(body, each) for each in ("urlalgorithm", "hash_algorithm", "algorithm"))
-    hash_name = check_name("hash_algorithm", next(filter(None, named), ""), HASH_NAMES)
+    named = read_first(body, "urlalgorithm", "hash_algorithm", "algorithm")
+    hash_name = check_name("hash_algorithm", named, HASH_NAMES)
 
     def decode(item: Body) -> Message:
         version, proof = _read_proof(item, "hmac")
@@ -114,9 +114,9 @@ def _read_proof(item: Body, name: str, *, jws: bool = False) -> tuple[int, bytes
 
 def _read_options(call: VaultRequest) -> TransitOptions:
     body = call.body
-    hash_name, deprecated = fields.text(body, "urlalgorithm"), fields.text(body, "algorithm")
+    hash_name, deprecated = read_first(body, "urlalgorithm", "hash_algorithm"), fields.text(body, "algorithm")
     if not hash_name and "hash_algorithm" in body:  # otherwise its default takes precedence over `algorithm`
-        hash_name = fields.text(body, "hash_algorithm") or deprecated
+        hash_name = deprecated
     if deprecated and deprecated != (hash_name or "sha2-256"):
         call.warnings.append("algorithm is ignored for signatures, as in Vault; send hash_algorithm")
     check_name("hash_algorithm", hash_name, (*HASH_NAMES, "none"))

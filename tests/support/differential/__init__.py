@@ -1,0 +1,6 @@
+"""Sends the same generated requests to a Vault server and to a node, and compares status, shape and meaning.
+
+Each module in SUBJECTS has `ACCEPTED`, the differences that it expects, and `async def generate(run)`.
+"""
+
+SUBJECTS = ("signing", "hashes")
