@@ -70,7 +70,7 @@ def _read_format(body: Body, default: str) -> Callable[[bytes], str]:
 
 _EMPTY = "empty means the default"
 _HASH_NOTES = {
-    "input": "must be given and not null, although Vault's `sys/tools` does not check that",
+    "input": "must not be missing or null, even in `sys/tools`",
     "algorithm": _EMPTY,
     "format": _EMPTY,
 }

@@ -67,12 +67,14 @@ def create(
 
     \b
     Operations of each algorithm:
-      AES_256_GCM                   encrypt, decrypt, rewrap, datakey, derive
+      AES_*, CHACHA20_POLY1305      encrypt, decrypt, rewrap, datakey, derive
       HMAC_*                        mac, verify-mac
       ED25519, ECDSA_*, RSA_*_PSS_* sign, verify, public-key
       ML_DSA_*                      the same, post-quantum
       SLH_DSA_*                     the same, post-quantum and hash-based; experimental
       RSA_*_OAEP_*                  encrypt, decrypt, public-key
+      RSA_2048, RSA_3072, RSA_4096  sign, verify, encrypt, decrypt, public-key
+      SECRET_DATA                   only keys import and keys export
       ML_KEM_*, X25519MLKEM768      encapsulate, decapsulate, public-key
     """
     confirm_period(given["rotation_period"], yes=yes)
