@@ -216,6 +216,13 @@ def test_private_key_does_not_become_hmac_key(server, qkms):
         client.import_private_key(key, pem)
 
 
+def test_secret_data_takes_a_key_file_only_as_it_is(qkms):
+    key, pem = create_key(qkms, "SECRET_DATA"), private_key("p384")
+    assert "--format raw" in qkms("keys", "import", key, data=pem, code=USAGE).stderr
+    qkms("keys", "import", key, "--format", "raw", data=pem)
+    qkms("keys", "import", create_key(qkms, "CHACHA20_POLY1305"), data=json.dumps(OCT))
+
+
 @pytest.mark.parametrize("passphrase", ["", TYPED])
 def test_pkcs12_is_decoded(tmp_path, passphrase):
     (tmp_path / "key").write_bytes(private_key("p384"))
