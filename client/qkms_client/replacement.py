@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+from qkms.key_ids import BASIC_NAME
 from qkms.sites import count_tolerated
 from qkms_client.errors import InvalidField, MemberExists, MemberNotFound, UpgradeRequired
 from qkms_client.types import Member, MemberRole
@@ -20,7 +21,7 @@ from qkms_client.types.replacement import ReplacementStep
 MAX_VOTERS = 9
 SIGNING, ENROLMENT, KME = "signing", "enrolment", "kme"
 _UNIQUE = ("id", "raft_address", "rpc_address", "sae_id")
-_NAME = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
+_NAME = re.compile(BASIC_NAME)
 _SAE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}")
 _LABEL = r"[A-Za-z0-9_-]{1,63}"
 _ADDRESS = re.compile(rf"(\[[0-9a-fA-F:.]+\]|{_LABEL}(\.{_LABEL})*\.?):(?P<port>[1-9][0-9]{{0,4}})")

@@ -4,19 +4,23 @@ import base64
 import os
 import secrets
 import tomllib
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import tomli_w
 
+from qkms.key_ids import OBJECT_PREFIX
 from qkms.pki.development import DevelopmentPki, Identity
-from qkms_client import Client
+from qkms_client import Client, Rule, errors
 from qkms_dev.cluster.layout import Layout
 from qkms_dev.cluster.network import Network
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS
 
 SERVICE = "payments"
 """The service on whose behalf clients of other protocols call."""
+KMIP_CLIENT = Identity("kmip", "database")
 AWS_PATH = "/kms/xks/v1"
 TOKEN_TTL = timedelta(days=30)
 _ACCESS_KEY_CHARACTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
@@ -71,12 +75,26 @@ def write_endpoints_file(
             "vault": at("vault") | {"token": token} | service.table(),
             "xks": at("xks")
             | {"path": AWS_PATH, **{name: aws[name] for name in ("access_key_id", "secret_access_key")}},
-            "kmip": at("kmip", "") | service.table(),
+            "kmip": at("kmip", "") | authority.issue(_admit_kmip_client(operator)).table(),
             "etsi014": at("northbound") | {"sae": "sae:a", "peer": "sae:b"} | encryptor.table(),
             "skip": at("northbound_skip") | {"peer": "sae:b"} | encryptor.table(),
         },
     )
     return path
+
+
+def _admit_kmip_client(operator: Client) -> Identity:
+    """Gives KMIP clients their own objects, and returns one. Nodes of an older release have no such rules."""
+    if operator.status().cluster_version < INTEGRATIONS:
+        return Identity("service", SERVICE)
+    with suppress(errors.PolicyExists):
+        operator.create_policy("dev-kmip", [Rule(("keys.*", "crypto.*"), (f"{OBJECT_PREFIX}*",), own_keys=True)])
+    with suppress(errors.RoleExists):
+        operator.create_role("dev-kmip", principals=[Identity("kmip", "*").uri], policies=["dev-kmip"])
+    for key in operator.list_keys(prefix=OBJECT_PREFIX):
+        if not key.creator:
+            operator.update_key(key, creator=KMIP_CLIENT.uri)
+    return KMIP_CLIENT
 
 
 def _aws_file(layout: Layout) -> Path:

@@ -153,7 +153,7 @@ class Guard:
         self._decide(principal, action, key_id, context, grade, implied_by)
 
     def confirm(self) -> tuple[Ownership, ...]:
-        """Like `still`, for everything that the current call was allowed: the ledger may have changed since.
+        """Like `still`, for the latest that the current call was allowed: the ledger may have changed since.
 
         Returns the conditions on creators that the call depends on.
         """
@@ -200,8 +200,8 @@ class Guard:
         decision, noted = self._decisions.get(question) or self._evaluate(question, now_ms)
         if (call := trail.get()) is not None:
             call.note(noted, context)
-            if decision.allowed and len(call.granted) < MAX_NOTED and question not in call.granted:
-                call.granted += (question,)
+            if decision.allowed and question not in call.granted:
+                call.granted = (*call.granted[1 - MAX_NOTED :], question)
                 if decision.owned is not None:
                     call.confirm = self.confirm
         if self._logs_decisions:

@@ -23,6 +23,7 @@ from cryptography import x509
 
 from qkms.fs.atomic import write_durably
 from qkms.fs.redaction import redact
+from qkms.key_ids import BASIC_NAME
 from qkms.pki.authority import KEY, PASSPHRASE, Authority, Subject, certificate_request, create_passphrase
 from qkms.pki.chains import to_pem
 from qkms.pki.development import MAX_COMMON_NAME
@@ -50,7 +51,7 @@ SIGNERS = 2
 """Nodes that get an intermediate CA, to renew certificates and admit members: one may be down."""
 OPERATOR = "operator"
 
-_ID = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
+_ID = re.compile(BASIC_NAME)
 _AUDITOR_ACTIONS = [
     *("audit.query", "audit.verify", "cluster.status", "cluster.members", "links.list", "keys.list", "keys.get"),
     *("metrics.read", "policies.list", "policies.get", "policies.explain", "roles.list", "roles.get"),

@@ -35,7 +35,7 @@ TRUST_DOMAIN = "qkms.dev"
 # A certificate that expires sooner is issued again on request.
 RENEW_BEFORE = timedelta(days=1)
 
-Kind = Literal["node", "kme", "service", "operator", "sae"]
+Kind = Literal["node", "kme", "service", "operator", "sae", "kmip"]
 SERVERS = ("node", "kme")
 MAX_COMMON_NAME = 64  # RFC 5280, ub-common-name
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from qkms.addresses import split_address
+from qkms.key_ids import BASIC_NAME
 from qkms_qkd.http.identity import normal_identity
 from qkms_qkd.kme.config.toml_files import SettingsError, decode_toml, read_bytes
 from qkms_qkd.plan.file import find_problems
@@ -26,7 +27,7 @@ MAX_NODES = 9
 MAX_SITES = 64
 _FOLDERS = ("ca", "operator", KME_FOLDER)
 """What a cluster's folder has besides those of the nodes."""
-_NAME = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
+_NAME = re.compile(BASIC_NAME)
 _Problems = Iterator[tuple[str, str]]
 
 

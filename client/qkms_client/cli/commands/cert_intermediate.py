@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from qkms.cli.parameters import STREAM, DiskPath, Duration, describe_input
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import is_pem, normalize_pem
+from qkms.key_ids import BASIC_NAME
 from qkms.pki.authority import BUNDLE, CERTIFICATE, INTERMEDIATE_LIFETIME, Authority, AuthorityUnusable, Subject
 from qkms.pki.chains import der_to_pem, to_pem
 from qkms.pki.intermediates import CaFiles, record_intermediate, write_intermediate
@@ -32,7 +33,7 @@ from qkms_client.transport.node_calls import open_enrol_service
 from qkms_client.transport.status import NotSent
 
 CALL_S = 10.0
-_NODE_ID = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
+_NODE_ID = re.compile(BASIC_NAME)
 
 
 @click.command()

@@ -19,7 +19,7 @@ from qkms_client.types.access import Grant, Tenant
 def tenant() -> None:
     """Manage tenants and their quotas.
 
-    A tenant's keys are those whose id begins with the tenant's id and a dot.
+    A tenant's keys are those whose id begins with the tenant's id and a dot or colon.
 
     \b
     Examples:

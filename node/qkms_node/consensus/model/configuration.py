@@ -10,7 +10,9 @@ from typing import Annotated
 
 import msgspec
 
-MemberId = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$")]
+from qkms.key_ids import BASIC_NAME
+
+MemberId = Annotated[str, msgspec.Meta(pattern=f"^{BASIC_NAME}$")]
 Address = Annotated[str, msgspec.Meta(min_length=3, max_length=300)]
 Members = dict[MemberId, Address]
 

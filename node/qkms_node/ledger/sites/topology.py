@@ -9,13 +9,14 @@ from dataclasses import dataclass
 from functools import cached_property
 from itertools import combinations, count
 
+from qkms.key_ids import BASIC_NAME
 from qkms_node.ledger.members.cluster_version import SITES, cluster_version
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.sites.records import AttachmentRecord, DeclarationRecord, LinkRecord, RootPolicy
 from qkms_node.ledger.state import State
 
 DECLARATION = "topology"
-SITE_NAME = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
+SITE_NAME = re.compile(BASIC_NAME)
 
 
 @dataclass(frozen=True)
