@@ -15,7 +15,21 @@ spec:
     command: [qkms-agent, kubernetes, --key, etcd, --socket, /run/qkms/kms.sock]
     env:
     - {name: QKMS_PROFILE, value: /etc/kubernetes/qkms/etcd/profile.toml}
+    # Only a plugin that hangs is restarted: during an outage, a restart would lose the keys in memory.
+    livenessProbe:
+      exec:
+        command: [qkms-agent, kubernetes-status, --live, --socket, /run/qkms/kms.sock]
+      periodSeconds: 60
+      timeoutSeconds: 20
+      failureThreshold: 3
+    readinessProbe:
+      exec:
+        command: [qkms-agent, kubernetes-status, --socket, /run/qkms/kms.sock]
+      periodSeconds: 30
+      timeoutSeconds: 20
+      failureThreshold: 2
     resources:
+      requests: {cpu: 50m, memory: 128Mi}
       limits: {memory: 256Mi}
     securityContext:
       runAsUser: 0  # as the API server, which is the only one to open the socket

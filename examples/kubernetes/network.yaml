@@ -1,4 +1,5 @@
-# Nodes talk to each other and to the name service. Pods of any namespace with the label qkms-client may call them.
+# Nodes talk to each other and to the name service. Pods of any namespace with the label qkms-client may call them,
+# and those with the label qkms-metrics may scrape them.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -26,6 +27,23 @@ spec:
     ports:
     - {port: 9201}
     - {port: 9204}
+    - {port: 8200}
+    - {port: 5696}
+    - {port: 8443}
+    - {port: 9301}
+    - {port: 9302}
+  - from:
+    - namespaceSelector: {}
+      podSelector:
+        matchLabels:
+          qkms-metrics: "true"
+    ports:
+    - {port: 9465}
+  # For callers outside Kubernetes, such as the load balancer of AWS KMS or encryptors, add their addresses:
+  # - from:
+  #   - ipBlock: {cidr: 10.0.0.0/24}
+  #   ports:
+  #   - {port: 8443}
   egress:
   - to:
     - podSelector:

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,12 @@ ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
 MANIFESTS = sorted((ROOT / "examples" / "kubernetes").glob("*.yaml"))
 NODES = ("qkms-0", "qkms-1", "qkms-2")
+FETCH = """
+import ssl, sys, urllib.request
+context = ssl.create_default_context(cafile="/profile/ca.pem")
+context.load_cert_chain("/profile/operator.pem", "/profile/operator.key")
+urllib.request.build_opener(urllib.request.HTTPSHandler(context=context)).open(sys.argv[1])
+"""
 
 
 def read_commands(*words: str) -> list[list[str]]:
@@ -55,6 +62,21 @@ def test_manifests_match_the_schemas_of_kubernetes(version: str) -> None:
         kubernetes_validate.validate(manifest, version, strict=True)
 
 
+def test_every_port_has_a_service_and_a_rule_of_the_network_policy() -> None:
+    found = load_manifests()
+    [container] = found["StatefulSet", "qkms"]["spec"]["template"]["spec"]["containers"]
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+    services = (found["Service", name]["spec"] for name in ("qkms", "integrations"))
+    assert {port["name"]: port["port"] for service in services for port in service["ports"]} == ports
+    rules = found["NetworkPolicy", "qkms"]["spec"]["ingress"]
+    assert {port["port"] for rule in rules for port in rule["ports"]} == set(ports.values())
+    example = tomllib.loads((ROOT / "docs/node.toml").read_text())
+    sections = example["integrations"] | {name: example["northbound"][name] for name in ("etsi014", "skip")}
+    assert {
+        name: int(each["listen"].rpartition(":")[2]) for name, each in sections.items()
+    }.items() <= ports.items()
+
+
 @pytest.fixture(scope="module")
 def image() -> Iterator[Image]:
     if reason := missing():
@@ -83,12 +105,20 @@ def pods(image: Image, tmp_path: Path) -> Iterator[dict[str, Pod]]:
     [command] = read_commands("init", "--node qkms-0=")
     done = run([BIN / command[0], *command[1:], "--dir", tmp_path / "example"])
     assert done.returncode == 0, done.stderr
+    [command] = read_commands("--host integrations")
+    done = subprocess.run([BIN / command[0], *command[1:]], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    page = (ROOT / "docs/operate/deploy.md").read_text()
+    [sections] = re.findall(r"```toml\n(\[metrics].*?)```", page, re.DOTALL)
+    for name in NODES:
+        with (tmp_path / "example" / name / "node.toml").open("a") as config:
+            config.write(f"\n{sections}")
     template = nodes["template"]["spec"] | {"volumeClaimTemplates": nodes["volumeClaimTemplates"]}
     specs = dict.fromkeys(NODES, template) | {"operator": found["Pod", "operator"]["spec"]}
     addresses = {name: f"192.0.2.{number}" for number, name in enumerate(specs, 1)}
     hosts = tmp_path / "hosts"
     lines = (f"{address} {name}.{domain}\n" for name, address in addresses.items())
-    hosts.write_text("127.0.0.1 localhost\n" + "".join(lines))
+    hosts.write_text(f"127.0.0.1 localhost\n{addresses['qkms-0']} integrations.qkms.svc\n" + "".join(lines))
     with connected(f"qkms-{os.getpid()}", addresses) as namespaces:
         yield {
             name: Pod(
@@ -150,6 +180,8 @@ def test_the_manifests_run_the_image_as_a_cluster(pods: dict[str, Pod], tmp_path
             running[name].wait_ready(lambda name=name: require(pods[name].probe("livenessProbe")))
         assert all(f"{name} " in operator("status") for name in NODES)
         operator("keys", "create", "orders")
+        for address in ("qkms-1.qkms.qkms.svc:9465/metrics", "integrations.qkms.svc:8200/v1/transit/keys/orders"):
+            require(pods["operator"].inside("python3", "-c", FETCH, f"https://{address}"))
         assert running["qkms-1"].terminate() == 0
         assert run(pods["qkms-1"].probe("livenessProbe")).returncode == 1
         start("qkms-1")

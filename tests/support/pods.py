@@ -111,6 +111,7 @@ class Pod:
             return
         place = self.folder / volume["name"]
         shutil.rmtree(place, ignore_errors=True)
+        (place / "..data").mkdir(parents=True)
         files, mode = self._secret_files(volume)
         for path, source in files.items():
             file = place / "..data" / path
@@ -124,7 +125,9 @@ class Pod:
     def _secret_files(self, volume: Manifest) -> tuple[dict[str, Path], int]:
         if "secret" in volume:
             secret = volume["secret"]
-            return {p.name: p for p in (self.secrets / secret["secretName"]).iterdir()}, secret["defaultMode"]
+            folder = self.secrets / secret["secretName"]
+            assert folder.exists() or secret.get("optional")
+            return {path.name: path for path in folder.glob("*")}, secret["defaultMode"]
         files = {}
         for source in volume["projected"]["sources"]:
             for item in source["secret"]["items"]:

@@ -28,6 +28,7 @@ from qkms_client.profile import load_profile
 from qkms_client.sync.client import Client
 
 MIN_PERIOD_S, MAX_PERIOD_S = 5.0, 86_400.0
+KMS_SOCKET = Path("/run/qkms/kms.sock")
 
 COMMON = (
     click.option(
@@ -174,7 +175,7 @@ def strongswan(ppk_id: str, connection: str | None, socket: Path, **given: Any) 
 @click.option(
     "--socket",
     type=DiskPath(dir_okay=False),
-    default=Path("/run/qkms/kms.sock"),
+    default=KMS_SOCKET,
     show_default=True,
     help="Unix socket for the API server; mode 0600. SOCKET.keys lists the encrypted keys in use.",
 )
@@ -190,13 +191,15 @@ def kubernetes(key: str, socket: Path, offline: float, profile: Path | None, as_
     """Encrypt the secrets of a Kubernetes cluster.
 
     Serves the KMS plugin interface, version 2, to the API server of this machine. While the cluster is
-    unavailable, it responds from memory, so that an API server can still start.
+    unavailable, it responds from memory, so that an API server can still start. Exit code 4: another process
+    serves the socket, or has removed it.
 
     \b
     Example:
       qkms-agent kubernetes --key etcd --socket /run/qkms/kms.sock
     """
-    from qkms_client.agent.kubernetes.plugin import SocketUnavailable, serve
+    from qkms_client.agent.kubernetes.plugin import serve
+    from qkms_client.agent.kubernetes.socket_file import SocketTaken, SocketUnavailable
     from qkms_client.agent.kubernetes.wrapping_keys import WrappingKeys
 
     def report(event: str, **fields: Any) -> None:
@@ -207,12 +210,45 @@ def kubernetes(key: str, socket: Path, offline: float, profile: Path | None, as_
     try:
         with Client(load_profile(profile)) as client:
             report("started", key=key, socket=str(socket))
-            serve(WrappingKeys(client, key, offline, path=Path(f"{socket}.keys"), report=report), socket, stop)
+            keys = WrappingKeys(client, key, offline, path=Path(f"{socket}.keys"), report=report)
+            serve(keys, socket, stop, report)
+    except SocketTaken as error:
+        print_lines(f"qkms-agent: {error}", err=True)
+        raise SystemExit(UNAVAILABLE) from None
     except SocketUnavailable as error:
         raise click.UsageError(str(error)) from None
     except QkmsError as error:
         click.echo(explanation(error), err=True)
         raise SystemExit(exit_code(error)) from None
+
+
+@main.command("kubernetes-status")
+@click.option(
+    "--socket", type=DiskPath(dir_okay=False), default=KMS_SOCKET, show_default=True, help="Socket of the plugin."
+)
+@click.option("--live", is_flag=True, help="Succeed whenever the plugin responds, even if it is unhealthy.")
+@_own_options
+def kubernetes_status(socket: Path, live: bool, profile: Path | None, as_json: bool) -> None:
+    """Ask the Kubernetes plugin for its status.
+
+    Prints what the API server gets. Exit code 4: the plugin is unhealthy, or does not respond. Use --live for a
+    liveness probe: a restart cures no outage, and loses the keys in memory.
+
+    \b
+    Example:
+      qkms-agent kubernetes-status --socket /run/qkms/kms.sock
+    """
+    from qkms_client.agent.kubernetes.plugin import HEALTHY, ask_status
+
+    status = ask_status(socket)
+    if status is None:
+        print_lines(f"qkms-agent: no plugin responds at {socket}; is it running, as this user?", err=True)
+    elif status.healthz == HEALTHY:
+        _print_event("ready", {"key_id": status.key_id}, as_json=as_json)
+    else:
+        _print_event("unhealthy", {"problem": status.healthz}, as_json=as_json)
+    if status is None or not (live or status.healthz == HEALTHY):
+        raise SystemExit(UNAVAILABLE)
 
 
 def _run(

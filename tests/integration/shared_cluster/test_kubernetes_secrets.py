@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from datetime import timedelta
@@ -14,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from other_programs import program
 from qkms.kubernetes import kms_pb2, kms_pb2_grpc
-from qkms_client import VersionState
+from qkms_client import AuditChain, VersionState
 from qkms_dev.cluster.network import HOST
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
@@ -195,3 +196,36 @@ def test_a_version_is_retired_only_after_its_secrets_are_rewritten(kubernetes, h
     kubernetes.start_server()
     assert retire().version.state is VersionState.DESTROY_SCHEDULED
     assert kubernetes.secret("first")["password"] == "YXR0YWNrLWF0LWRhd24="
+
+
+def test_the_api_server_accepts_the_manifests_and_notices_a_disabled_key(kubernetes, healthy):
+    def require_unready():
+        try:
+            kubernetes.kubectl("get", "--raw", "/readyz/kms-providers")
+        except NotYet:
+            return
+        raise NotYet("the API server is ready")
+
+    kubernetes.etcd.start()
+    kubernetes.plugin.start()
+    kubernetes.start_server()
+    nodes = EXAMPLES.with_name("kubernetes")
+    kubernetes.kubectl("apply", "--filename", str(nodes / "namespace.yaml"))
+    kubernetes.kubectl("create", "serviceaccount", "default", "--namespace", "qkms")  # no controller runs
+    kubernetes.kubectl("create", "serviceaccount", "default", "--namespace", "kube-system")
+    for path in (nodes, EXAMPLES / "plugin.yaml"):
+        kubernetes.kubectl("apply", "--validate=strict", "--warnings-as-errors", "--filename", str(path))
+
+    second = subprocess.run(kubernetes.plugin.command, capture_output=True, text=True, timeout=patient(30))
+    assert (second.returncode, "another process serves" in second.stderr) == (4, True)
+    [uid] = re.findall(r"^encrypted: uid ([-0-9a-f]{36})", kubernetes.plugin.log.read_text(), re.MULTILINE)
+    audited = (healthy.operator.query_audit(AuditChain.CALLS, node=node, request_id=uid) for node in healthy.nodes)
+    assert {record.resource for records in audited for record in records} == {f"keys/{kubernetes.key}"}
+
+    healthy.payments.disable_key(kubernetes.key)
+    wait_for("the API server to report the plugin", require_unready, 40)
+    kubernetes.kubectl("get", "--raw", "/livez")
+    kubernetes.kubectl("create", "secret", "generic", "late", "--from-literal=password=attack-at-dawn")
+    assert kubernetes.stored("late").startswith(PREFIX), "it writes for three more minutes, but never in clear"
+    healthy.payments.enable_key(kubernetes.key)
+    wait_for("the API server to recover", lambda: kubernetes.kubectl("get", "--raw", "/readyz"), 30)

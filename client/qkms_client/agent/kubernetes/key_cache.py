@@ -93,11 +93,13 @@ class KeyCache:
         """Whether this version number once belonged to material that is lost."""
         return any(entry.lost and entry.version == version for _, entry in self._list())
 
-    def unwrap(self, wrapped: bytes, consistency: Consistency, timeout: float | None = None) -> bytes:
+    def unwrap(
+        self, wrapped: bytes, consistency: Consistency, timeout: float | None = None, uid: str = ""
+    ) -> bytes:
         """Has the cluster decrypt a key; a refusal ends its lease. Raises QkmsError."""
         try:
             return self._client.decrypt(
-                self._name, wrapped, context=CONTEXT, consistency=consistency, timeout=timeout
+                self._name, wrapped, context=CONTEXT, consistency=consistency, timeout=timeout, correlation_id=uid
             ).plaintext
         except e.QkmsError as error:
             entry = self._entries.get(wrapped)

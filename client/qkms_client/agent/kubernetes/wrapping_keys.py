@@ -4,15 +4,16 @@ An API server makes few calls, but it needs a response when it starts, even whil
 the plugin encrypts with a wrapping key, and every response carries the encrypted wrapping key as an annotation.
 The cluster decides and audits each use; only while it is unavailable does the plugin respond from `key_cache`.
 
-A wrapping key belongs to one version of the cluster's key, whose number is in the key_id. After a rotation, the
-old one stays in use until the new version is at least as old as the key's `max_staleness`: then every serving node
-has the new version.
+A wrapping key belongs to one version of the cluster's key, whose number is in the key_id. The plugin follows
+a rotation at once: a node that lacks the version catches up before it responds. In a new history the key_id gets a
+suffix, so that none returns when a restore brings an earlier version back.
 
 Every call names its consistency. By default, the SDK would wait for a revision that a restored cluster has lost.
 STALE_OK is still bounded by the key's `max_staleness`.
 """
 
 import secrets
+import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -22,6 +23,7 @@ from pathlib import Path
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from qkms.crypto.ciphertext import ciphertext_version
 from qkms.errors import CiphertextMalformed
 from qkms_client.agent.events import EventSink
 from qkms_client.agent.kubernetes.key_cache import CONTEXT, KeyCache
@@ -33,12 +35,19 @@ from qkms_client.types import Encrypted, Key, KeyVersion, VersionState
 
 ANNOTATION = "wrapping-key.qkms.dev"
 NONCE_BYTES = 12
+OVERHEAD_BYTES = NONCE_BYTES + 16
+ANNOUNCED_S = 3.0
+"""How long after Status its key is still used by Encrypt."""
 FALLBACK_S = 1.0
 """Time limit of a call that the cache can replace; an API server waits 3 s by default."""
 
 
 class NotReady(Exception):
     """Nothing can be encrypted now; the message says why."""
+
+
+class _Rotated(NotReady):
+    """The key was rotated during a check."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -68,7 +77,7 @@ class WrappingKeys:
         report: EventSink = lambda *_, **__: None,
     ) -> None:
         self._client = client
-        self._name = name
+        self.name = name
         self._offline_s = offline_s
         self._now_s = now_s
         self._report = report
@@ -78,28 +87,44 @@ class WrappingKeys:
         self._contact_s = float("-inf")
         self._unavailable = False
         self._problem = "the plugin has not reached the cluster yet"
-        self._reported = ("", "")
+        self._announced: tuple[WrappingKey, float] | None = None
+        self._reporting = threading.Lock()
+        self._reported: tuple[str, bool] | None = None
+        self._outage_s: float | None = None
 
     @property
     def key_id(self) -> str:
         """Names the key version that encrypts; empty if none does."""
-        current = self._current
+        current = self._read_state()[1]
         return current.key_id if current is not None else ""
 
     @property
     def problem(self) -> str:
         """Why nothing can be encrypted; empty if all is well."""
-        if self._unavailable and self._expired and not self._starting:
-            return f"no contact to the cluster for {self._now_s() - self._contact_s:.0f} s: {self._problem}"
-        return self._problem if self._current is None else ""
+        return self._read_state()[0]
+
+    @property
+    def is_offline(self) -> bool:
+        """Whether the cluster was unavailable at the last call."""
+        return self._unavailable
+
+    def announce(self) -> tuple[str, str]:
+        """Returns `problem` and `key_id`, of which exactly one is empty. An `encrypt` soon after uses that key.
+
+        An API server ignores the problem, and goes on writing, for as long as it gets a key_id. It counts another
+        key_id from Encrypt than from Status as a failure.
+        """
+        problem, current = self._read_state()
+        self._announced = (current, self._now_s() + ANNOUNCED_S) if current else None
+        return problem, current.key_id if current else ""
 
     def check(self) -> None:
-        """Renews the leases of all keys, and follows rotations. Call it regularly."""
+        """Renews the leases of all keys, and follows rotations. Call it regularly, from one thread."""
         try:
-            key, versions = self._read_records()
-            self._cache.renew(key, versions)
-            self._contact_s, self._unavailable = self._now_s(), False
-            self._follow(key, versions)
+            try:
+                self._renew()
+            except _Rotated:
+                self._renew()
         except QkmsError as error:
             self._record_failure(error)
         except NotReady as reason:
@@ -109,34 +134,38 @@ class WrappingKeys:
             self._cache.drop_keys()
         self._report_change()
 
-    def encrypt(self, plaintext: bytes) -> tuple[bytes, WrappingKey]:
-        """Encrypts under the current wrapping key. Raises NotReady."""
-        current = self._current
+    def encrypt(self, plaintext: bytes, uid: str = "") -> tuple[bytes, WrappingKey]:
+        """Encrypts under the current wrapping key. `uid` names the call in the audit. Raises NotReady."""
+        current, announced = self._current, self._announced
+        if current and announced and self._now_s() < announced[1] and self._cache.holds(announced[0].wrapped):
+            current = announced[0]
         if current is not None and not self._unavailable:
             try:
-                self._cache.unwrap(current.wrapped, STALE_OK, FALLBACK_S)
-                self._wrap(b"", STALE_OK, FALLBACK_S)  # encryption has stricter conditions
+                self._cache.unwrap(current.wrapped, STALE_OK, FALLBACK_S, uid)
+                self._wrap(b"", STALE_OK, FALLBACK_S, uid)  # encryption has stricter conditions
             except QkmsError as error:
                 self._record_failure(error)
+                self._report_change()
         if self.problem or current is None or not self._cache.holds(current.wrapped):
             raise NotReady(self.problem or "the cluster has ended the lease of the wrapping key")
         self._record_use(current.wrapped, current.key)
         nonce = secrets.token_bytes(NONCE_BYTES)
         return nonce + AESGCM(current.key).encrypt(nonce, plaintext, None), current
 
-    def decrypt(self, ciphertext: bytes, wrapped: bytes) -> bytes:
+    def decrypt(self, ciphertext: bytes, wrapped: bytes, uid: str = "") -> bytes:
         """Decrypts with the wrapping key that was stored with the data. Raises QkmsError."""
         found = None
         with suppress(CiphertextMalformed):  # the cluster names the problem
             found = None if self._expired else _try_keys(self._cache.find_keys(wrapped), ciphertext)
         if found is None or not self._unavailable:
             try:
-                key = self._cache.unwrap(wrapped, STALE_OK, FALLBACK_S if found else None)
+                key = self._cache.unwrap(wrapped, STALE_OK, FALLBACK_S if found else None, uid)
                 found = _try_keys([key], ciphertext)
             except QkmsError as error:
                 if found is None or verdict(error) is Verdict.REFUSED:
                     raise
                 self._record_failure(error)
+                self._report_change()
         if found is None:
             raise CiphertextRejected("the ciphertext does not verify: it was altered")
         key, plaintext = found
@@ -147,10 +176,23 @@ class WrappingKeys:
     def _expired(self) -> bool:
         return self._now_s() - self._contact_s > self._offline_s
 
+    def _read_state(self) -> tuple[str, WrappingKey | None]:
+        """Returns either a problem or the key that encrypts."""
+        if self._unavailable and self._expired and not self._starting:
+            return f"no contact to the cluster for {self._now_s() - self._contact_s:.0f} s: {self._problem}", None
+        current = self._current
+        return self._problem if current is None else "", current
+
+    def _renew(self) -> None:
+        key, versions = self._read_records()
+        self._cache.renew(key, versions)
+        self._contact_s, self._unavailable = self._now_s(), False
+        self._follow(key, versions)
+
     def _read_records(self) -> tuple[Key, dict[int, KeyVersion]]:
         try:
-            key = self._client.get_key(self._name, consistency=linearizable())
-            versions = self._client.list_versions(self._name, consistency=linearizable())
+            key = self._client.get_key(self.name, consistency=linearizable())
+            versions = self._client.list_versions(self.name, consistency=linearizable())
         except QkmsError as error:
             if verdict(error) is Verdict.REFUSED:
                 self._cache.drop_keys()
@@ -158,38 +200,48 @@ class WrappingKeys:
         return key, {version.version: version for version in versions}
 
     def _follow(self, key: Key, versions: Mapping[int, KeyVersion]) -> None:
-        current, wait_s = self._current, _usable_from(key, versions) - self._now_s()
+        current = self._current
         if current is not None:
             if not self._cache.holds(current.wrapped) or not _may_encrypt(key, versions.get(current.version)):
-                self._problem, self._current = f"{current.key_id} may no longer encrypt", None
-            elif current.version == key.primary_version or wait_s > 0:
+                self._problem, self._announced = f"{current.key_id} may no longer encrypt", None
+                self._current = None
+            elif current.key_id == self._name_version(key.primary_version, versions):
                 self._wrap(b"", linearizable())  # checks the permission
                 return
-        if self._starting and wait_s > 0:
-            raise NotReady(
-                f"version {key.primary_version} of {self._name} is new; all nodes have it in {wait_s:.0f} s"
-            )
         self._current, self._starting = self._make_key(key, versions), False
 
     def _make_key(self, key: Key, versions: Mapping[int, KeyVersion]) -> WrappingKey:
         try:
             # The same in all plugins, so that each can read during an outage what the others write.
-            secret = self._client.derive_key(self._name, CONTEXT, consistency=linearizable()).key
+            secret = self._client.derive_key(self.name, CONTEXT, consistency=linearizable()).key
         except PermissionDenied:
             secret = secrets.token_bytes(32)
         wrapped = self._wrap(secret, linearizable())
         if wrapped.version != key.primary_version:
-            raise NotReady(f"{self._name} has just been rotated")
+            raise _Rotated(f"{self.name} has just been rotated")
+        try:
+            ciphertext_version(wrapped.ciphertext)
+        except CiphertextMalformed:
+            raise NotReady(f"{self.name} has no native symmetric version; rotate it, or use another key") from None
         self._cache.unwrap(wrapped.ciphertext, linearizable())  # never encrypt what may not be decrypted
         self._cache.add(wrapped.ciphertext, secret)
-        key_id = f"{self._name}/{wrapped.version}"
-        if self._cache.was_replaced(wrapped.version):
-            # An API server keeps its data key, and the annotation of the lost material, until the key_id changes.
-            key_id += f"-{versions[wrapped.version].create_time:%Y%m%dT%H%M%S}"
+        key_id = self._name_version(wrapped.version, versions)
         return WrappingKey(secret, wrapped.ciphertext, wrapped.version, key_id)
 
-    def _wrap(self, secret: bytes, consistency: Consistency, timeout: float | None = None) -> Encrypted:
-        return self._client.encrypt(self._name, secret, context=CONTEXT, consistency=consistency, timeout=timeout)
+    def _name_version(self, number: int, versions: Mapping[int, KeyVersion]) -> str:
+        """An API server keeps its data key, and the annotation of any lost material, until the key_id changes."""
+        if history := self._client.history:
+            return f"{self.name}/{number}-{history}"
+        if number in versions and self._cache.was_replaced(number):  # nodes of 0.1.0 know no histories
+            return f"{self.name}/{number}-{versions[number].create_time:%Y%m%dT%H%M%S}"
+        return f"{self.name}/{number}"
+
+    def _wrap(
+        self, secret: bytes, consistency: Consistency, timeout: float | None = None, uid: str = ""
+    ) -> Encrypted:
+        return self._client.encrypt(
+            self.name, secret, context=CONTEXT, consistency=consistency, timeout=timeout, correlation_id=uid
+        )
 
     def _record_use(self, wrapped: bytes, key: bytes) -> None:
         self._cache.add(wrapped, key)
@@ -198,26 +250,33 @@ class WrappingKeys:
     def _record_failure(self, error: QkmsError) -> None:
         self._problem, self._unavailable = str(error), verdict(error) is not Verdict.REFUSED
         if not self._unavailable:
-            self._current = None
+            self._current = self._announced = None
 
     def _report_change(self) -> None:
-        event = "unhealthy" if self.problem else "offline" if self._unavailable else "ready"
-        if (event, self.key_id) != self._reported:
-            self._reported = event, self.key_id
-            fields = {"key_id": self.key_id} if event == "ready" else {"problem": self.problem or self._problem}
-            self._report(event, **fields)
+        with self._reporting:
+            (problem, current), offline = self._read_state(), self._unavailable
+            if offline and self._outage_s is None:
+                self._outage_s = self._now_s()
+            elif not offline and self._outage_s is not None:
+                self._report("recovered", outage_s=round(self._now_s() - self._outage_s))
+                self._outage_s = None
+            state = current.key_id if current else "", offline
+            if state == self._reported:
+                return
+            self._reported = state
+            if current is None:
+                self._report("unhealthy", problem=problem)
+            elif offline:
+                left_s = round(self._contact_s + self._offline_s - self._now_s())
+                self._report("offline", problem=self._problem, left_s=left_s)
+            else:
+                self._report("ready", key_id=current.key_id)
 
 
 def _may_encrypt(key: Key, version: KeyVersion | None) -> bool:
     """Whether a version is active, or merely superseded by a rotation."""
     states = (VersionState.ACTIVE, VersionState.DEACTIVATED)
     return version is not None and version.state in states and version.version >= key.min_encrypt_version
-
-
-def _usable_from(key: Key, versions: Mapping[int, KeyVersion]) -> float:
-    """The time from which every serving node has the primary version."""
-    activated = versions[key.primary_version].activate_time if key.primary_version > 1 else None
-    return (activated + key.max_staleness).timestamp() if activated else 0.0
 
 
 def _try_keys(keys: Iterable[bytes], ciphertext: bytes) -> tuple[bytes, bytes] | None:

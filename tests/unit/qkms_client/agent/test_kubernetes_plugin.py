@@ -1,22 +1,27 @@
 """The Kubernetes plugin at a real node: it bridges outages, follows rotations, and ends with a disabled key."""
 
+import socket
 import stat
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
 
 import grpc
 import pytest
+from click.testing import CliRunner
 
 from data_loss import LosableServer
 from qkms.kubernetes import kms_pb2 as pb
 from qkms.kubernetes import kms_pb2_grpc
-from qkms_client import Rule, VersionState
+from qkms_client import AuditChain, Rule, VersionState
 from qkms_client import errors as e
-from qkms_client.agent.kubernetes import wrapping_keys
-from qkms_client.agent.kubernetes.plugin import SocketUnavailable, serve
+from qkms_client.agent.kubernetes import plugin, wrapping_keys
+from qkms_client.agent.kubernetes.plugin import ask_status, serve
+from qkms_client.agent.kubernetes.socket_file import SocketTaken, SocketUnavailable
 from qkms_client.agent.kubernetes.wrapping_keys import NotReady, WrappingKeys
+from qkms_client.agent.main import main
 from qkms_client.testing.server import OPERATOR, MemoryServer
 from qkms_dev.cluster.waits import patient
 
@@ -72,36 +77,59 @@ def test_another_plugin_decrypts_and_nobody_else(server, kms):
             second.decrypt(ciphertext[:-1] + bytes([ciphertext[-1] ^ 1]), wrapped)
 
 
-def test_the_key_id_follows_a_rotation_once_all_nodes_have_it_and_never_returns(kms):
-    clock = Clock()
-    keys = WrappingKeys(kms, kms.name, HOUR_S, clock)
-    keys.check()
-    old = sealed(keys)
-    assert keys.key_id == f"{kms.name}/1"
+def test_running_and_starting_plugins_follow_a_rotation_at_once(kms):
+    running = start(kms)
+    old = sealed(running)
     kms.rotate_key(kms.name)
+    running.check()
+    for keys in (running, start(kms)):
+        assert keys.announce() == ("", f"{kms.name}/2")
+        assert keys.decrypt(*old) == b"seed"
+
+
+def test_encrypt_agrees_with_the_status_before_it(kms):
+    clock = Clock()
+    keys = start(kms, clock)
+    assert keys.announce() == ("", f"{kms.name}/1")
+    kms.rotate_key(kms.name)
+    clock.later_s = -60  # however slow the machine is
     keys.check()
-    assert keys.key_id == f"{kms.name}/1", "another node may not have the new version yet"
-    fresh = WrappingKeys(kms, kms.name, HOUR_S, clock)
-    fresh.check()
-    assert "all nodes have it" in fresh.problem
-    clock.later_s = STALENESS.total_seconds() + 1
-    for each in (keys, fresh):
-        each.check()
-        assert each.key_id == f"{kms.name}/2"
-        assert each.decrypt(*old) == b"seed"
+    assert keys.encrypt(b"seed")[1].key_id == f"{kms.name}/1"
+    clock.later_s = 60
+    assert keys.encrypt(b"seed")[1].key_id == f"{kms.name}/2"
+
+
+def test_a_rotation_during_the_first_check_does_not_fail_it(kms, monkeypatch):
+    derive = kms.derive_key
+
+    def derive_and_rotate(*arguments, **options):
+        monkeypatch.setattr(kms, "derive_key", derive)
+        derived = derive(*arguments, **options)
+        kms.rotate_key(kms.name)
+        return derived
+
+    monkeypatch.setattr(kms, "derive_key", derive_and_rotate)
+    assert start(kms).announce() == ("", f"{kms.name}/2")
+
+
+def test_no_key_id_returns_after_a_restore():
+    with LosableServer() as server, server.client("etcd") as kms:
+        kms.name = kms.create_key("etcd").key_id
+        backup = server.back_up()
+        kms.rotate_key("etcd")
+        keys = start(kms)
+        server.lose_data()
+        server.restore(backup)
+        keys.check()
+        with server.client("another") as other:
+            other.name = "etcd"
+            assert keys.key_id == start(other).key_id == f"etcd/1-{kms.history}"
 
 
 def start(kms, clock=time.time, **options):
     keys = WrappingKeys(kms, kms.name, HOUR_S, clock, **options)
     keys.check()
     return keys
-
-
-def rotate(kms):
-    """Rotates the key so that plugins follow at their next check."""
-    kms.update_key(kms.name, max_staleness=timedelta(milliseconds=1))
-    kms.rotate_key(kms.name)
-    time.sleep(0.002)
 
 
 def retire(kms):
@@ -130,6 +158,7 @@ def test_an_outage_is_bridged_for_a_limited_time(server, kms):
         assert keys.decrypt(*sealed(keys)) == keys.decrypt(*stored) == b"seed"
         keys.check()
         clock.later_s = HOUR_S + 60
+        assert keys.announce()[1] == "", "with a key_id, an API server would write forever"
         with pytest.raises(NotReady, match="no contact"):
             keys.encrypt(b"seed")
         with pytest.raises(e.Retryable):
@@ -137,7 +166,7 @@ def test_an_outage_is_bridged_for_a_limited_time(server, kms):
         keys.check()
     keys.check()
     assert keys.decrypt(*sealed(keys)) == keys.decrypt(*stored) == b"seed"
-    assert events == ["ready", "offline", "unhealthy", "ready"]
+    assert events == ["ready", "offline", "unhealthy", "recovered", "ready"]
 
 
 def test_offline_zero_works_while_the_cluster_responds(kms):
@@ -148,7 +177,7 @@ def test_offline_zero_works_while_the_cluster_responds(kms):
 
 def test_a_restarted_plugin_bridges_an_outage(server, kms, tmp_path):
     stored = sealed(start(kms, path=tmp_path / "keys"))
-    rotate(kms)
+    kms.rotate_key(kms.name)
     restarted = start(kms, path=tmp_path / "keys")
     with outage(server, kms):
         assert restarted.decrypt(*stored) == b"seed"
@@ -171,7 +200,7 @@ def test_an_unusable_key_file_is_only_a_warning(kms, tmp_path, name):
 def test_retire_sees_a_key_that_the_api_server_has_cached(kms):
     keys = start(kms)
     stored = sealed(keys)
-    rotate(kms)
+    kms.rotate_key(kms.name)
     keys.check()
     retire(kms)
     keys.check()
@@ -188,7 +217,7 @@ def test_retire_sees_a_key_that_the_api_server_has_cached(kms):
 @pytest.mark.parametrize("used", [False, True])
 def test_retire_sees_a_preloaded_key_only_if_it_was_used(server, kms, tmp_path, used):
     stored = sealed(start(kms, path=tmp_path / "keys"))
-    rotate(kms)
+    kms.rotate_key(kms.name)
     keys = start(kms, path=tmp_path / "keys")
     if used:
         with outage(server, kms):
@@ -210,7 +239,7 @@ def test_a_compromised_version_never_encrypts(kms):
     assert keys.decrypt(*stored) == b"seed"
     kms.rotate_key(kms.name)
     other.check()
-    assert other.key_id == f"{kms.name}/2", "without the usual wait"
+    assert other.key_id == f"{kms.name}/2"
     kms.update_key(kms.name, allow_compromised_decrypt=False)
     with pytest.raises(e.VersionCompromised):
         keys.decrypt(*stored)
@@ -223,7 +252,7 @@ def test_leases_follow_a_policy_without_derive(withdrawn):
         kms.name = kms.create_key("etcd").key_id
         keys = start(kms)
         stored = sealed(keys)
-        rotate(kms)
+        kms.rotate_key(kms.name)
         keys.check()
         operator.update_policy(OPERATOR, [allowed, Rule((withdrawn,), allow=False)])
         keys.check()
@@ -240,7 +269,7 @@ def test_the_key_id_changes_when_a_new_cluster_reuses_a_version_number():
     """So does a restored cluster of 0.1.0; later ones skip the numbers."""
     with LosableServer() as server, server.client("etcd") as kms:
         kms.name = kms.create_key("etcd").key_id
-        rotate(kms)
+        kms.rotate_key(kms.name)
         for number in range(20):  # a revision that the new cluster does not reach
             kms.create_key(f"lost-{number}")
         keys = start(kms)
@@ -268,38 +297,130 @@ def test_a_disabled_key_ends_everything_at_the_next_check(kms):
 
 
 @contextmanager
-def served(keys, socket):
+def served(kms, path, events=None):
+    """Runs a plugin, and yields a stub for it."""
+
+    def report(event, **fields):
+        if events is not None:
+            events.append((event, fields))
+
     stop = threading.Event()
-    thread = threading.Thread(target=serve, args=(keys, socket, stop))
-    thread.start()
-    try:
-        yield
-    finally:
-        stop.set()
-        thread.join()
+    with ThreadPoolExecutor() as pool, grpc.insecure_channel(f"unix:{path}") as channel:
+        serving = pool.submit(serve, WrappingKeys(kms, kms.name, HOUR_S), path, stop, report)
+        try:
+            while not serving.done() and ask_status(path) is None:
+                time.sleep(0.02)
+            yield kms_pb2_grpc.KeyManagementServiceStub(channel)
+        finally:
+            stop.set()
+        serving.result()
+
+
+def serve_briefly(kms, path):
+    stop = threading.Event()
+    stop.set()
+    serve(WrappingKeys(kms, kms.name, HOUR_S), path, stop, print)
+
+
+def to_decrypt(made, **changed):
+    fields = {"ciphertext": made.ciphertext, "key_id": made.key_id, "annotations": made.annotations}
+    return pb.DecryptRequest(**fields | changed)
 
 
 def test_an_api_server_finds_the_socket_and_what_it_expects(kms, tmp_path):
-    socket = tmp_path / "kms.sock"
-    with served(WrappingKeys(kms, kms.name, HOUR_S), socket), grpc.insecure_channel(f"unix:{socket}") as channel:
-        stub = kms_pb2_grpc.KeyManagementServiceStub(channel)
-        while (status := stub.Status(pb.StatusRequest(), wait_for_ready=True)).healthz != "ok":
+    path = tmp_path / "kms.sock"
+    with served(kms, path) as stub:
+        assert stat.S_IMODE(path.stat().st_mode) == 0o600
+        for version in (1, 2):
+            expected = pb.StatusResponse(version="v2", healthz="ok", key_id=f"{kms.name}/{version}")
+            assert stub.Status(pb.StatusRequest()) == expected
+            made = stub.Encrypt(pb.EncryptRequest(plaintext=bytes(996)))
+            assert (made.key_id, len(made.ciphertext)) == (expected.key_id, 1_024)
+            assert stub.Decrypt(to_decrypt(made)).plaintext == bytes(996)
+            kms.rotate_key(kms.name)
+        with pytest.raises(grpc.RpcError, match="more than 996 bytes"):
+            stub.Encrypt(pb.EncryptRequest(plaintext=bytes(997)))
+    assert not list(tmp_path.iterdir())
+
+
+def test_decrypt_checks_key_id_and_annotations(kms, tmp_path):
+    with served(kms, tmp_path / "kms.sock") as stub:
+        made = stub.Encrypt(pb.EncryptRequest(plaintext=b"seed"))
+        for changed, problem in (
+            ({"key_id": "other/1"}, "under the key other"),
+            ({"key_id": f"{kms.name}/2"}, "does not name version 1"),
+            ({"key_id": "?"}, "does not name version 1"),
+            ({"annotations": {}}, "must be exactly"),
+            ({"annotations": {**made.annotations, "other.example": b""}}, "must be exactly"),
+            ({"annotations": dict.fromkeys(made.annotations, b"?")}, "is damaged"),
+        ):
+            with pytest.raises(grpc.RpcError, match=f"(?s)INVALID_ARGUMENT.*{problem}"):
+                stub.Decrypt(to_decrypt(made, **changed))
+        assert stub.Decrypt(to_decrypt(made, key_id=f"{kms.name}/1-20270131T120000")).plaintext == b"seed"
+
+
+def test_uids_are_logged_and_audited(server, kms, tmp_path):
+    events, own = [], server.client("audited")  # the other tests' refusals would have this one only counted
+    own.name = kms.name
+    with own, served(own, tmp_path / "kms.sock", events) as stub:
+        made = stub.Encrypt(pb.EncryptRequest(plaintext=b"seed", uid="uid-1"))
+        stub.Decrypt(to_decrypt(made, uid="uid-2"))
+        kms.disable_key(kms.name)
+        with pytest.raises(grpc.RpcError, match="disabled"):
+            stub.Decrypt(to_decrypt(made, uid="uid-3"))
+    logged = [(event, fields["uid"]) for event, fields in events]
+    assert logged == [("encrypted", "uid-1"), ("decrypted", "uid-2"), ("refused", "uid-3")]
+    records = kms.query_audit(AuditChain.CALLS, request_id="uid-*")
+    assert [(record.request_id, record.method.partition("/")[2], record.code) for record in records] == [
+        ("uid-1", "Decrypt", "OK"),
+        ("uid-1", "Encrypt", "OK"),
+        ("uid-2", "Decrypt", "OK"),
+        ("uid-3", "Decrypt", "KEY_DISABLED"),
+    ]
+
+
+def test_an_unhealthy_plugin_is_live_but_not_ready(kms, tmp_path):
+    def probe():
+        words = ["kubernetes-status", "--socket", str(tmp_path / "kms.sock")]
+        return [CliRunner().invoke(main, words + flags).exit_code for flags in (["--live"], [])]
+
+    with served(kms, tmp_path / "kms.sock") as stub:
+        assert probe() == [0, 0]
+        kms.disable_key(kms.name)
+        assert stub.Status(pb.StatusRequest()).key_id == ""
+        assert probe() == [0, 4]
+    assert probe() == [4, 4]
+
+
+def test_a_live_socket_is_not_taken_but_a_dead_one_is(kms, tmp_path):
+    path = tmp_path / "kms.sock"
+    with socket.socket(socket.AF_UNIX) as dead:
+        dead.bind(str(path))
+    with served(kms, path):
+        with pytest.raises(SocketTaken, match="another process serves"):
+            serve_briefly(kms, path)
+        assert ask_status(path).healthz == "ok"
+
+
+def test_a_plugin_that_lost_its_socket_ends_and_keeps_that_of_its_successor(kms, tmp_path, monkeypatch):
+    monkeypatch.setattr(plugin, "CHECK_S", 0.02)
+    path, other = tmp_path / "kms.sock", tmp_path / "other.sock"
+    with ThreadPoolExecutor() as pool, socket.socket(socket.AF_UNIX) as successor:
+        serving = pool.submit(serve, WrappingKeys(kms, kms.name, HOUR_S), path, threading.Event(), print)
+        while not serving.done() and not path.exists():
             time.sleep(0.02)
-        assert stat.S_IMODE(socket.stat().st_mode) == 0o600
-        made = stub.Encrypt(pb.EncryptRequest(plaintext=bytes(32), uid="1"))
-        assert (status.version, made.key_id) == ("v2", status.key_id)
-        assert 0 < len(made.ciphertext) < 1024
-        request = pb.DecryptRequest(ciphertext=made.ciphertext, key_id=made.key_id, annotations=made.annotations)
-        assert stub.Decrypt(request).plaintext == bytes(32)
-        del request.annotations["wrapping-key.qkms.dev"]
-        with pytest.raises(grpc.RpcError, match="annotation"):
-            stub.Decrypt(request)
-    assert not socket.exists()
+        successor.bind(str(other))
+        other.replace(path)
+        with pytest.raises(SocketTaken, match="replaced"):
+            serving.result()
+    assert path.is_socket()
 
 
-def test_a_file_in_place_of_the_socket_is_kept(kms, tmp_path):
-    taken = tmp_path / "notes"
-    taken.write_text("mine")
-    with pytest.raises(SocketUnavailable, match="is not a socket"):
-        serve(WrappingKeys(kms, kms.name, HOUR_S), taken, threading.Event())
-    assert taken.read_text() == "mine"
+@pytest.mark.parametrize(
+    ("name", "problem"), [("notes", "is not a socket"), ("absent/kms.sock", "must exist"), ("x" * 108, "too long")]
+)
+def test_an_unusable_path_is_refused(kms, tmp_path, name, problem):
+    (tmp_path / "notes").write_text("mine")
+    with pytest.raises(SocketUnavailable, match=problem):
+        serve_briefly(kms, tmp_path / name)
+    assert (tmp_path / "notes").read_text() == "mine"
