@@ -12,6 +12,7 @@ import re
 
 DEFAULT_MOUNT = "transit"
 MAX_KEY_ID = 255
+MAX_MOUNT = 128
 OBJECT_PREFIX = "kmip-"
 BASIC_NAME = r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?"
 """The names of everything but keys: clusters, nodes, sites, policies, roles and tenants."""
@@ -22,6 +23,7 @@ KEY_ID_RULE = (
 
 _PART = r"[A-Za-z0-9_](?:[A-Za-z0-9._-]*[A-Za-z0-9_])?"
 _KEY_ID = re.compile(rf"(?!(?i:{DEFAULT_MOUNT}):[^:]*$){_PART}(?::{_PART})*")
+_MOUNT = re.compile(rf"(?!(?:sys|auth|identity|cubbyhole)(?:/|$)){_PART}(?:/{_PART})*")
 _BASIC = re.compile(BASIC_NAME)
 _TENANT = re.compile(r"([^.:]*)[.:]")
 _OBJECT = re.compile(rf"(?:[^.:]+\.)?{OBJECT_PREFIX}[^:]*")
@@ -35,6 +37,11 @@ def is_key_id(text: str) -> bool:
 def is_basic(key_id: str) -> bool:
     """Whether releases before 0.2.0 accept the id: up to 63 of a-z 0-9 . _ -, with no punctuation at its ends."""
     return _BASIC.fullmatch(key_id) is not None
+
+
+def is_mount(path: str) -> bool:
+    """Whether Vault's API can have a mount at this path. Some paths are Vault's own."""
+    return len(path) <= MAX_MOUNT and _MOUNT.fullmatch(path) is not None
 
 
 def join_key_id(mount: str, name: str) -> str:

@@ -27,6 +27,7 @@ from qkms_node.api.handlers.kmip import KmipHandlers
 from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
 from qkms_node.api.handlers.members import MemberHandlers
+from qkms_node.api.handlers.mounts import MountHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
 from qkms_node.api.handlers.restore import RestoreHandlers
 from qkms_node.api.handlers.roots import RecoveryHandlers, RootHandlers, SealHandlers
@@ -37,6 +38,7 @@ from qkms_node.api.handlers.staging import StagingHandlers
 from qkms_node.api.handlers.status import MetricsHandlers, StatusHandlers
 from qkms_node.api.handlers.tokens import TokenHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
+from qkms_node.api.handlers.transit_encryption import TransitEncryptionHandlers
 from qkms_node.api.handlers.transit_keys import TransitKeyHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.operations import Handlers, Operation
@@ -89,6 +91,8 @@ class Api:
     certificates: CertificateHandlers
     transit: TransitHandlers
     transit_keys: TransitKeyHandlers
+    transit_encryption: TransitEncryptionHandlers
+    mounts: MountHandlers
     kmip: KmipHandlers
     logins: LoginHandlers
     xks: XksHandlers

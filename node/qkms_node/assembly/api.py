@@ -16,6 +16,7 @@ from qkms_node.api.handlers.kmip import KmipHandlers
 from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
 from qkms_node.api.handlers.members import MemberHandlers
+from qkms_node.api.handlers.mounts import MountHandlers
 from qkms_node.api.handlers.policies import PolicyHandlers
 from qkms_node.api.handlers.restore import RestoreHandlers
 from qkms_node.api.handlers.roots import RecoveryHandlers, RootHandlers, SealHandlers
@@ -26,6 +27,7 @@ from qkms_node.api.handlers.staging import StagingHandlers
 from qkms_node.api.handlers.status import MetricsHandlers, StatusHandlers
 from qkms_node.api.handlers.tokens import TokenHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
+from qkms_node.api.handlers.transit_encryption import TransitEncryptionHandlers
 from qkms_node.api.handlers.transit_keys import TransitKeyHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.limiter import Limiter
@@ -45,15 +47,19 @@ from qkms_node.service.cluster.fleet import Fleet
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.service.cluster.status import Diagnostics, StatusReporter
+from qkms_node.service.crypto.certificate_requests import CertificateRequests
 from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.kem import Encapsulation
 from qkms_node.service.crypto.leasing import Leasing
 from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
+from qkms_node.service.crypto.transit_encryption import TransitEncryption
 from qkms_node.service.crypto.xks import MessageKeys
+from qkms_node.service.keys.deletion import Deletion
 from qkms_node.service.keys.import_export import ImportExport
 from qkms_node.service.keys.lifecycle import Keys
+from qkms_node.service.keys.mounts import Mounts
 from qkms_node.service.keys.object_names import ObjectNames
 from qkms_node.service.keys.staging import Staging
 from qkms_node.service.keys.transit import TransitKeys
@@ -94,6 +100,8 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     crypto = CryptoHandlers(encryption, macs, signing, Encapsulation(*uses), Leasing(*uses, replica), headers)
 
     keys = Keys(guard, store, proposer, freshness, materials)
+    transit_keys = TransitKeys(guard, store, proposer, freshness, materials, keys)
+    deletion = Deletion(guard, proposer, config.limits.default_destroy_grace_ms)
     voters = Voters(config.node.id, replica, store)
     staging = Staging(guard, voters, store, proposer, freshness, materials)
     import_export = ImportExport(guard, voters, store, roots, background.versions, materials, base.work)
@@ -150,8 +158,10 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         certificates=CertificateHandlers(revocations, recovery, headers),
         transit=TransitHandlers(encryption, macs, signing, exportable),
         transit_keys=TransitKeyHandlers(
-            TransitKeys(guard, store, proposer, freshness, materials, keys), config.limits
+            transit_keys, deletion, CertificateRequests(*uses), exportable, config.limits
         ),
+        transit_encryption=TransitEncryptionHandlers(TransitEncryption(*uses)),
+        mounts=MountHandlers(Mounts(guard, store, proposer, freshness, deletion)),
         kmip=KmipHandlers(key_handlers, import_handlers, keys, ObjectNames(guard, store, freshness), exportable),
         logins=LoginHandlers(tokens, gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),

@@ -27,8 +27,10 @@ from qkms_node.ledger.command import *
 from qkms_node.ledger.history.commands import *
 from qkms_node.ledger.keys.commands import *
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
+from qkms_node.ledger.keys.transit_commands import *
 from qkms_node.ledger.members.commands import *
 from qkms_node.ledger.members.records import MemberRecord
+from qkms_node.ledger.mounts.commands import *
 from qkms_node.ledger.roots.commands import *
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.ledger.sessions.commands import *

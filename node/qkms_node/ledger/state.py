@@ -36,6 +36,7 @@ from qkms_node.ledger.members.records import (
     MemberRole,
     SettingsRecord,
 )
+from qkms_node.ledger.mounts.records import MountRecord
 from qkms_node.ledger.records import EventRecord, EventType, RequestRecord
 from qkms_node.ledger.roots.records import (
     LinkAlarmRecord,
@@ -153,6 +154,11 @@ class State:
     histories: Table[int, HistoryRecord] = field(default_factory=Table)
     # The newest backup to each recovery key, by its set id; to any passphrase, by an empty one.
     backups: Table[str, BackupRecord] = field(default_factory=Table)
+    mounts: CountedTable[str, MountRecord] = field(
+        default_factory=lambda: CountedTable(creator=lambda _, mount: mount.creator)
+    )
+    # Certificates in PEM, by key version.
+    chains: Table[tuple[str, int], str] = field(default_factory=Table)
     total: Sum = field(default_factory=Sum)
     # Not replicated: the due times of the actions that the last command scheduled.
     just_scheduled: list[int] = field(default_factory=list, compare=False)

@@ -1,5 +1,6 @@
 """Builds response headers and the identities of mutations."""
 
+import uuid
 from math import ceil
 from typing import Any
 
@@ -57,3 +58,8 @@ def mutation_request(principal: str, message: Any) -> Request:
     canonical.ClearField("request_id")
     content = canonical.SerializeToString(deterministic=True)
     return make_request(fields.request_id(message.request_id), principal, message.DESCRIPTOR.full_name, content)
+
+
+def single_request(principal: str) -> Request:
+    """The identity of a mutation in a protocol without request ids, so that it is never retried."""
+    return make_request(str(uuid.uuid4()), principal, "", b"")

@@ -7,21 +7,44 @@ from typing import Any
 
 import msgspec
 
-from qkms.key_ids import DEFAULT_MOUNT
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
 from qkms_node.errors import InvalidField, QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
-from qkms_node.frontends.vault import auth, encryption, fields, hashes, keys, responses, signing
-from qkms_node.frontends.vault.routes import MOUNT, WRITE, VaultRequest
+from qkms_node.frontends.vault import (
+    auth,
+    certificates,
+    deletion,
+    encryption,
+    exports,
+    fields,
+    hashes,
+    keys,
+    mounts,
+    responses,
+    signing,
+)
+from qkms_node.frontends.vault.router import Router
+from qkms_node.frontends.vault.routes import WRITE, VaultRequest
 
 MAX_VALUES = 32_768
 """JSON values in a request. Each takes twenty times the memory of its text."""
 
 _PUBLIC = ("sys/health", "sys/seal-status", "sys/leader")
 
-ROUTES = (*encryption.ROUTES, *signing.ROUTES, *hashes.ROUTES, *keys.ROUTES, *auth.ROUTES)
-DECLARATIONS = tuple(route.declared for route in ROUTES)
+ROUTES = (
+    *encryption.ROUTES,
+    *signing.ROUTES,
+    *hashes.ROUTES,
+    *keys.ROUTES,
+    *deletion.ROUTES,
+    *exports.ROUTES,
+    *certificates.ROUTES,
+    *mounts.ROUTES,
+    *auth.ROUTES,
+)
+DECLARATIONS = (*(route.declared for route in ROUTES), *(each.declared for each in signing.ITEMS), mounts.CONFIG)
+_ROUTER = Router(ROUTES)
 
 
 @dataclass(frozen=True)
@@ -64,9 +87,7 @@ class VaultApi:
         try:
             method = "LIST" if request.method == "GET" and fields.flag(request.query, "list") else request.method
             if request.headers.get("x-vault-namespace", "").strip("/") not in ("", "root"):
-                raise InvalidField(
-                    "X-Vault-Namespace", "is not supported: give each team keys with a prefix instead"
-                )
+                raise InvalidField("X-Vault-Namespace", "is not supported: give each team a mount instead")
             if request.headers.get("x-vault-wrap-ttl"):
                 raise InvalidField("X-Vault-Wrap-TTL", "is not supported: responses are not wrapped")
             public = self._serve_public(request, path)
@@ -75,16 +96,22 @@ class VaultApi:
             if not caller.principal:
                 refusal = Unidentified(caller.problem)
                 raise await self._api.pipeline.refuse(caller, "PolicyService/Authenticate", refusal)
-            mount = DEFAULT_MOUNT
-            general = MOUNT + path.removeprefix(f"{mount}/") if path.startswith(f"{mount}/") else path
-            for route in () if path.startswith(MOUNT) else ROUTES:
-                if method in route.methods and (found := route.pattern.fullmatch(general)) is not None:
-                    call = VaultRequest(self._api, caller, request, mount, {})
-                    call.body = route.admit(_read_fields(request), found.groupdict(), call.warnings)
-                    return responses.respond(await route.serve(call), call.warnings)
-            return responses.encode_errors(404, f"there is no {method} {path}: this is the transit engine alone")
+            return await self._dispatch(VaultRequest(self._api, caller, request, "", {}), method, path)
         except QkmsError as error:
-            return responses.encode_refusal(error)
+            return responses.encode_refusal(error, is_read=request.method == "GET")
+
+    async def _dispatch(self, call: VaultRequest, method: str, path: str) -> Response:
+        readings = _ROUTER.match(path)
+        if "" not in readings:
+            call.mount = await mounts.find(call, list(readings))
+        if call.mount not in readings:
+            advice = "enable its mount first" if readings else "this server has only the transit engine"
+            return responses.encode_errors(404, f'no handler for route "{path[:300]}": {advice}')
+        for route, parameters in readings[call.mount]:
+            if method in route.methods:
+                call.body = route.admit(_read_fields(call.http), parameters, call.warnings)
+                return responses.respond(await route.serve(call), call.warnings)
+        return responses.encode_errors(405, f"unsupported operation: {method} {path[:300]}")
 
     def _serve_public(self, request: Request, path: str) -> Response | None:
         """What needs no authentication."""

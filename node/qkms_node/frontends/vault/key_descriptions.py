@@ -6,7 +6,8 @@ from textwrap import wrap
 from typing import Any
 
 from qkms.v1 import crypto_pb2
-from qkms_node.api.handlers.transit_keys import KeyView, VersionsRequest, VersionView
+from qkms_node.api.handlers.transit import Message
+from qkms_node.api.handlers.transit_keys import KeyRequest, KeyView, VersionView
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.key_types import name_parameter_set, name_type
 from qkms_node.frontends.vault.routes import VaultRequest
@@ -15,12 +16,17 @@ ED25519_BYTES = 32
 _CURVES = {"ecdsa-p256": "P-256", "ecdsa-p384": "P-384", "ecdsa-p521": "P-521"}
 
 
-async def describe(call: VaultRequest, view: KeyView) -> dict[str, Any]:
-    """The settings of a key, and its versions if the caller may read them."""
+async def fetch_view(call: VaultRequest, after: int = 0) -> KeyView:
+    """The request's key, with its versions above `after`."""
+    return await call.call(call.api.transit_keys.describe, KeyRequest(call.key_name, after))
+
+
+async def describe(call: VaultRequest, view: KeyView, context: bytes = b"") -> dict[str, Any]:
+    """The settings of a key, and its versions if the caller may read them. `context` derives public keys."""
     data = _describe_settings(view)
     if view.versions is not None:
         data["keys"] = {
-            str(version.number): await _describe_version(call, view, version)
+            str(version.number): await _describe_version(call, view, version, context)
             async for version in iterate_versions(call, view)
         }
     return data
@@ -33,7 +39,7 @@ async def iterate_versions(call: VaultRequest, view: KeyView) -> AsyncIterator[V
             yield version
         if not view.after:
             return
-        view = await call.call(call.api.transit_keys.describe, VersionsRequest(call.key_name, view.after))
+        view = await fetch_view(call, view.after)
 
 
 async def fetch_public_key(call: VaultRequest, number: int) -> bytes:
@@ -51,6 +57,11 @@ def encode_pem(label: str, der: bytes) -> str:
     """One PEM block, with a final newline."""
     lines = wrap(fields.encode_base64(der), 64)
     return "\n".join((f"-----BEGIN {label}-----", *lines, f"-----END {label}-----", ""))
+
+
+def encode_time(time_ms: int) -> str:
+    """RFC 3339, in UTC."""
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat().replace("+00:00", "Z")
 
 
 def _describe_settings(view: KeyView) -> dict[str, Any]:
@@ -73,6 +84,8 @@ def _describe_settings(view: KeyView) -> dict[str, Any]:
         "supports_derivation": view.supports("derive") or (key.algorithm == "ED25519" and bool(key.transit)),
         "supports_signing": view.supports("sign"),
     }
+    if key.disabled:
+        data["soft_deleted"] = True
     if settings.imported:
         data["imported_key_allow_rotation"] = settings.allow_rotation
     if settings.key_size:
@@ -86,16 +99,22 @@ def _describe_settings(view: KeyView) -> dict[str, Any]:
     return data
 
 
-async def _describe_version(call: VaultRequest, view: KeyView, version: VersionView) -> int | dict[str, str]:
+async def _describe_version(
+    call: VaultRequest, view: KeyView, version: VersionView, context: bytes
+) -> int | dict[str, str]:
     key, kind = view.key, name_type(view.key.algorithm)
     if not view.supports("get public key"):
         return version.create_ms // 1000
     public_key = ""
-    if view.may_read_public_keys and not key.disabled and not view.settings.derived:
-        public_key = encode_public_key(key.algorithm, await fetch_public_key(call, version.number))
+    if view.may_read_public_keys and not key.disabled:
+        if not view.settings.derived:
+            public_key = encode_public_key(key.algorithm, await fetch_public_key(call, version.number))
+        elif context:
+            request = Message(call.key_name, version.number, derivation=context)
+            public_key = fields.encode_base64(await call.call(call.api.transit.derive_public_key, request))
     return {
-        "certificate_chain": "",
-        "creation_time": datetime.fromtimestamp(version.create_ms / 1000, UTC).isoformat().replace("+00:00", "Z"),
+        "certificate_chain": version.chain,
+        "creation_time": encode_time(version.create_ms),
         "hybrid_public_key": "",
         "name": _CURVES.get(kind, kind),
         "public_key": public_key,

@@ -1,30 +1,28 @@
-"""`transit/keys` and `transit/export`: creates, shows, configures, rotates and exports keys."""
+"""`keys`: creates, shows, lists, configures and rotates keys."""
 
 from collections.abc import AsyncIterator
-from textwrap import wrap
+from dataclasses import replace
 
 from google.protobuf.field_mask_pb2 import FieldMask
 
-from qkms.v1 import crypto_pb2
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.call import new_id
-from qkms_node.api.caller import Caller
-from qkms_node.api.catalog import Api
-from qkms_node.api.handlers.transit import EXPORTS, IN_PKCS8, ExportRequest
-from qkms_node.api.handlers.transit_keys import KeyView, NewKey, TransitRecord, VersionsRequest
-from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.api.handlers.mounts import PAGE, KeyRecord, KeysRequest
+from qkms_node.api.handlers.transit_keys import Configuration, KeyView, NewKey, TransitRecord
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.key_descriptions import describe
-from qkms_node.frontends.vault.key_types import DEFAULT_TYPE, NAMES, TYPES, find_algorithm
+from qkms_node.frontends.vault.key_descriptions import describe, fetch_view
+from qkms_node.frontends.vault.key_types import DEFAULT_TYPE, TYPES, find_algorithm
 from qkms_node.frontends.vault.responses import Envelope
-from qkms_node.frontends.vault.routes import DELETE, LIST, READ, WRITE, Route, VaultRequest
+from qkms_node.frontends.vault.routes import LIST, READ, WRITE, Route, VaultRequest
 
-__all__ = ["DEFAULT_TYPE", "ROUTES", "TYPES", "create_key", "key_name", "read_new_key"]
+__all__ = ["DEFAULT_TYPE", "TYPES"]
 
-USABLE = (pb.ACTIVE, pb.DEACTIVATED)
-ED25519_BYTES = 32
-PAGE = 1_000
+_MANAGED = dict.fromkeys(
+    ("managed_key_id", "managed_key_name", "external_key_ref"),
+    "is not supported: the cluster holds every key itself",
+)
+_PERIOD = {"auto_rotate_period": "may be under an hour, down to `limits.min_rotation_period_ms`"}
 
 
 def key_name(name: str) -> str:
@@ -57,7 +55,7 @@ async def create_key(call: VaultRequest, body: Body, *, is_upsert: bool = False)
 
     `is_upsert`: for `encrypt`; raises QkmsError KEY_NOT_FOUND if the mount has `disable_upsert`.
     """
-    return await call.call(call.api.transit_keys.create, read_new_key(call, body))
+    return await call.call(call.api.transit_keys.create, replace(read_new_key(call, body), is_upsert=is_upsert))
 
 
 async def create(call: VaultRequest) -> Envelope:
@@ -68,20 +66,31 @@ async def create(call: VaultRequest) -> Envelope:
 
 async def read(call: VaultRequest) -> Envelope:
     """Shows a key and its versions."""
-    view = await call.call(call.api.transit_keys.describe, VersionsRequest(call.key_name))
-    return Envelope(await describe(call, view))
+    context = fields.read_bytes(call.body, "context")
+    return Envelope(await describe(call, await fetch_view(call), context))
 
 
 async def list_names(call: VaultRequest) -> Envelope:
-    """Lists the keys that the caller may see; the status is 404 if there are none."""
-    api, caller = call.api, call.caller
-    request, found = pb.ListKeysRequest(page_size=PAGE), []
+    """Lists the mount's keys that the caller may see; the status is 404 if there are none."""
+    names, limit = [], fields.integer(call.body, "limit")
+    async for name, _ in iterate_keys(call, fields.text(call.body, "after")):
+        names.append(name)
+        if len(names) == limit:
+            break
+    return Envelope({"keys": names}) if names else Envelope(status=404)
+
+
+async def iterate_keys(
+    call: VaultRequest, after: str = "", *, deleted: bool = False
+) -> AsyncIterator[tuple[str, KeyRecord]]:
+    """Yields the keys of the request's mount with their names."""
     while True:
-        page = await api.pipeline.call(caller, api.keys.ListKeys, request)
-        found += [key.name.removeprefix("keys/") for key in page.keys]
-        request.page_token = page.next_page_token
-        if not request.page_token:
-            return Envelope({"keys": found}, 200 if found else 404)
+        page = await call.call(call.api.mounts.list_keys, KeysRequest(call.mount_name, after, deleted))
+        for key in page:
+            after = key.key_id.rpartition(":")[2]
+            yield after, key
+        if len(page) < PAGE:
+            return
 
 
 async def rotate(call: VaultRequest) -> Envelope:
@@ -92,10 +101,8 @@ async def rotate(call: VaultRequest) -> Envelope:
 
 async def configure(call: VaultRequest) -> Envelope:
     """Changes the settings that a request names."""
-    api, caller, body = call.api, call.caller, call.body
-    name = call.key_id
-    body = {field: value for field, value in body.items() if value is not None}
-    key, paths = pb.Key(name=key_name(name)), []
+    body = {field: value for field, value in call.body.items() if value is not None}
+    key, paths = pb.Key(name=call.key_name), []
     for theirs, ours in (
         ("min_decryption_version", "min_decrypt_version"),
         ("min_encryption_version", "min_encrypt_version"),
@@ -111,108 +118,45 @@ async def configure(call: VaultRequest) -> Envelope:
         if period:
             key.rotation_period.FromTimedelta(period)
         paths.append("rotation_period")
-    for fixed in ("exportable", "allow_plaintext_backup"):
-        if fields.flag(body, fixed):
-            raise InvalidField(fixed, "cannot be changed after the key was created")
-    if paths:
-        request = pb.UpdateKeyRequest(request_id=new_id(), key=key, update_mask=FieldMask(paths=paths))
-        await api.pipeline.call(caller, api.keys.UpdateKey, request)
-    return await read(call)
-
-
-async def export(call: VaultRequest) -> Envelope:
-    """Returns the material of an exportable key in clear, or public keys."""
-    api, caller, body = call.api, call.caller, call.body
-    kind = fields.text(body, "kind")
-    name = call.key_id
-    version = fields.text(body, "version")
-    if kind not in EXPORTS:
-        raise InvalidField("type", f"must be one of {', '.join(EXPORTS)}")
-    key = await _get(api, caller, name)
-    algorithm = pb.KeyAlgorithm.Name(key.algorithm)
-    if algorithm not in EXPORTS[kind]:
-        offered = " or ".join(other for other, supported in EXPORTS.items() if algorithm in supported)
-        raise InvalidField("type", f"does not fit: {name} ({algorithm}) has no {kind}; export its {offered}")
-    if version in ("", "latest"):
-        numbers = (
-            [key.primary_version] if version else [found.version async for found in _versions(api, caller, key)]
-        )
-    else:
-        numbers = [fields.number({"version": version.removeprefix("v")}, "version")]
-    if 0 in numbers:
-        raise InvalidField("version", f"names no version of {name}; they are numbered from 1")
-    keys = {str(number): await _export_version(api, caller, kind, name, algorithm, number) for number in numbers}
-    return Envelope({"name": name, "type": NAMES.get(key.algorithm, "other"), "keys": keys})
-
-
-async def _get(api: Api, caller: Caller, name: str) -> pb.Key:
-    response = await api.pipeline.call(caller, api.keys.GetKey, pb.GetKeyRequest(name=key_name(name)))
-    key: pb.Key = response.key
-    return key
-
-
-async def _versions(api: Api, caller: Caller, key: pb.Key) -> AsyncIterator[pb.KeyVersion]:
-    """The versions that decrypt or verify. The others have no public key or material to show."""
-    request = pb.ListVersionsRequest(parent=key.name, page_size=PAGE, states=USABLE)
-    while True:
-        page = await api.pipeline.call(caller, api.keys.ListVersions, request)
-        for version in page.versions:
-            if version.version >= key.min_decrypt_version:
-                yield version
-        request.page_token = page.next_page_token
-        if not request.page_token:
-            return
-
-
-async def _public(api: Api, caller: Caller, name: str, number: int) -> str:
-    request = crypto_pb2.GetPublicKeyRequest(name=key_name(name), version=number)
-    response = await api.pipeline.call(caller, api.crypto.GetPublicKey, request)
-    if response.algorithm == pb.ED25519:  # Vault shows the 32 bytes alone
-        return fields.encode_base64(response.public_key[-ED25519_BYTES:])
-    return _pem("PUBLIC KEY", response.public_key)
-
-
-async def _export_version(api: Api, caller: Caller, kind: str, name: str, algorithm: str, number: int) -> str:
-    if kind == "public-key":
-        return await _public(api, caller, name, number)
-    request = ExportRequest(f"{key_name(name)}/versions/{number}", hmac_key=kind == "hmac-key")
-    material = await api.pipeline.call(caller, api.transit.export, request)
-    return _pem("PRIVATE KEY", material) if algorithm in IN_PKCS8 else fields.encode_base64(material)
-
-
-async def refuse_deletion(call: VaultRequest) -> Envelope:
-    """Keys are not deleted here."""
-    name = call.key_id
-    raise QkmsError(
-        "DELETION_PROTECTED",
-        f"keys/{name} cannot be deleted here: destroy its versions with `qkms keys destroy`, which can be undone",
-    )
-
-
-def _pem(label: str, der: bytes) -> str:
-    return "\n".join(
-        (f"-----BEGIN {label}-----", *wrap(fields.encode_base64(der), 64), f"-----END {label}-----", "")
-    )
+    if "min_decryption_version" in body and not key.min_decrypt_version:
+        call.warnings.append("since Vault 0.3, transit key numbering starts at 1; forcing minimum to 1")
+    general = pb.UpdateKeyRequest(request_id=new_id(), key=key, update_mask=FieldMask(paths=paths))
+    flags = fields.flag(body, "exportable"), fields.flag(body, "allow_plaintext_backup")
+    if not paths and not any(flags):
+        return await read(call)
+    request = Configuration(key.name, general.request_id, general, *flags)
+    return Envelope(await describe(call, await call.call(call.api.transit_keys.configure, request)))
 
 
 ROUTES = (
-    Route(LIST, "MOUNT/keys", list_names),
+    Route(LIST, "MOUNT/keys", list_names, "after limit", notes=dict.fromkeys(("after", "limit"), "as in OpenBao")),
     Route(
         WRITE,
         "MOUNT/keys/{name}",
         create,
-        "type exportable derived auto_rotate_period convergent_encryption allow_plaintext_backup key_size "
-        "parameter_set",
+        "type parameter_set key_size derived convergent_encryption exportable allow_plaintext_backup "
+        "auto_rotate_period context",
+        _MANAGED | dict.fromkeys(("hybrid_key_type_ec", "hybrid_key_type_pqc"), "is not supported: use two keys"),
+        {
+            "type": ", ".join(f"`{name}`" for name in TYPES),
+            "parameter_set": "`44`, `65` (default), `87`; `slh-dsa-sha2-128f` (default), `slh-dsa-sha2-192f`",
+            "key_size": "32 if it is left out",
+            "context": "without effect, as in Vault",
+            **_PERIOD,
+        },
     ),
-    Route(READ, "MOUNT/keys/{name}", read),
-    Route(WRITE, "MOUNT/keys/{name}/rotate", rotate),
+    Route(READ, "MOUNT/keys/{name}", read, "context"),
+    Route(WRITE, "MOUNT/keys/{name}/rotate", rotate, refused=_MANAGED),
     Route(
         WRITE,
         "MOUNT/keys/{name}/config",
         configure,
         "min_decryption_version min_encryption_version deletion_allowed auto_rotate_period "
         "exportable allow_plaintext_backup",
+        notes=_PERIOD
+        | dict.fromkeys(
+            ("exportable", "allow_plaintext_backup"),
+            "turning it on needs `keys.export`, and a key with Vault's defaults",
+        ),
     ),
-    Route(DELETE, "MOUNT/keys/{name}", refuse_deletion),
-    Route(READ, "MOUNT/export/{kind}/{name}[/{version}]", export),
 )

@@ -16,7 +16,6 @@ _S = grpc.StatusCode
 STATUS = {
     _S.PERMISSION_DENIED: 403,
     _S.UNAUTHENTICATED: 403,
-    _S.NOT_FOUND: 404,
     _S.RESOURCE_EXHAUSTED: 429,
     _S.UNAVAILABLE: 503,
     _S.DEADLINE_EXCEEDED: 503,
@@ -27,16 +26,22 @@ STATUS = {
 
 @dataclass(frozen=True, repr=False)
 class Envelope:
-    """`data` or `auth`, either of which may hold a secret. Without both, the response has no body."""
+    """`data` or `auth`, either of which may hold a secret. Without both, the response has no body.
+
+    `is_flat`: the fields of `data` are also at the top, as on Vault's oldest paths.
+    """
 
     data: dict[str, Any] | None = None
     status: int = 200
     auth: dict[str, Any] | None = None
     warnings: list[str] | None = None
+    is_flat: bool = False
 
 
 def respond(result: Envelope, warnings: Sequence[str] = ()) -> Response:
     """The response to a request that succeeded, wholly or in part."""
+    if result.status == 404 and result.data is None:
+        return encode_errors(404)
     warned = [*warnings, *(result.warnings or ())]
     if result.data is None and result.auth is None and not warned:
         return Response(204)
@@ -50,7 +55,7 @@ def respond(result: Envelope, warnings: Sequence[str] = ()) -> Response:
         "warnings": warned or None,
         "auth": result.auth,
     }
-    return encode_json(envelope, result.status)
+    return encode_json((result.data or {}) | envelope if result.is_flat else envelope, result.status)
 
 
 def status_of(error: QkmsError) -> int:
@@ -58,10 +63,11 @@ def status_of(error: QkmsError) -> int:
     return STATUS.get(status_code(error), 400)
 
 
-def encode_refusal(error: QkmsError) -> Response:
-    """The response to a request that failed."""
+def encode_refusal(error: QkmsError, *, is_read: bool = False) -> Response:
+    """The response to a request that failed. As in Vault, a missing key is 404 only for a read."""
+    status = 404 if is_read and error.code in ("KEY_NOT_FOUND", "KEY_DELETED") else status_of(error)
     wait = {} if error.retry_after_s is None else {"Retry-After": str(max(1, round(error.retry_after_s)))}
-    return encode_errors(status_of(error), f"{error.message} ({error.code})", headers=wait)
+    return encode_errors(status, f"{error.message} ({error.code})", headers=wait)
 
 
 def encode_errors(status: int, *messages: str, headers: Mapping[str, str] | None = None) -> Response:

@@ -47,6 +47,11 @@ class VaultRequest:
         """The resource name of that key."""
         return f"keys/{self.key_id}"
 
+    @property
+    def mount_name(self) -> str:
+        """The resource name of the mount."""
+        return f"mounts/{self.mount}"
+
     async def call(self, operation: Operation[Request, Response], message: Request) -> Response:
         """Runs an operation in the pipeline. Raises QkmsError."""
         return await self.api.pipeline.call(self.caller, operation, message)
@@ -71,6 +76,7 @@ class Route:
         notes: Mapping[str, str] | None = None,
     ) -> None:
         self.methods = methods
+        self.path = path
         self.serve = serve
         self.declared = Declaration(f"{methods[0]} {path}", tuple(honoured.split()), refused or {}, notes or {})
         optional = path.replace("[", "(?:").replace("]", ")?")
@@ -79,12 +85,13 @@ class Route:
     def admit(self, body: Body, parameters: Mapping[str, Any], warnings: list[str]) -> Body:
         """Returns the fields that `serve` may read, and warns of undefined ones. Raises InvalidField."""
         given = {name: value for name, value in parameters.items() if value is not None}
-        undefined = self.declared.check(body.keys() - given.keys(), lambda name: _is_set(body[name]))
+        undefined = self.declared.check(body.keys() - given.keys(), lambda name: is_set(body[name]))
         if undefined:
             names = " ".join(sorted(name[:80] for name in undefined)[:20])
             warnings.append(f"Endpoint ignored these unrecognized parameters: [{names}]")
         return {name: body[name] for name in self.declared.honoured if name in body} | given
 
 
-def _is_set(value: object) -> bool:
+def is_set(value: object) -> bool:
+    """Whether a field has another value than its default."""
     return bool(value) and value not in ("false", "0")

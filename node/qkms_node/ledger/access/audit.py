@@ -46,6 +46,7 @@ CLOCK = "clock"
 _COLLECTIONS = (
     ("audit_key_id", "auditKeys"),
     ("key_id", "keys"),
+    ("mount_path", "mounts"),
     ("session_id", "sessions"),
     ("policy_id", "policies"),
     ("role_id", "roles"),

@@ -16,6 +16,13 @@ MAX_BYTES = 8 * 1024
 
 _FIELDS: dict[type[c.AnyCommand], tuple[str, ...]] = {
     c.DestroyVersion: ("grace_ms",),
+    c.ConfigureKey: ("changes", "exportable", "allow_plaintext_backup"),
+    c.TrimKey: ("min_available", "grace_ms"),
+    c.DiscardKey: ("grace_ms",),
+    c.RecoverKey: ("delete_ms",),
+    c.PurgeKey: ("delete_ms",),
+    c.EnableMount: ("shown",),
+    c.TuneMount: ("shown", "disable_upsert"),
     c.CompromiseVersion: ("reason",),
     c.CreatePolicy: ("description", "rules"),
     c.UpdatePolicy: ("description", "rules"),

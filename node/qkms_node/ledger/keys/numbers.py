@@ -8,6 +8,8 @@ runs that begin elsewhere.
 from collections.abc import Iterator
 from itertools import pairwise
 
+from qkms_node.keys.algorithms import SIGNATURES
+from qkms_node.ledger.keys.commands import CreateKey
 from qkms_node.ledger.state import State
 
 
@@ -15,6 +17,14 @@ def next_number(state: State, key_id: str) -> int:
     """The number of a key's next version; of its first, if the key does not exist yet."""
     key = state.keys.get(key_id)
     return max(state.first_version, key.version_count + 1 if key else 1)
+
+
+def initial_number(state: State, command: CreateKey) -> int:
+    """The number of the version that a key is created with.
+
+    Signing keys of Vault's API start at 1 in every history: clients such as SPIRE accept no other number.
+    """
+    return 1 if command.transit and command.algorithm in SIGNATURES else state.first_version
 
 
 def first_number(state: State, key_id: str) -> int:

@@ -33,7 +33,7 @@ from qkms_node.ledger.keys.conditions import (
     require_rotatable,
     require_unprotected,
 )
-from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
+from qkms_node.ledger.keys.numbers import initial_number, iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
@@ -65,7 +65,7 @@ def create_key(state: State, command: CreateKey) -> Outcome:
     require_leases_fit(command.key_id, command.algorithm, command.allow_leases)
     version, number = None, 0
     if command.new is not None:
-        number = state.first_version
+        number = initial_number(state, command)
         version = new_version(state, name, command.new, number, command.required_grade, requirements_of(command))
     given = {name: getattr(command, name) for name in _SETTINGS}
     given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY}
@@ -124,10 +124,8 @@ def update_key(state: State, command: UpdateKey) -> Outcome:
     key = state.key(command.key_id)
     require_revision(key, command.expected_revision)
     changes = command.changes
-    _check_changes(state, key, changes)
-    given = {f: v for f in changes.__struct_fields__ if (v := getattr(changes, f)) is not None}
-    given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY if name in given}
-    changed: KeyRecord = replace(key, **given)
+    check_changes(state, key, changes)
+    changed = with_pin(with_changes(key, changes), changes)
     if changed == key:
         return Outcome(state.revision, note="already so", key=key)
     if changed.max_staleness_ms < key.max_staleness_ms:
@@ -136,6 +134,20 @@ def update_key(state: State, command: UpdateKey) -> Outcome:
         changed = replace(changed, stale_until_ms=until)
     _note_lack_of_qkd(state, changed)
     return touch(state, with_next_rotation(state, changed))
+
+
+def with_changes(key: KeyRecord, changes: KeyChanges) -> KeyRecord:
+    """Returns the key with the given settings, unchecked."""
+    given = {f: v for f in changes.__struct_fields__ if (v := getattr(changes, f)) is not None}
+    given |= {name: given[name] or UNSET for name in _OMITTED_IF_EMPTY if name in given}
+    return replace(key, **given)
+
+
+def with_pin(key: KeyRecord, changes: KeyChanges) -> KeyRecord:
+    """Notes a deletion protection that was asked for by UpdateKey, as opposed to Vault's default."""
+    if not key.transit or changes.deletion_protection is None:
+        return key
+    return replace(key, transit=replace(key.transit, pinned=changes.deletion_protection))
 
 
 @applies(DisableKey)
@@ -177,11 +189,22 @@ def delete_key(state: State, command: DeleteKey) -> Outcome:
     del state.keys[key.key_id]
     for number in numbers:
         del state.versions[key.key_id, number]
+    drop_pending(state, key)
+    state.emit(EventType.KEY_DELETED, f"keys/{key.key_id}")
+    return Outcome(state.revision + 1, changed=True, key=tombstone)
+
+
+def drop_pending(state: State, key: KeyRecord) -> None:
+    """Cancels the rotations and the import that a key waits for."""
     _cancel_rotation(state, key)
     state.awaiting_qkd.pop(key.key_id, None)
     drop_wrapping(state, key.key_id)
-    state.emit(EventType.KEY_DELETED, f"keys/{key.key_id}")
-    return Outcome(state.revision + 1, changed=True, key=tombstone)
+
+
+def resume_rotation(state: State, key: KeyRecord) -> KeyRecord:
+    """Returns the key with the automatic rotations that its settings and its primary version call for."""
+    _note_lack_of_qkd(state, key)
+    return with_next_rotation(state, key)
 
 
 def rotation_falls_due(state: State, key_id: str, due_ms: int) -> bool:
@@ -207,9 +230,7 @@ def with_next_rotation(state: State, key: KeyRecord) -> KeyRecord:
 
 def deactivate(state: State, key: KeyRecord) -> KeyRecord:
     """Returns the key with its primary version marked as deactivated, and cancels its automatic rotations."""
-    key = replace(key, deactivate_ms=state.time_ms)
-    _note_lack_of_qkd(state, key)
-    return with_next_rotation(state, key)
+    return resume_rotation(state, replace(key, deactivate_ms=state.time_ms))
 
 
 def touch(state: State, key: KeyRecord) -> Outcome:
@@ -245,7 +266,8 @@ def _note_lack_of_qkd(state: State, key: KeyRecord) -> None:
         state.awaiting_qkd.pop(key.key_id, None)
 
 
-def _check_changes(state: State, key: KeyRecord, changes: KeyChanges) -> None:
+def check_changes(state: State, key: KeyRecord, changes: KeyChanges) -> None:
+    """Refuses settings that do not fit the key."""
     require_context_fits(key.key_id, key.algorithm, changes.required_context)
     require_leases_fit(key.key_id, key.algorithm, changes.allow_leases)
     if changes.rotation_period_ms:

@@ -116,6 +116,7 @@ def erase(state: State, key: KeyRecord, version: VersionRecord, step: Step) -> O
     target = next_state(version.state, step)
     assert target is VersionState.DESTROYED
     state.unconfirmed.pop((key.key_id, version.version), None)
+    state.chains.pop((key.key_id, version.version), None)
     return store(state, key, replace(version, state=target, wrapped=b"", check_value=b"", public_key=b""))
 
 
@@ -129,7 +130,8 @@ def store(state: State, key: KeyRecord, version: VersionRecord) -> Outcome:
     """Stores a version in its new state and its key at the next revision, and emits an event."""
     state.versions[key.key_id, version.version] = version
     touched = state.keys[key.key_id] = replace(key, revision=state.revision + 1)
-    state.emit(EventType.VERSION_STATE_CHANGED, f"keys/{key.key_id}", version.version, version.state)
+    if not key.delete_ms:  # for watchers, a discarded key is gone
+        state.emit(EventType.VERSION_STATE_CHANGED, f"keys/{key.key_id}", version.version, version.state)
     return Outcome(state.revision + 1, changed=True, key=touched, version=public(version))
 
 

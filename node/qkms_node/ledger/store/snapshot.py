@@ -36,6 +36,7 @@ from qkms_node.ledger.members.records import (
     MemberRecord,
     SettingsRecord,
 )
+from qkms_node.ledger.mounts.records import MountRecord
 from qkms_node.ledger.records import EventRecord, RequestRecord
 from qkms_node.ledger.roots.records import (
     LinkAlarmRecord,
@@ -107,6 +108,8 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "attachments": (str, AttachmentRecord),
     "histories": (int, HistoryRecord),
     "backups": (str, BackupRecord),
+    "mounts": (str, MountRecord),
+    "chains": (tuple[str, int], str),
 }
 
 

@@ -78,7 +78,7 @@ class Leasing(KeyUseCases):
                 f"has different key material in version {version.version} than was leased, as after a restore; "
                 "discard the leased key and request a new lease",
             )
-        if held and not check_value and self._versions.may_reuse_numbers():
+        if held and not check_value and (used.key.transit or self._versions.may_reuse_numbers()):
             lifetime_ms = 0  # SDKs of 0.1.0 then fetch the key again
         key = b"" if held else used.derived.encryption_key(context)
         return Lease(key, version, primary_for(used.key, version, context), lifetime_ms), effective

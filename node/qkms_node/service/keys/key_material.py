@@ -6,14 +6,17 @@ proposal is made again. `version_factory` generates and validates the material.
 
 from collections.abc import Awaitable, Callable
 
+from msgspec.structs import replace
+
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import CheckValueMismatch, VersionBinding, check_version, unwrap_version
 from qkms_node.ledger.commands import AnyCommand, CreateKey, NewVersion, Outcome
 from qkms_node.ledger.keys.conditions import PROPOSAL_STALE
-from qkms_node.ledger.keys.numbers import next_number
+from qkms_node.ledger.keys.numbers import initial_number, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.ledger.roots.records import RootRecord
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
@@ -51,13 +54,19 @@ class Materials:
         Raises QkmsError ROOT_NOT_READY, RESOURCE_EXHAUSTED.
         """
         with self._store.view() as state:
-            number, key = next_number(state, key_id), creation or state.keys.get(key_id)
+            number = initial_number(state, creation) if creation else next_number(state, key_id)
+            key = creation or state.keys.get(key_id)
         size = key.transit.key_size if key is not None and key.transit else 0
-        return await self._factory.generate(principal, key_id, number, algorithm, size)
+        new = await self._factory.generate(principal, key_id, number, algorithm, size)
+        return new if creation else self._mark(new, algorithm)
 
     def wrap(self, material: VersionSecret, key_id: str, algorithm: str) -> NewVersion:
         """Validates material and wraps it as the next version of a key. Raises QkmsError ROOT_NOT_READY."""
-        return self._factory.wrap(material, key_id, self._next_number(key_id), algorithm)
+        return self._mark(self._factory.wrap(material, key_id, self._next_number(key_id), algorithm), algorithm)
+
+    def _mark(self, new: NewVersion, algorithm: str) -> NewVersion:
+        with self._store.view() as state:
+            return replace(new) if cluster_version(state) >= INTEGRATIONS else new
 
     def _next_number(self, key_id: str) -> int:
         with self._store.view() as state:

@@ -66,6 +66,8 @@ class Due:
         Not a UUID, unlike the request ids of callers, so that no caller can use the id first.
         """
         content = f"{self.key.key_id}/{self.key.primary}/{self.due_ms or 'qkd'}"
+        if self.key.transit:  # another key may have had its id
+            content += f"/{self.key.create_ms}"
         principal, method = (QKD_PRINCIPAL, QKD_METHOD) if self.for_qkd else (PRINCIPAL, METHOD)
         return make_request(f"{principal}/{content}", principal, method, content.encode())
 

@@ -10,14 +10,26 @@ from itertools import islice
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from qkms.key_ids import split_key_id
 from qkms_node.access.guard import Guard
-from qkms_node.errors import QkmsError
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
-from qkms_node.ledger.commands import CreateKey, Request, RotateKey
+from qkms_node.keys.certificate_requests import read_chain
+from qkms_node.keys.errors import InputRefused
+from qkms_node.ledger.commands import (
+    ConfigureKey,
+    CreateKey,
+    Request,
+    RotateKey,
+    SetCertificateChain,
+    TrimKey,
+    UpdateKey,
+)
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, TransitRecord
 from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
+from qkms_node.ledger.mounts.rules import find_mount
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.lifecycle import Keys
@@ -37,6 +49,7 @@ class VersionView:
 
     number: int
     create_ms: int
+    chain: str
 
 
 @dataclass(frozen=True)
@@ -80,11 +93,18 @@ class TransitKeys:
         self._materials = materials
         self._keys = keys
 
-    async def create(self, command: CreateKey) -> KeyView | None:
+    async def create(self, command: CreateKey, *, is_upsert: bool = False) -> KeyView | None:
         """Creates a key unless it exists. Returns None for one that exists and that the caller may not read."""
         principal = command.request.principal
         if not await self._has_integrations():
             command = _downgrade(command)
+        if is_upsert:
+            with self._store.view() as state:
+                mount = find_mount(state, split_key_id(command.key_id)[0])
+            if mount is not None and mount.disable_upsert:
+                self._guard.require(principal, "keys.create", command.key_id)
+                name = f"keys/{command.key_id}"
+                raise QkmsError("KEY_NOT_FOUND", f"encryption key not found: create {name} first", name=name)
         try:
             key = (await self._keys.create(command)).key
         except QkmsError as error:
@@ -120,6 +140,50 @@ class TransitKeys:
                     raise
         raise QkmsError("VERSION_CONFLICT", f"keys/{key_id} was rotated by others at every attempt; retry")
 
+    async def configure(self, command: ConfigureKey) -> KeyView:
+        """Changes a key. A key without Vault's defaults keeps its own rules, and never becomes exportable."""
+        principal, key_id = command.request.principal, command.key_id
+        key = await self._admit(principal, "keys.update", key_id)
+        exports = command.exportable and not key.exportable
+        backs_up = command.allow_plaintext_backup and not (key.transit and key.transit.allow_plaintext_backup)
+        if (exports or backs_up) and not key.transit:
+            raise InvalidField(
+                "exportable" if exports else "allow_plaintext_backup",
+                f"cannot be turned on: keys/{key_id} was created through another API, or before cluster version 9",
+            )
+        if exports or backs_up:
+            self._guard.require(principal, "keys.export", key_id)
+        change: ConfigureKey | UpdateKey = UpdateKey(command.request, key_id, command.changes)
+        if key.transit:
+            change = replace(command, exportable=exports, allow_plaintext_backup=backs_up)
+        return self._show_changed(principal, (await self._proposer.execute(change)).key)
+
+    async def switch(self, action: str, request: Request, key_id: str) -> KeyView:
+        """See `Keys.switch`."""
+        return self._show_changed(request.principal, (await self._keys.switch(action, request, key_id)).key)
+
+    async def trim(self, command: TrimKey) -> KeyView:
+        """Destroys the oldest versions of a key."""
+        self._guard.require(command.request.principal, "keys.destroy", command.key_id)
+        return self._show_changed(command.request.principal, (await self._proposer.execute(command)).key)
+
+    async def set_chain(self, request: Request, key_id: str, number: int, pem: str) -> tuple[str, str]:
+        """Stores the certificates of a version; `number` 0: primary. Returns them, and the key's algorithm."""
+        key = await self._admit(request.principal, "keys.update", key_id)
+        try:
+            public_key, chain = read_chain(pem)
+        except InputRefused as error:
+            raise InvalidField(error.field, error.problem) from error
+        await self._proposer.execute(
+            SetCertificateChain(request, key_id, number or key.primary, public_key, chain)
+        )
+        return chain, key.algorithm
+
+    async def _admit(self, principal: str, action: str, key_id: str) -> KeyRecord:
+        await admit(self._guard, self._freshness, LINEARIZABLE, principal, action, key_id)
+        with self._store.view() as state:
+            return state.key(key_id)
+
     async def _has_integrations(self) -> bool:
         with self._store.view() as state:
             if cluster_version(state) >= INTEGRATIONS:
@@ -141,7 +205,11 @@ class TransitKeys:
         with self._store.view() as state:
             numbers = list(islice(iterate_numbers(state, key.key_id, max(after, key.min_decrypt - 1)), PAGE))
             versions = [state.versions[key.key_id, n] for n in numbers if n <= key.version_count]
-        usable = [VersionView(each.version, each.create_ms) for each in versions if each.state in DECRYPTS]
+            usable = [
+                VersionView(each.version, each.create_ms, state.chains.get((key.key_id, each.version), ""))
+                for each in versions
+                if each.state in DECRYPTS
+            ]
         return KeyView(key, usable, numbers[-1] if len(numbers) == PAGE else 0)
 
 

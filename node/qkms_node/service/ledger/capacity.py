@@ -29,7 +29,7 @@ RESERVE = 10_000
 _WITHDRAWALS = (
     *(c.AbortVersion, c.CompromiseVersion, c.DeactivateVersion, c.DestroyVersion, c.DisableVersion),
     *(c.DeleteKey, c.DisableKey, c.CloseSession, c.RemoveMember, c.RevokeGrant, c.RevokeToken),
-    c.RevokeCertificates,
+    *(c.DiscardKey, c.PurgeKey, c.TrimKey, c.DisableMount, c.RevokeCertificates),
     # Any of these may add a deny or remove an allow. The number of policies and roles has its own limit.
     *(c.CreatePolicy, c.UpdatePolicy, c.DeletePolicy, c.CreateRole, c.UpdateRole, c.DeleteRole),
 )
@@ -115,7 +115,9 @@ def _count_used(state: State, name: str) -> int:
 
 
 def _withdraws(state: State, command: c.ClientCommand) -> bool:
-    if not isinstance(command, c.UpdateKey):
+    if isinstance(command, c.ConfigureKey) and (command.exportable or command.allow_plaintext_backup):
+        return False
+    if not isinstance(command, c.UpdateKey | c.ConfigureKey):
         return isinstance(command, _WITHDRAWALS)
     key, labels = state.keys.get(command.key_id), command.changes.labels or {}
     if key is not None and labels.keys() - key.labels.keys() == {DEACTIVATED}:  # KMIP's Revoke

@@ -18,6 +18,7 @@ import structlog
 from qkms_node.keys.errors import WrapRejected
 from qkms_node.keys.version import VersionBinding, unwrap_version, wrap_version
 from qkms_node.ledger.commands import DestroyRoot, ForgetEpochs, Rewrapped, RewrapVersions
+from qkms_node.ledger.keys.discarding import original_id
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
 from qkms_node.ledger.members.cluster_version import cluster_version, required_version
 from qkms_node.ledger.roots.provenance import NO_DEMANDS, names_demanding_more, provenance_of_root, requirements_of
@@ -131,7 +132,7 @@ class Rewrapper:
             self.waiting = f"the leader does not hold root epoch {source.epoch}, which key versions still use"
             return None
         try:
-            wrapped = self._wrap(key_id, key.algorithm, version, source, active)
+            wrapped = self._wrap(original_id(key_id), key.algorithm, version, source, active)
         except WrapRejected as error:
             self._damaged.add(version_id)
             log.error("root.rewrap_failed", key=key_id, version=number, error=str(error))

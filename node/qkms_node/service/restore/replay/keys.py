@@ -7,6 +7,7 @@ until then.
 """
 
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Any
 
 import msgspec
@@ -16,11 +17,11 @@ from msgspec.structs import replace
 from qkms.audit import AuditBroken
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
-from qkms_node.ledger.keys import rules, staging, versions
-from qkms_node.ledger.keys.numbers import next_number
+from qkms_node.ledger.keys import discarding, rules, staging, transit, versions
+from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step
-from qkms_node.ledger.state import State
+from qkms_node.ledger.state import Refusal, State
 from qkms_node.service.restore.replay.findings import Finding, Findings
 from qkms_node.service.restore.replay.records import MAX_TIME_MS, Mutation, Number
 
@@ -33,6 +34,7 @@ _OF_VERSIONS = frozenset(
     {f"{verb}_version" for verb in ("activate", "abort", "reject", "deactivate", "disable", "enable")}
     | {"compromise_version", "destroy_version", "restore_version", versions.DESTROY}
 )
+_OF_DISCARDED = frozenset({"recover_key", "purge_key", discarding.PURGE})
 _SETTINGS = [name for name in c.KeyChanges.__struct_fields__ if name != "labels"]
 _MINIMUMS = ("min_decrypt", "min_encrypt")
 
@@ -42,6 +44,10 @@ class _Detail(msgspec.Struct):
     grace_ms: Number | None = None
     reason: str = ""
     changes: c.KeyChanges = c.KeyChanges()
+    exportable: bool = False
+    allow_plaintext_backup: bool = False
+    min_available: Number = 0
+    delete_ms: Number = 0
 
 
 @dataclass
@@ -63,6 +69,8 @@ class _Trace:
     stops: set[str] = field(default_factory=set)
     """Why the lost primary version did not encrypt."""
     unknown_update_ms: int = 0
+    is_recovered: bool = False
+    """Whether the key was a discarded one in the backup."""
 
 
 class KeyReplay:
@@ -70,6 +78,7 @@ class KeyReplay:
 
     METHODS = frozenset(
         {"create_key", "update_key", "disable_key", "enable_key", "delete_key", *_ADDS_VERSION, *_OF_VERSIONS}
+        | {"configure_key", "trim_key", "set_certificate_chain", "discard_key", *_OF_DISCARDED}
     )
 
     def __init__(self, state: State, now_ms: int) -> None:
@@ -85,8 +94,11 @@ class KeyReplay:
             self._created[key_id] = record.time_ms
         elif record.method == "import_key" and key_id not in state.keys:
             self._created.setdefault(key_id, record.time_ms)
-        elif record.method == "delete_key":
+        elif record.method in ("delete_key", "discard_key"):
             self._created.pop(key_id, None)
+        elif record.method in _OF_DISCARDED:
+            self._change_discarded(record, record.read_detail(_Detail) or _Detail())
+            return
         if key_id not in state.keys:
             return
         if key_id not in self._traces:
@@ -111,6 +123,8 @@ class KeyReplay:
             if key_id not in self._state.keys:
                 findings.applied.append(Finding(name, "deleted", trace.time_ms))
                 continue
+            if trace.is_recovered:
+                findings.applied.append(Finding(name, "recovered", trace.time_ms))
             if trace.lost_primary and not trace.stops:
                 self._resume(trace, findings)
             for number, time_ms in trace.lost.items():
@@ -142,6 +156,19 @@ class KeyReplay:
             case "delete_key":
                 self._unprotect(key_id)
                 rules.delete_key(state, c.DeleteKey(_NOBODY, key_id))
+            case "discard_key":
+                self._discard(key_id, detail.grace_ms if detail else None)
+            case "configure_key" if detail is not None and (key := state.keys[key_id]).transit:
+                flags = c.ConfigureKey(
+                    _NOBODY, key_id, c.KeyChanges(), detail.exportable, detail.allow_plaintext_backup
+                )
+                self._update(transit.with_configuration(key, flags), record, detail.changes)
+            case "trim_key" if detail is not None and (key := state.keys[key_id]).transit:
+                for number in takewhile(detail.min_available.__gt__, iterate_numbers(state, key_id)):
+                    self._note(trace, number)
+                transit.trim(state, key, detail.min_available, detail.grace_ms or 0)
+            case "set_certificate_chain":
+                raise Refusal("UNKNOWN_COMMAND", "the log does not have the certificates; set them again")
             case "update_key" if detail is None:
                 trace.unknown_update_ms = record.time_ms
             case "update_key" if detail is not None:
@@ -157,8 +184,32 @@ class KeyReplay:
             *Grade,
         ):
             raise AuditBroken(record.n, "has an invalid detail: a setting is out of range")
-        given |= {name: given[name] or UNSET for name in ("required_context", "allow_leases") if name in given}
-        rules.touch(self._state, rules.with_next_rotation(self._state, replace(key, **given)))
+        changed = rules.with_changes(key, replace(changes, labels=None))
+        if record.method == "update_key":
+            changed = rules.with_pin(changed, changes)
+        rules.touch(self._state, rules.with_next_rotation(self._state, changed))
+
+    def _discard(self, key_id: str, grace_ms: int | None) -> None:
+        unknown_ms = self._now_ms - self._state.time_ms + UNKNOWN_GRACE_MS
+        discarding.discard(self._state, self._state.keys[key_id], unknown_ms if grace_ms is None else grace_ms)
+
+    def _change_discarded(self, record: Mutation, detail: _Detail) -> None:
+        state, key_id = self._state, discarding.original_id(record.resource_id)
+        is_due = record.method == discarding.PURGE
+        kept = state.keys.get(record.resource_id if is_due else discarding.discarded_id(key_id, detail.delete_ms))
+        if record.method != "recover_key":
+            if kept is not None:
+                discarding.purge(state, kept)
+        elif kept is None:
+            self._created[key_id] = record.time_ms
+        elif state.is_taken(key_id):
+            raise Refusal("KEY_EXISTS", f"keys/{key_id} exists")
+        else:
+            key, trace = discarding.recover(state, kept), self._traces.get(key_id)
+            if trace is None or trace.key.create_ms != key.create_ms:
+                self._traces[key_id] = _Trace(
+                    key, next_number(state, key_id) - 1, record.time_ms, is_recovered=True
+                )
 
     def _change_version(self, key_id: str, number: int, method: str, detail: _Detail) -> None:
         state, target = self._state, (_NOBODY, key_id, number)
@@ -244,7 +295,7 @@ def _describe_version(old: VersionRecord, new: VersionRecord) -> str:
 
 def _describe_key(old: KeyRecord, new: KeyRecord) -> str:
     parts = [("enabled", "disabled")[new.disabled]] if old.disabled != new.disabled else []
-    for name in _SETTINGS:
+    for name in (*_SETTINGS, "exportable"):
         if (value := getattr(new, name)) != getattr(old, name):
             label = f"{name}_version" if name in _MINIMUMS else name
             parts.append(f"{label} = {msgspec.json.encode(False if value is UNSET else value).decode()}")

@@ -1,0 +1,139 @@
+"""Deletes keys as Vault does: the name is free at once. The key itself stays recoverable for a grace period.
+
+Meanwhile key and versions are kept under the id `KEY_ID~TIME`. That is not a valid id, so no request can use them.
+They are still rewrapped, backed up and counted like any other. Their material stays bound to the original id.
+"""
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from qkms_node.ledger.commands import DiscardKey, Outcome, PurgeKey, RecoverKey
+from qkms_node.ledger.keys.numbers import iterate_numbers
+from qkms_node.ledger.keys.records import KeyRecord, VersionState
+from qkms_node.ledger.keys.rules import drop_pending, resume_rotation
+from qkms_node.ledger.keys.transit import require_unpinned, settings_of
+from qkms_node.ledger.keys.versions import DESTROY
+from qkms_node.ledger.records import EventType
+from qkms_node.ledger.registry import applies
+from qkms_node.ledger.roots.provenance import requirements_of
+from qkms_node.ledger.roots.rewrap import movable
+from qkms_node.ledger.schedule import cancel
+from qkms_node.ledger.state import Refusal, State
+
+PURGE = "purge"
+
+
+def discarded_id(key_id: str, delete_ms: int) -> str:
+    """The id under which a discarded key is kept."""
+    return f"{key_id}~{delete_ms}"
+
+
+def original_id(key_id: str) -> str:
+    """The id that a key had before it was discarded; of any other key, its own."""
+    return key_id.partition("~")[0]
+
+
+def require_discardable(key: KeyRecord) -> None:
+    """Refuses a key that was not created through Vault's API, or that an operator has protected."""
+    settings_of(key, "deleted", "destroy its versions with `qkms keys destroy`")
+    require_unpinned(key)
+
+
+@applies(DiscardKey)
+def discard_key(state: State, command: DiscardKey) -> Outcome:
+    """Discards a key whose deletion is allowed."""
+    key = state.key(command.key_id)
+    require_discardable(key)
+    if key.deletion_protection and not command.with_mount:
+        raise Refusal(
+            "DELETION_PROTECTED",
+            f"deletion is not allowed for this key; set deletion_allowed=true on keys/{key.key_id} first",
+            name=f"keys/{key.key_id}",
+        )
+    return Outcome(state.revision + 1, changed=True, key=discard(state, key, command.grace_ms))
+
+
+def discard(state: State, key: KeyRecord, grace_ms: int) -> KeyRecord:
+    """Frees the key's name, and returns the key as it is kept. Never refuses."""
+    delete_ms = state.time_ms
+    while discarded_id(key.key_id, delete_ms) in state.keys:
+        delete_ms += 1
+    state.emit(EventType.KEY_DELETED, f"keys/{key.key_id}")
+    drop_pending(state, key)
+    purge_ms = state.time_ms + grace_ms
+    kept = replace(key, delete_ms=delete_ms, purge_ms=purge_ms, next_rotation_ms=0)
+    kept = _rename(state, kept, discarded_id(key.key_id, delete_ms))
+    state.schedule(purge_ms, PURGE, kept.key_id)
+    return kept
+
+
+@applies(RecoverKey)
+def recover_key(state: State, command: RecoverKey) -> Outcome:
+    """Recovers a key unless its name is taken."""
+    kept, name = find_discarded(state, command.key_id, command.delete_ms), f"keys/{command.key_id}"
+    if state.is_taken(command.key_id):
+        raise Refusal("KEY_EXISTS", f"{name} was created again; delete that key first", name=name)
+    # A rewrap of another key that had this name may still be in the log; it must not match these versions.
+    active, demands = state.active_root(), requirements_of(kept)
+    if any(movable(state.versions[kept.key_id, n], active, demands) for n in iterate_numbers(state, kept.key_id)):
+        raise Refusal("ROOT_NOT_READY", f"{name} is being rewrapped to a new root; retry", wait_ms=1000)
+    return Outcome(state.revision + 1, changed=True, key=recover(state, kept))
+
+
+def recover(state: State, kept: KeyRecord) -> KeyRecord:
+    """Gives a discarded key its name back, which must be free. Its settings and versions are as they were."""
+    cancel(state, kept.purge_ms or 0, PURGE, kept.key_id)
+    key = _rename(state, replace(kept, delete_ms=0, purge_ms=UNSET), original_id(kept.key_id))
+    key = state.keys[key.key_id] = resume_rotation(state, key)
+    state.emit(EventType.KEY_CREATED, f"keys/{key.key_id}", key.primary)
+    return key
+
+
+@applies(PurgeKey)
+def purge_key(state: State, command: PurgeKey) -> Outcome:
+    """Erases a discarded key now."""
+    purge(state, find_discarded(state, command.key_id, command.delete_ms))
+    return Outcome(state.revision + 1, changed=True)
+
+
+def purge_due(state: State, kept_id: str, due_ms: int) -> bool:
+    """Erases a discarded key whose grace period has ended; returns True if there was one."""
+    kept = state.keys.get(kept_id)
+    if kept is None or kept.purge_ms != due_ms:
+        return False
+    purge(state, kept)
+    return True
+
+
+def purge(state: State, kept: KeyRecord) -> None:
+    """Removes every record of a discarded key."""
+    cancel(state, kept.purge_ms or 0, PURGE, kept.key_id)
+    for number in list(iterate_numbers(state, kept.key_id)):
+        cancel(state, state.versions.pop((kept.key_id, number)).destroy_ms, DESTROY, kept.key_id, number)
+        state.chains.pop((kept.key_id, number), None)
+    del state.keys[kept.key_id]
+
+
+def find_discarded(state: State, key_id: str, delete_ms: int) -> KeyRecord:
+    """Returns a discarded key, or refuses with KEY_NOT_FOUND."""
+    kept = state.keys.get(discarded_id(key_id, delete_ms))
+    if kept is None:
+        name = f"keys/{key_id}"
+        raise Refusal("KEY_NOT_FOUND", f"no deleted key {name}~{delete_ms} is kept; it may be erased", name=name)
+    return kept
+
+
+def _rename(state: State, key: KeyRecord, new_id: str) -> KeyRecord:
+    """Moves a key with its versions. A version that is scheduled for destruction keeps its time."""
+    for number in list(iterate_numbers(state, key.key_id)):
+        old, new = (key.key_id, number), (new_id, number)
+        version = state.versions[new] = state.versions.pop(old)
+        state.unconfirmed.pop(old, None)
+        if (chain := state.chains.pop(old, None)) is not None:
+            state.chains[new] = chain
+        if version.state is VersionState.DESTROY_SCHEDULED:
+            cancel(state, version.destroy_ms, DESTROY, *old)
+            state.schedule(version.destroy_ms, DESTROY, *new)
+    del state.keys[key.key_id]
+    renamed = state.keys[new_id] = replace(key, key_id=new_id, revision=state.revision + 1)
+    return renamed

@@ -1,0 +1,55 @@
+"""Commands on keys that only Vault's API has. Times are in milliseconds."""
+
+from qkms_node.ledger.command import Mutation
+from qkms_node.ledger.keys.commands import KeyChanges
+
+
+class ConfigureKey(Mutation, frozen=True, tag="configure_key"):
+    """Changes a key that has `transit`, by Vault's rules. The two flags can be turned on, never off."""
+
+    key_id: str
+    changes: KeyChanges
+    exportable: bool = False
+    allow_plaintext_backup: bool = False
+
+
+class TrimKey(Mutation, frozen=True, tag="trim_key"):
+    """Schedules the erasure of all versions below `min_available` after `grace_ms`."""
+
+    key_id: str
+    min_available: int
+    grace_ms: int
+
+
+class SetCertificateChain(Mutation, frozen=True, tag="set_certificate_chain"):
+    """Stores certificates in PEM with a version, if it has `public_key`, which the first of them certifies."""
+
+    key_id: str
+    version: int
+    public_key: bytes
+    chain: str
+
+
+class DiscardKey(Mutation, frozen=True, tag="discard_key"):
+    """Frees a key's name at once, and erases the key after `grace_ms`.
+
+    `with_mount`: its mount is being disabled, which needs no `deletion_allowed`.
+    """
+
+    key_id: str
+    grace_ms: int
+    with_mount: bool = False
+
+
+class RecoverKey(Mutation, frozen=True, tag="recover_key"):
+    """Gives the key that was discarded at `delete_ms` its name back."""
+
+    key_id: str
+    delete_ms: int
+
+
+class PurgeKey(Mutation, frozen=True, tag="purge_key"):
+    """Erases the key that was discarded at `delete_ms` before its grace period ends."""
+
+    key_id: str
+    delete_ms: int

@@ -1,0 +1,1 @@
+"""Mounts of Vault's API, and their settings."""

@@ -1,0 +1,147 @@
+"""Use cases for the mounts of Vault's API, and the keys in them.
+
+A mount is authorized like a key in it whose name is empty: `team:` for the mount `team`. So a rule for the keys
+`team:*` covers the mount too.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from itertools import islice
+
+from msgspec.structs import replace
+
+from qkms.key_ids import DEFAULT_MOUNT, is_key_id, join_key_id, split_key_id
+from qkms_node.access.guard import Guard
+from qkms_node.errors import QkmsError
+from qkms_node.ledger.commands import DisableMount, EnableMount, Request, TuneMount
+from qkms_node.ledger.keys.discarding import original_id, require_discardable
+from qkms_node.ledger.keys.records import KeyRecord
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
+from qkms_node.ledger.mounts.records import MountRecord
+from qkms_node.ledger.mounts.rules import MAX_MOUNTS, find_mount, require_mount
+from qkms_node.service.access.authorization import admit
+from qkms_node.service.keys.deletion import Deletion
+from qkms_node.service.keys.listing import MAX_SCANNED
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.store import LedgerStore
+
+DELETED_AT_ONCE = 32
+
+
+class Mounts:
+    """Finds, lists and changes mounts. Methods raise QkmsError."""
+
+    def __init__(
+        self, guard: Guard, store: LedgerStore, proposer: Proposer, freshness: Freshness, deletion: Deletion
+    ) -> None:
+        self._guard = guard
+        self._store = store
+        self._proposer = proposer
+        self._freshness = freshness
+        self._deletion = deletion
+
+    def choose(self, paths: Sequence[str]) -> str:
+        """The first of `paths` that is enabled, or else that exists, in this node's ledger; empty if none does."""
+        with self._store.view() as state:
+            found = [record for path in paths if (record := find_mount(state, path)) is not None]
+        return max(found, key=lambda record: record.is_enabled).path if found else ""
+
+    async def choose_exactly(self, paths: Sequence[str]) -> str:
+        """Like `choose`, on the current state of the cluster."""
+        await self._freshness.ensure(LINEARIZABLE)
+        return self.choose(paths)
+
+    async def get(self, principal: str, path: str) -> MountRecord:
+        """Returns one mount."""
+        await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.get", _resource(path))
+        with self._store.view() as state:
+            return require_mount(state, path)
+
+    async def list_mounts(self, principal: str) -> list[MountRecord]:
+        """Returns the default mount, and those of the others that the principal may list."""
+        await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.list")
+        with self._store.view() as state:
+            paths = {DEFAULT_MOUNT, *state.mounts, *islice(state.keys.counts.get("mount", ()), MAX_MOUNTS)}
+            records = [require_mount(state, path) for path in sorted(paths)]
+        return [
+            record
+            for record in records
+            if record.path == DEFAULT_MOUNT or self._guard.allows(principal, "keys.list", _resource(record.path))
+        ]
+
+    async def list_keys(
+        self, principal: str, path: str, after: str, limit: int, *, deleted: bool
+    ) -> list[KeyRecord]:
+        """Returns up to `limit` keys of a mount that the principal may list, by name, after the name `after`."""
+        await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.list")
+        visible = []
+        async for key in self._iterate_keys(path, after and join_key_id(path, after), deleted=deleted):
+            if self._guard.allows(principal, "keys.list", original_id(key.key_id)):
+                visible.append(key)
+                if len(visible) == limit:
+                    break
+        return visible
+
+    async def enable(self, command: EnableMount) -> None:
+        """Enables a mount."""
+        self._guard.require(command.request.principal, "keys.create", _resource(command.mount_path))
+        with self._store.view() as state:
+            is_old = cluster_version(state) < INTEGRATIONS
+        if not (is_old and command.mount_path == DEFAULT_MOUNT and not command.shown):
+            await self._proposer.execute(command)
+
+    async def tune(self, command: TuneMount) -> None:
+        """Changes the settings of a mount."""
+        self._guard.require(command.request.principal, "keys.update", _resource(command.mount_path))
+        await self._proposer.execute(command)
+
+    async def disable(self, request: Request, path: str) -> bool:
+        """Deletes a mount and its keys, or nothing if one of them must stay. Returns whether keys are left.
+
+        Everybody shares the default mount, so there only the caller's own keys are deleted.
+        """
+        principal, is_shared = request.principal, path == DEFAULT_MOUNT
+        await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.delete", _resource(path))
+        doomed, is_left = [], False
+        async for key in self._iterate_keys(path, "", deleted=False):
+            if is_shared and not (key.transit and not key.transit.pinned and key.creator == principal):
+                is_left = True
+                continue
+            if not all(
+                self._guard.allows(principal, each, key.key_id) for each in ("keys.delete", "keys.destroy")
+            ):
+                self._deletion.authorize(principal, key.key_id)
+            with self._store.view():
+                require_discardable(key)
+            doomed.append(key.key_id)
+        for start in range(0, len(doomed), DELETED_AT_ONCE):
+            batch = enumerate(doomed[start : start + DELETED_AT_ONCE], start)
+            await asyncio.gather(*(self._discard(request, key_id, place) for place, key_id in batch))
+        await self._proposer.execute(DisableMount(request, path))
+        return is_left
+
+    async def _discard(self, request: Request, key_id: str, place: int) -> None:
+        part = replace(request, request_id=f"{request.request_id}/{place}")
+        try:
+            await self._deletion.discard(part, key_id, with_mount=True)
+        except QkmsError as error:
+            if error.code != "KEY_NOT_FOUND":
+                raise
+
+    async def _iterate_keys(self, path: str, after: str, *, deleted: bool) -> AsyncIterator[KeyRecord]:
+        while True:
+            with self._store.view() as state:
+                ids = list(islice(state.keys.after(after, join_key_id(path, "")), MAX_SCANNED))
+                keys = [state.keys[key_id] for key_id in ids if split_key_id(key_id)[0] == path]
+            for key in keys:
+                if bool(key.delete_ms) if deleted else is_key_id(key.key_id):
+                    yield key
+            if len(ids) < MAX_SCANNED:
+                return
+            after = ids[-1]
+            await asyncio.sleep(0)
+
+
+def _resource(path: str) -> str:
+    return f"{path.replace('/', ':')}:"
