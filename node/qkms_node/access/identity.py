@@ -57,7 +57,12 @@ def certificate_principal(chain: Chain, external: ExternalNames | None, *, first
     name = certificate_name(chain, external.field)
     if not any_matches(external.allowed, name):
         raise _refused(f"names {name!r}, which is not among this listener's client_names")
-    return f"{EXTERNAL}{external.namespace}/{quote(name, safe='@:/')}"
+    return _external_principal(external.namespace, name)
+
+
+def psk_principal(identity: str) -> str:
+    """The principal of a client with a pre-shared key. Like another CA, the file cannot name an operator."""
+    return _external_principal("psk", identity)
 
 
 def certificate_name(chain: Chain, field: NameField) -> str:
@@ -69,6 +74,10 @@ def certificate_name(chain: Chain, field: NameField) -> str:
     if not name or len(name) > MAX_NAME:
         raise _refused(f"does not have one name of up to {MAX_NAME} characters in the field {field}")
     return name
+
+
+def _external_principal(namespace: str, name: str) -> str:
+    return f"{EXTERNAL}{namespace}/{quote(name, safe='@:/')}"
 
 
 def _describe(chain: Chain) -> PeerCertificate:

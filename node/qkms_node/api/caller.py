@@ -6,6 +6,8 @@ from math import inf
 
 from qkms_node.ledger.certificates.records import CertificateId
 
+PSK = "psks/"
+"""Begins the credential of a caller with a pre-shared key; its identity follows."""
 ANONYMOUS = "anonymous"
 """The principal of callers at the enrolment listener, which requires no certificate."""
 
@@ -20,7 +22,7 @@ class Caller:
     """Empty if authentication failed; `problem` then says why."""
     problem: str = ""
     credential: str = ""
-    """`tokens/ID` or `accessKeys/ID`; empty for a client certificate, unless it is revoked."""
+    """`tokens/ID`, `accessKeys/ID` or `psks/ID`; empty for a client certificate, unless it is revoked."""
     expires_s: float = inf
     """Unix time at which the credential expires; for a certificate, the earliest expiry in its chain."""
     issuer: str = ""

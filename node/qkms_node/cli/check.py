@@ -168,6 +168,8 @@ def _listener_errors(config: Config, listener: ListenerSettings) -> Iterator[str
         yield from problems
     elif tls.external is not None and not tls.ca.exists():
         yield f"{listener.section}.client_ca: {tls.ca} does not exist, so no client certificate is accepted"
+    elif tls.psk_file is not None and not tls.psk_file.exists():
+        yield f"northbound.psk_file: {tls.psk_file} does not exist, so {listener.name} accepts no pre-shared key"
     else:
         try:
             tls.build_context()

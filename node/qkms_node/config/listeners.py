@@ -7,6 +7,7 @@ from pathlib import Path
 
 from qkms.fs.pem import read_pem
 from qkms.tls import ClientCertificates, Context, server_context
+from qkms.tls.psk import accept_psks, read_psks
 from qkms_node.access.identity import ExternalNames
 from qkms_node.config.node import Config
 from qkms_node.config.tls import ListenerTls
@@ -34,11 +35,12 @@ class TlsSettings:
     external: ExternalNames | None = None
     first_common_name: bool = False
     """Whether a certificate with several common names is accepted as the first."""
+    psk_file: Path | None = None
 
     @property
     def paths(self) -> tuple[Path, ...]:
         """The files that `build_context` reads."""
-        return self.ca, self.certificate, self.private_key
+        return self.ca, self.certificate, self.private_key, *filter(None, [self.psk_file])
 
     @property
     def trusts_nobody(self) -> bool:
@@ -50,7 +52,7 @@ class TlsSettings:
 
     def build_context(self) -> Context:
         """Reads the files. Raises TlsFilesError."""
-        return server_context(
+        context = server_context(
             [] if self.trusts_nobody else [self.ca],
             self.certificate,
             self.private_key,
@@ -60,6 +62,9 @@ class TlsSettings:
             require_hybrid=self.require_hybrid,
             partial_chain=self.external is not None,  # a company's issuing CA is trusted without its root
         )
+        if self.psk_file is not None:
+            accept_psks(context, read_psks(self.psk_file), legacy_ciphers=self.legacy_ciphers)
+        return context
 
 
 @dataclass(frozen=True)
@@ -113,8 +118,8 @@ def list_listeners(config: Config) -> Iterator[tuple[str, str]]:
 
 def _build_tls(config: Config, name: str, section: ListenerTls) -> TlsSettings:
     external, client_certificates = None, _CLIENT_CERTIFICATES.get(name, "required")
+    northbound = config.northbound if name in ("etsi014", "skip") else None
     if section.client_ca is not None:
-        northbound = config.northbound if name in ("etsi014", "skip") else None
         field = section.client_identity or (northbound.sae_identity if northbound else "cn")
         external = ExternalNames(section.client_namespace or name, field, section.client_names or ("*",))
         client_certificates = "required" if client_certificates == "none" else client_certificates
@@ -126,4 +131,5 @@ def _build_tls(config: Config, name: str, section: ListenerTls) -> TlsSettings:
         legacy_ciphers=section.legacy_ciphers,
         require_hybrid=section.require_hybrid,
         external=external,
+        psk_file=northbound.psk_file if northbound else None,
     )

@@ -162,6 +162,9 @@ class NorthboundSection(Section, frozen=True):
     """This one serves ETSI GS QKD 014."""
     skip: ListenerSection | None = None
     """This one serves SKIP."""
+    psk_file: Path | None = None
+    """Pre-shared keys of encryptors without a certificate, as lines of SAE_ID:HEX; mode 0600. Their principals are
+    `external:psk/SAE_ID`."""
     size_bits: Bits = 256
     """Size of a key if the request names none."""
     min_size_bits: Bits = 64

@@ -15,10 +15,10 @@ from math import inf
 
 import structlog
 
-from qkms.tls import Chain, Context
+from qkms.tls import Chain, Context, Session
 from qkms.tls.reload import Reloader
-from qkms_node.access.identity import certificate_principal
-from qkms_node.api.caller import Caller
+from qkms_node.access.identity import certificate_principal, psk_principal
+from qkms_node.api.caller import PSK, Caller
 from qkms_node.api.screen import Screen
 from qkms_node.config.listeners import ListenerSettings
 from qkms_node.errors import Unidentified
@@ -180,14 +180,17 @@ class Listener:
         assert session is not None
         self._metrics.handshake_succeeded(self._name, session.group)
         tracked.chain, tracked.verified_by = session.peer, session.context
-        caller = self._identify(session.peer, session.group)
+        caller = self._identify(session)
         if caller.principal and not connection.authenticate(caller.principal):
             # Before the protocol greets: gRPC clients then back off, while a later refusal leaves calls hanging.
             connection.drop("share")
         else:
             connection.serve(self._protocol(), caller, session.peer)
 
-    def _identify(self, chain: Chain | None, group: str) -> Caller:
+    def _identify(self, session: Session) -> Caller:
+        chain, group = session.peer, session.group
+        if identity := session.psk_identity:
+            return Caller(self._name, psk_principal(identity), credential=PSK + identity, tls_group=group)
         if chain is None:
             return Caller(self._name, problem="there is no client certificate", tls_group=group)
         tls = self.settings.tls
@@ -253,10 +256,14 @@ class Listener:
                 )
 
     async def _enforce_trust(self, context: Context) -> None:
-        """Closes the connections whose certificates `context` does not trust."""
+        """Closes the connections whose certificates or pre-shared keys `context` does not trust."""
         verified: dict[Chain, Chain | None] = {}
         for connection, tracked in [each for each in self._open.items() if each[1].verified_by is not context]:
-            chain = tracked.chain
+            chain, session = tracked.chain, connection.session
+            if session is not None and (identity := session.psk_identity):
+                tracked.verified_by = context
+                if context.psks.get(identity) != session.context.psks[identity]:
+                    self._distrust(connection)
             if chain is None:
                 continue
             if chain not in verified:
@@ -264,10 +271,13 @@ class Listener:
                 await asyncio.sleep(0)
             tracked.verified_by, now_trusted = context, verified[chain]
             if now_trusted is None:
-                self._warn("listener.no_longer_trusted", peer=_format_peer(connection))
-                connection.drop("untrusted")
+                self._distrust(connection)
             elif now_trusted.anchor != chain.anchor:  # the CA was renewed, and the caller names the old one
                 connection.drain("untrusted")
+
+    def _distrust(self, connection: Connection) -> None:
+        self._warn("listener.no_longer_trusted", peer=_format_peer(connection))
+        connection.drop("untrusted")
 
     # The log.
 

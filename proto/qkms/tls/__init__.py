@@ -11,7 +11,7 @@ OpenSSL on pyOpenSSL's handles (docs/internals/decisions/tls.md).
 import _ssl
 import re
 import ssl
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -116,6 +116,11 @@ class Context:
         self.server_side = server_side
         self.require_hybrid = require_hybrid
 
+    @property
+    def psks(self) -> Mapping[str, bytes]:
+        """The pre-shared keys that a server accepts, by identity (`qkms.tls.psk`)."""
+        return self.openssl.get_app_data() or {}
+
     def verify(self, certificates: Sequence[bytes]) -> Chain | None:
         """Verifies a peer's certificate (DER), followed by any intermediates, against this context's CAs, now.
 
@@ -197,6 +202,12 @@ def unverified_context(
         context.set_alpn_protos([name.encode() for name in alpn])
     _load(context, (), certificate, private_key)
     return Context(context, server_side=False)
+
+
+def list_ciphers(legacy_ciphers: bool) -> list[str]:
+    """OpenSSL's names of the TLS 1.2 suites of `server_context`, in order of preference."""
+    context = _configure("1.2", _LEGACY_CIPHERS if legacy_ciphers else _CIPHERS, False, _GROUPS)
+    return [name for name in SSL.Connection(context).get_cipher_list() if not name.startswith("TLS_")]
 
 
 class Session:
@@ -306,6 +317,13 @@ class Session:
     def peer(self) -> Chain | None:
         """The peer's verified chain; None before the handshake has ended, or if it sent no certificate."""
         return self._verified_chain if self.established else None
+
+    @property
+    def psk_identity(self) -> str | None:
+        """The identity whose pre-shared key the client has proved to hold, if it has."""
+        # A client can name an identity and then authenticate with a certificate.
+        is_used = self.established and ("PSK" in self.cipher or _lib.SSL_session_reused(self._ssl))
+        return self._connection.get_app_data() if is_used else None
 
     @cached_property
     def _verified_chain(self) -> Chain | None:

@@ -24,6 +24,7 @@ from qkms.errors import (
 )
 from qkms.pki import identifiers
 from qkms.pki.authority import Authority
+from qkms.tls.psk import parse_psks
 
 KEY = bytes(range(32))
 PRIVATE = HybridPrivateKey.from_bytes(bytes(range(96)))
@@ -302,4 +303,5 @@ DECODERS = (
         b"node-1",
         regressions=(b"n" * 70_000,),
     ),
+    Decoder("pre-shared keys", ("qkms.tls.psk",), parse_psks, b"# routers\nr1:" + b"5a" * 32, (ValueError,)),
 )

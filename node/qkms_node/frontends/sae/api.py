@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import structlog
 
 from qkms_node.access.identity import certificate_name
-from qkms_node.api.caller import Caller
+from qkms_node.api.caller import PSK, Caller
 from qkms_node.api.handlers.sae import SaeHandlers
 from qkms_node.api.pipeline import Pipeline
 from qkms_node.errors import QkmsError, Unidentified
@@ -41,7 +41,7 @@ class SaeFrontend:
         self._routes = [(re.compile(route.path.format(name="([^/]+)")), route) for route in self._api.routes]
 
     async def authenticate(self, request: Request) -> Caller:
-        """The client certificate is the only credential."""
+        """The client certificate or pre-shared key is the only credential."""
         return request.caller
 
     async def serve(self, caller: Caller, request: Request) -> Response:
@@ -85,12 +85,11 @@ class SaeFrontend:
         return None, ""
 
     def _identify(self, caller: Caller, request: Request) -> Sae | None:
+        sae = caller.credential.removeprefix(PSK) if caller.credential.startswith(PSK) else ""
         if request.chain is not None and time.time() < caller.expires_s:
             with suppress(Unidentified):
                 sae = certificate_name(request.chain, self._handlers.identity)
-                if self._handlers.accepts(caller, sae):
-                    return Sae(sae, caller.principal)
-        return None
+        return Sae(sae, caller.principal) if self._handlers.accepts(caller, sae) else None
 
     def _name(self, route: Route | None) -> str:
         return f"northbound/{self._protocol}.{route.operation if route else 'none'}"

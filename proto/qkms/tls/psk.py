@@ -1,0 +1,105 @@
+"""Lets a server authenticate clients by pre-shared keys (RFC 4279, RFC 8446), besides certificates.
+
+Every suite has an ephemeral key exchange, so a key that leaks later does not decrypt recorded sessions.
+"""
+
+import base64
+import re
+from collections.abc import Mapping
+from functools import cache
+from math import factorial
+from pathlib import Path
+from typing import Any
+
+from cryptography.hazmat.bindings.openssl.binding import Binding
+from OpenSSL import SSL
+
+from qkms.crypto import der
+from qkms.fs.pem import PemText, as_file
+from qkms.fs.text import decode
+from qkms.tls import Context, TlsFilesError, list_ciphers
+
+_lib: Any = Binding.lib
+_ffi: Any = Binding.ffi
+
+# The last two are those that SKIP names. Only clients with a key offer any of these, so they come first.
+_SUITES = (
+    "ECDHE-PSK-CHACHA20-POLY1305",
+    "DHE-PSK-AES256-GCM-SHA384",
+    "ECDHE-PSK-AES256-CBC-SHA384",
+    "DHE-PSK-AES256-CBC-SHA384",
+    "DHE-PSK-AES256-CBC-SHA",
+)
+# In TLS 1.3, a key without a hash of its own works only with SHA-256, and the suite is chosen before the key.
+_SUITES_13 = b"TLS_CHACHA20_POLY1305_SHA256:TLS_AES_256_GCM_SHA384:TLS_AES_128_GCM_SHA256"
+_LINE = re.compile(r"(?P<identity>[!-~]{1,128}):(?P<key>(?:[0-9a-fA-F]{2}){16,256})")
+
+
+def read_psks(path: Path) -> dict[str, bytes]:
+    """Reads lines of IDENTITY:HEX, as GnuTLS and stunnel do; a missing file has none. Raises TlsFilesError."""
+    try:
+        exposed, content = path.stat().st_mode & 0o077, path.read_bytes()
+    except FileNotFoundError:
+        return {}
+    except OSError as error:
+        raise TlsFilesError(f"{path} cannot be read: {error.strerror}") from None
+    try:
+        keys = parse_psks(content)
+    except ValueError as error:
+        raise TlsFilesError(f"{path}: {error}") from None
+    if exposed and keys:
+        raise TlsFilesError(f"{path} is readable by others; set its mode to 0600")
+    return keys
+
+
+def parse_psks(content: bytes) -> dict[str, bytes]:
+    """Raises ValueError, whose text never quotes the content."""
+    try:
+        lines = decode(content).splitlines()
+    except UnicodeError:
+        raise ValueError("it is not text") from None
+    keys: dict[str, bytes] = {}
+    for number, line in enumerate(map(str.strip, lines), 1):
+        if not line or line.startswith("#"):
+            continue
+        if (found := _LINE.fullmatch(line)) is None:
+            raise ValueError(f"line {number} must be IDENTITY:KEY, with a key of 32 to 512 hexadecimal digits")
+        if found["identity"] in keys:
+            raise ValueError(f"line {number} repeats an identity; each has one key")
+        keys[found["identity"]] = bytes.fromhex(found["key"])
+    return keys
+
+
+def accept_psks(context: Context, keys: Mapping[str, bytes], *, legacy_ciphers: bool) -> None:
+    """Makes a new server context accept these keys, by identity. `Session.psk_identity` then names the client."""
+    openssl = context.openssl
+    openssl.set_cipher_list(":".join((*_SUITES, *list_ciphers(legacy_ciphers))).encode())
+    openssl.set_tls13_ciphersuites(_SUITES_13)
+    with as_file(_encode_group()) as file:
+        openssl.load_tmp_dh(file)
+    openssl.set_session_id(b"psk")  # TLS 1.3 treats a key as a session to resume, which needs this
+    openssl.set_app_data(keys)
+    _lib.SSL_CTX_set_psk_server_callback(openssl._context, _find_key)
+
+
+@_ffi.callback("unsigned int (*)(SSL *, const char *, unsigned char *, unsigned int)", error=0)  # type: ignore[untyped-decorator]
+def _find_key(ssl: Any, identity: Any, buffer: Any, room: int) -> int:
+    connection = SSL.Connection._reverse_mapping[ssl]
+    name = _ffi.string(identity).decode("latin-1") if identity else ""
+    connection.set_app_data(name)
+    key = connection.get_context().get_app_data().get(name, b"")
+    if len(key) > room:
+        return 0
+    _ffi.memmove(buffer, key, len(key))
+    return len(key)
+
+
+@cache
+def _encode_group() -> PemText:
+    """The group ffdhe2048, by the formula of RFC 7919, A.1. OpenSSL has no default for DHE."""
+    terms = factorial(400)
+    digits_of_e = (sum(terms // factorial(n) for n in range(401)) << 1918) // terms
+    prime = 2**2048 - 2**1984 + (digits_of_e + 560_316) * 2**64 - 1
+    numbers = der.tlv(der.INTEGER, prime.to_bytes(257, "big")) + der.tlv(der.INTEGER, b"\x02")
+    text = base64.encodebytes(der.tlv(der.SEQUENCE, numbers))
+    return PemText(b"-----BEGIN DH PARAMETERS-----\n" + text + b"-----END DH PARAMETERS-----\n")
