@@ -6,6 +6,16 @@ from scripts.reference.markdown import code, codes, inline, table
 
 from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.vault import api as vault
+from qkms_qkd.serving.messages import Api
+from qkms_qkd.serving.sae_api import ETSI014
+from qkms_qkd.serving.skip_api import SKIP
+
+
+def _declare_routes(api: Api) -> Iterator[Declaration]:
+    for route in api.routes:
+        names = dict.fromkeys((*(route.query or ()), *(route.body.__struct_fields__ if route.body else ())))
+        yield Declaration(route.path, tuple(names), notes=route.notes)
+
 
 INTRODUCTION = """\
 Every field that a protocol defines is either honoured or refused with an error. Nodes check each request against
@@ -15,6 +25,11 @@ PROTOCOLS: dict[str, tuple[str, Iterable[Declaration]]] = {
         "A refused field may have its default value. As in Vault, an undefined field causes a warning.",
         vault.DECLARATIONS,
     ),
+    "ETSI GS QKD 014": (
+        "Undefined query parameters are refused. In a body, undefined fields are ignored, repeated ones refused.",
+        _declare_routes(ETSI014),
+    ),
+    "SKIP": ("Undefined query parameters are refused, except by `/capabilities`.", _declare_routes(SKIP)),
 }
 """By title: what happens to undefined fields, and the declarations."""
 

@@ -29,6 +29,7 @@ from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.proposer import Proposer, make_request
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
+from qkms_qkd.serving.supply import WrongSizeError
 
 DRAW, COLLECT, ENTROPY = "northbound.draw", "northbound.collect", "northbound.entropy"
 PROPOSALS = 3
@@ -118,7 +119,7 @@ class SaeKeys:
         slaves: tuple[str, ...],
         number: int,
         size_bits: int,
-        required: Grade | None = None,
+        required: Sequence[Grade] = (),
     ) -> list[SaeKey]:
         """Draws `number` new keys, held for every slave. Raises QkmsError; the keys are then never returned."""
         for _ in range(PROPOSALS):
@@ -127,7 +128,8 @@ class SaeKeys:
             pairs = [pair_name(master, slave) for slave in slaves]
             for pair in pairs:
                 self._require(principal, DRAW, pair, root.grade)
-            self._require_grade(root.grade, required)
+            for grade in required:
+                self._require_grade(root.grade, grade)
             drawn = [
                 SaeKey(str(uuid.uuid4()), secrets.token_bytes(size_bits // 8), root.grade, root.epoch)
                 for _ in range(number)
@@ -154,8 +156,13 @@ class SaeKeys:
             "ROOT_NOT_READY", "the root epoch changes too often to draw keys; retry", retry_after_s=1.0
         )
 
-    async def collect(self, principal: str, master: str, slave: str, key_ids: Sequence[str]) -> list[SaeKey]:
-        """Returns the keys with these ids, in this order, to this slave, once only. Raises QkmsError."""
+    async def collect(
+        self, principal: str, master: str, slave: str, key_ids: Sequence[str], size_bits: int | None = None
+    ) -> list[SaeKey]:
+        """Returns the keys with these ids, in this order, to this slave, once only. Raises QkmsError.
+
+        `size_bits`: the size that each must have.
+        """
         pair = pair_name(master, slave)
         with self._store.view() as state:
             here = [state.sae_keys.get(key_id) for key_id in key_ids]
@@ -171,6 +178,9 @@ class SaeKeys:
         decide = partial(self._still, principal, COLLECT, [pair], {record.grade for record in records})
         decide()
         unwrapped = [self._unwrap_key(record, roots[record.epoch]) for record in records]
+        for key in unwrapped:
+            if size_bits not in (None, drawn := 8 * len(key.key)):
+                raise QkmsError(WrongSizeError.code, str(WrongSizeError(drawn)))
         asked = make_request(str(uuid.uuid4()), principal, COLLECT, b"")
         await self._propose(CollectSaeKeys(asked, master, slave, tuple(key_ids)), decide)
         return unwrapped
@@ -214,11 +224,11 @@ class SaeKeys:
         for pair, grade in product(pairs, grades):
             self._guard.still(principal, action, pair, grade=grade)
 
-    def _require_grade(self, grade: Grade, required: Grade | None) -> None:
+    def _require_grade(self, grade: Grade, required: Grade) -> None:
         if not satisfies(grade, required):
             raise QkmsError(
                 "GRADE_NOT_MET",
-                f"the root has grade {grade.name}, but the request requires {required}",
+                f"the root has grade {grade.name}, but the request requires {required.name}",
                 grade=grade.name,
             )
 

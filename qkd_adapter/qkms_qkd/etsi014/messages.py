@@ -22,6 +22,8 @@ class KeyRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     additional_slave_SAE_IDs: list[str] | None = None  # noqa: N815
     extension_mandatory: list[dict[str, Any]] | None = None
     extension_optional: Any = None
+    key_size: int | None = None
+    """Not in the standard: Juniper's name for `size`."""
 
 
 class KeyId(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -36,6 +38,8 @@ class KeyIds(msgspec.Struct, frozen=True, omit_defaults=True):
 
     key_IDs: list[KeyId]  # noqa: N815
     key_IDs_extension: Any = None  # noqa: N815
+    key_size: int | None = None
+    """Not in the standard: the size that Juniper's devices expect."""
 
 
 class Key(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -13,6 +13,8 @@ from qkms_qkd.serving.supply import Caller, RefusedError, Supply, UnauthorizedEr
 
 log = structlog.get_logger(__name__)
 
+_MAX_QUOTED_CHARACTERS = 64
+
 
 @dataclass(frozen=True, repr=False)
 class Request:
@@ -37,12 +39,19 @@ class Response:
 
 @dataclass(frozen=True)
 class Route:
-    """One operation of an API. `path` may have the parameter `{name}`, which stands for one segment."""
+    """One operation of an API. `path` may have the parameter `{name}`, which stands for one segment.
+
+    `query`: its parameters with GET; others are refused, unless it is None. `body`: its fields with POST.
+    `notes`: on either, for the reference.
+    """
 
     operation: str
     methods: tuple[str, ...]
     path: str
     handler: Callable[[Supply, Caller, Request], Awaitable[Response]]
+    query: tuple[str, ...] | None = ()
+    body: type[msgspec.Struct] | None = None
+    notes: Mapping[str, str] = field(default_factory=dict)
 
 
 def encode_response(value: object) -> Response:
@@ -80,6 +89,7 @@ class Api:
     async def handle(self, route: Route, supply: Supply, caller: Caller, request: Request) -> Response:
         """The response to an SAE, with its code for each error."""
         try:
+            _check_query(route, request)
             return await route.handler(supply, caller, request)
         except RefusedError as error:
             log.info(f"{self.name}.refused", caller=caller.sae, path=request.path, reason=str(error))
@@ -90,3 +100,17 @@ class Api:
         except UnavailableError as error:
             log.warning(f"{self.name}.unavailable", caller=caller.sae, path=request.path, reason=str(error))
             return unavailable(self.unavailable, error)
+
+
+def _check_query(route: Route, request: Request) -> None:
+    """Raises RefusedError unless the query has only the route's parameters, each at most once."""
+    if route.query is None:
+        return
+    defined, seen = route.query if request.method == "GET" else (), set()
+    for name, _ in request.query:
+        if name not in defined:
+            hint = "; use POST" if route.body and request.method == "GET" else ""
+            raise RefusedError(f"query parameter {name[:_MAX_QUOTED_CHARACTERS]} is not defined here{hint}")
+        if name in seen:
+            raise RefusedError(f"query parameter {name} is given twice")
+        seen.add(name)

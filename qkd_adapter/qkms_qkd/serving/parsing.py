@@ -1,14 +1,13 @@
 """Parses the JSON bodies and query parameters of HTTP messages, to a KME and between KMEs. Pure."""
 
+import json
 from collections.abc import Mapping
 from typing import TypeVar
 
 import msgspec
 
-from qkms_qkd.serving.messages import Request
 from qkms_qkd.serving.supply import RefusedError
 
-_MAX_QUOTED_CHARACTERS = 64
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
 
@@ -28,16 +27,17 @@ def decode_body(body: bytes, struct: type[_Struct]) -> _Struct:
         raise MalformedBody("body is not JSON") from None
 
 
-def read_query(request: Request, *names: str, hint: str = "") -> dict[str, str]:
-    """Returns the query. Raises RefusedError unless it has only these parameters, each at most once."""
-    query: dict[str, str] = {}
-    for name, value in request.query:
-        if name not in names:
-            raise RefusedError(f"query parameter {name[:_MAX_QUOTED_CHARACTERS]} is not defined here{hint}")
-        if name in query:
-            raise RefusedError(f"query parameter {name} is given twice")
-        query[name] = value
-    return query
+def refuse_repeated_fields(body: bytes) -> None:
+    """Raises MalformedBody if an object of a JSON body has a name twice: decoders would drop one value."""
+
+    def check(pairs: list[tuple[str, object]]) -> None:
+        if len(dict(pairs)) < len(pairs):
+            raise MalformedBody("has a field twice in one object")
+
+    try:
+        json.loads(body, object_pairs_hook=check, parse_int=str)
+    except (ValueError, RecursionError):
+        raise MalformedBody("body is not JSON") from None
 
 
 def read_integer(query: Mapping[str, str], name: str) -> int | None:

@@ -22,7 +22,7 @@ from qkms_qkd.etsi014.messages import (
     Status,
 )
 from qkms_qkd.serving.messages import Api, Request, Response, Route, encode_response
-from qkms_qkd.serving.parsing import MalformedBody, decode_body, read_integer, read_query
+from qkms_qkd.serving.parsing import MalformedBody, decode_body, read_integer, refuse_repeated_fields
 from qkms_qkd.serving.supply import (
     Caller,
     DeliveredKeys,
@@ -37,11 +37,10 @@ from qkms_qkd.serving.supply import (
 log = structlog.get_logger(__name__)
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
-_USE_POST = "; use POST"
+_OPTIONAL = "may be ignored by the standard, and has no effect"
 
 
 async def _status(supply: Supply, caller: Caller, request: Request) -> Response:
-    read_query(request, hint=_USE_POST)
     status, terms = await supply.status(caller, request.name), supply.terms
     return encode_response(
         Status(
@@ -68,7 +67,7 @@ async def _enc_keys(supply: Supply, caller: Caller, request: Request) -> Respons
 
 
 def _demand(terms: SupplyLimits, requested: KeyRequest, slave: str) -> Demand:
-    mandatory = [parameter for part in requested.extension_mandatory or () for parameter in part.items()]
+    mandatory = tuple(parameter for part in requested.extension_mandatory or () for parameter in part.items())
     if {name for name, _ in mandatory} - terms.extensions:
         raise RefusedError(EXTENSION_NOT_SUPPORTED)
     additional = requested.additional_slave_SAE_IDs or ()
@@ -76,17 +75,20 @@ def _demand(terms: SupplyLimits, requested: KeyRequest, slave: str) -> Demand:
         raise RefusedError(
             f"additional_slave_SAE_IDs shall name at most {terms.additional} SAEs (max_SAE_ID_count)"
         )
-    size_bits = terms.size_bits if requested.size is None else requested.size
+    sizes = {size for size in (requested.size, requested.key_size) if size is not None}
+    if len(sizes) > 1:
+        raise RefusedError("size and key_size shall be equal")
+    size_bits = sizes.pop() if sizes else terms.size_bits
     number = 1 if requested.number is None else requested.number
     terms.check(number, size_bits)
-    return Demand((slave, *additional), number, size_bits, dict(mandatory))
+    return Demand((slave, *additional), number, size_bits, mandatory)
 
 
 async def _dec_keys(supply: Supply, caller: Caller, request: Request) -> Response:
     requested = _key_ids_from_query(request) if request.method == "GET" else _from_body(request, KeyIds)
     key_ids = [_uuid(key.key_ID) for key in requested.key_IDs]
     supply.terms.check_ids(key_ids)
-    delivered = await supply.collect(caller, request.name, key_ids)
+    delivered = await supply.collect(caller, request.name, key_ids, requested.key_size)
     return _container("keys.collected", delivered, request.name, caller.sae)
 
 
@@ -94,8 +96,31 @@ ETSI014 = Api(
     "sae",
     (
         Route("status", ("GET",), "/api/v1/keys/{name}/status", _status),
-        Route("draw", ("GET", "POST"), "/api/v1/keys/{name}/enc_keys", _enc_keys),
-        Route("collect", ("GET", "POST"), "/api/v1/keys/{name}/dec_keys", _dec_keys),
+        Route(
+            "draw",
+            ("GET", "POST"),
+            "/api/v1/keys/{name}/enc_keys",
+            _enc_keys,
+            ("number", "size", "key_size"),
+            KeyRequest,
+            {
+                "key_size": "is Juniper's name for `size`",
+                "extension_mandatory": "may repeat an extension, and each value must be met",
+                "extension_optional": _OPTIONAL,
+            },
+        ),
+        Route(
+            "collect",
+            ("GET", "POST"),
+            "/api/v1/keys/{name}/dec_keys",
+            _dec_keys,
+            ("key_ID", "key_size"),
+            KeyIds,
+            {
+                "key_size": "comes from Juniper; keys of another size are not collected",
+                "key_IDs_extension": _OPTIONAL,
+            },
+        ),
     ),
     not_named=Response(401, code=UnauthorizedError.code),
     unavailable=503,
@@ -113,20 +138,22 @@ def _key(supplied: SuppliedKey) -> Key:
 
 
 def _demand_from_query(request: Request) -> KeyRequest:
-    query = read_query(request, "number", "size", hint=_USE_POST)
-    return KeyRequest(number=read_integer(query, "number"), size=read_integer(query, "size"))
+    query = dict(request.query)
+    return KeyRequest(
+        read_integer(query, "number"), read_integer(query, "size"), key_size=read_integer(query, "key_size")
+    )
 
 
 def _key_ids_from_query(request: Request) -> KeyIds:
-    key_id = read_query(request, "key_ID", hint=_USE_POST).get("key_ID")
-    if key_id is None:
+    query = dict(request.query)
+    if "key_ID" not in query:
         raise RefusedError("key_ID is required; use POST for several keys")
-    return KeyIds([KeyId(key_id)])
+    return KeyIds([KeyId(query["key_ID"])], key_size=read_integer(query, "key_size"))
 
 
 def _from_body(request: Request, struct: type[_Struct], if_empty: bytes = b"") -> _Struct:
-    read_query(request, hint=_USE_POST)
     try:
+        refuse_repeated_fields(request.body or if_empty)
         return decode_body(request.body or if_empty, struct)
     except MalformedBody as error:
         raise RefusedError(f"the request {error}") from None

@@ -12,7 +12,6 @@ hexadecimal digits.
 A key for somebody else gets the same response as a key that does not exist: the draft has 400 for both. The status
 is 500 when no key is available, 503 for too much entropy, and 401 without a body for callers that are no SAE of
 the supply (the draft leaves that to TLS). Errors have the body of ETSI GS QKD 014, because the draft defines none.
-Not supported: TLS-PSK, and patterns in remoteSystemID.
 """
 
 import re
@@ -24,7 +23,7 @@ import structlog
 from qkms_qkd.etsi014.messages import KEYS_NOT_FOUND
 from qkms_qkd.link import QkdKey
 from qkms_qkd.serving.messages import Api, Request, Response, Route, encode_response, refusal
-from qkms_qkd.serving.parsing import read_integer, read_query
+from qkms_qkd.serving.parsing import read_integer
 from qkms_qkd.serving.supply import Caller, Demand, RefusedError, Supply, UnauthorizedError
 from qkms_qkd.skip.messages import DEFAULT_BITS, Capabilities, Entropy, Key
 
@@ -35,13 +34,13 @@ _KEY_ID = re.compile(r"[0-9a-fA-F]{32}\Z")
 
 
 async def _capabilities(supply: Supply, caller: Caller, _: Request) -> Response:
-    return encode_response(
-        Capabilities(True, True, supply.terms.algorithm, caller.sae, await supply.remotes(caller))
-    )
+    # The draft allows no empty list. The caller's own id reveals nothing, and matches no peer.
+    remotes = await supply.remotes(caller) or [caller.sae]
+    return encode_response(Capabilities(True, True, supply.terms.algorithm, caller.sae, remotes))
 
 
 async def _new_key(supply: Supply, caller: Caller, request: Request) -> Response:
-    query = read_query(request, "remoteSystemID", "size")
+    query = dict(request.query)
     remote, requested = _remote(query), read_integer(query, "size")
     size_bits = DEFAULT_BITS if requested is None else requested
     supply.terms.check(1, size_bits)
@@ -50,7 +49,7 @@ async def _new_key(supply: Supply, caller: Caller, request: Request) -> Response
 
 
 async def _key(supply: Supply, caller: Caller, request: Request) -> Response:
-    remote = _remote(read_query(request, "remoteSystemID"))
+    remote = _remote(dict(request.query))
     if not _KEY_ID.match(request.name):
         raise RefusedError("keyId shall be 32 hexadecimal digits")
     [supplied] = (await supply.collect(caller, remote, [str(uuid.UUID(request.name))])).keys
@@ -58,7 +57,7 @@ async def _key(supply: Supply, caller: Caller, request: Request) -> Response:
 
 
 async def _entropy(supply: Supply, caller: Caller, request: Request) -> Response:
-    requested = read_integer(read_query(request, "minentropy"), "minentropy")
+    requested = read_integer(dict(request.query), "minentropy")
     bits = DEFAULT_BITS if requested is None else requested
     if bits < 1:
         raise RefusedError("minentropy shall be a positive number of bits")
@@ -70,10 +69,10 @@ async def _entropy(supply: Supply, caller: Caller, request: Request) -> Response
 SKIP = Api(
     "skip",
     (
-        Route("capabilities", ("GET",), "/capabilities", _capabilities),
-        Route("draw", ("GET",), "/key", _new_key),
-        Route("collect", ("GET",), "/key/{name}", _key),
-        Route("entropy", ("GET",), "/entropy", _entropy),
+        Route("capabilities", ("GET",), "/capabilities", _capabilities, None),
+        Route("draw", ("GET",), "/key", _new_key, ("remoteSystemID", "size")),
+        Route("collect", ("GET",), "/key/{name}", _key, ("remoteSystemID",)),
+        Route("entropy", ("GET",), "/entropy", _entropy, ("minentropy",)),
     ),
     not_named=refusal(400, KEYS_NOT_FOUND, UnauthorizedError.code),
     unavailable=500,

@@ -4,8 +4,8 @@ A KME and a node of the cluster each have their own `Supply`. The APIs handle HT
 handles neither. Every method may raise RefusedError, UnauthorizedError and UnavailableError, and nothing else.
 """
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from qkms_qkd.etsi014.messages import EXTENSION_NOT_MET, KEYS_NOT_FOUND, SIZE_NOT_MULTIPLE_OF_8
@@ -25,6 +25,13 @@ class KeysNotFoundError(RefusedError):
 
     def __init__(self) -> None:
         super().__init__(KEYS_NOT_FOUND)
+
+
+class WrongSizeError(RefusedError):
+    """A requested key has another size than the slave expects."""
+
+    def __init__(self, size_bits: int) -> None:
+        super().__init__(f"key_size differs from the {size_bits} bits that the master drew; no key was collected")
 
 
 class ExtensionNotMetError(RefusedError):
@@ -105,7 +112,8 @@ class PairStatus:
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """A master's request for keys. `slaves`: the one in the path comes first. `mandatory`: extensions by name.
+    """A master's request for keys. `slaves`: the one in the path comes first. `mandatory`: names and values of
+    extensions; a name may be repeated, and each value must be met.
 
     `names_relays`: whether the response can name the relays of a key. If it cannot, relayed keys are not allowed.
     """
@@ -113,7 +121,7 @@ class Demand:
     slaves: tuple[str, ...]
     number: int
     size_bits: int
-    mandatory: Mapping[str, Any] = field(default_factory=dict)
+    mandatory: Sequence[tuple[str, Any]] = ()
     names_relays: bool = True
 
 
@@ -153,8 +161,13 @@ class Supply(Protocol):
         """Draws fresh keys for the caller as master, held for every slave."""
         ...
 
-    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> DeliveredKeys:
-        """Collects the keys of these ids (UUIDs, lower case) that `master` drew for the caller; all or none."""
+    async def collect(
+        self, caller: Caller, master: str, key_ids: Sequence[str], size_bits: int | None = None
+    ) -> DeliveredKeys:
+        """Collects the keys of these ids (UUIDs, lower case) that `master` drew for the caller; all or none.
+
+        `size_bits`: the size that each must have.
+        """
         ...
 
     async def entropy(self, caller: Caller, size_bytes: int) -> bytes:

@@ -31,7 +31,7 @@ from qkms_qkd.kme.messages.link import Assign, AssignResponse, Discard, Hello, H
 from qkms_qkd.kme.messages.relay import Claim, Probe, RouteState, Transfer, TransferResponse
 from qkms_qkd.plan.file import parse_plan
 from qkms_qkd.plan.report import evaluate_plan
-from qkms_qkd.serving.parsing import MalformedBody, decode_body
+from qkms_qkd.serving.parsing import MalformedBody, decode_body, refuse_repeated_fields
 from qkms_qkd.skip import reading as skip_reading
 from qkms_qkd.telemetry.documents import TelemetryError
 from qkms_qkd.telemetry.figures import Layout, read_figure
@@ -108,7 +108,7 @@ def _body(form: type[msgspec.Struct], sample: dict[str, object]) -> Decoder:
     return Decoder(
         f"body {form.__name__}",
         ("qkms_qkd.serving.parsing",),
-        lambda raw: decode_body(raw, form),
+        lambda raw: (decode_body(raw, form), refuse_repeated_fields(raw)),
         json.dumps(sample).encode(),
         (MalformedBody,),
         regressions=(DEEP, b'{"\xff":1}', b'{"size":' + b"9" * 5_000 + b"}"),

@@ -63,6 +63,7 @@ class Collect:
     master: str
     slave: str
     key_ids: Sequence[str]
+    size_bits: int | None = None
 
 
 class SaeHandlers(Handlers):
@@ -150,7 +151,7 @@ class SaeHandlers(Handlers):
         self._require_others(master, *demand.slaves)
         if len(set(demand.slaves)) != len(demand.slaves):
             raise _refused("a slave SAE is named twice")
-        required = _required(demand)
+        required = [_read_grade(name) for extension, name in demand.mandatory if extension == GRADE]
         _note_pair(master, demand.slaves[0])
         with _translate_code("GRADE_NOT_MET", ExtensionNotMetError.code):
             keys = await self._keys.draw(
@@ -162,7 +163,9 @@ class SaeHandlers(Handlers):
         self._require_others(request.slave, request.master)
         _note_pair(request.master, request.slave)
         with _translate_code("SAE_KEY_NOT_NAMED", UnauthorizedError.code):
-            keys = await self._keys.collect(caller.principal, request.master, request.slave, request.key_ids)
+            keys = await self._keys.collect(
+                caller.principal, request.master, request.slave, request.key_ids, request.size_bits
+            )
         return _build_delivery(keys)
 
     def _serves(self, sae: str) -> bool:
@@ -196,10 +199,7 @@ def _refused(message: str) -> QkmsError:
     return QkmsError(RefusedError.code, message)
 
 
-def _required(demand: Demand) -> Grade | None:
-    if GRADE not in demand.mandatory:
-        return None
-    name = demand.mandatory[GRADE]
+def _read_grade(name: object) -> Grade:
     if not isinstance(name, str) or name not in _GRADES:
         raise _refused(f"{GRADE} shall be one of {', '.join(sorted(_GRADES))}")
     return _GRADES[name]

@@ -57,10 +57,12 @@ class PipelineSupply:
         operation = self._handlers.skip_draw if self._is_skip else self._handlers.etsi014_draw
         return self._report_grade(await self._call(operation, Draw(caller.sae, demand)))
 
-    async def collect(self, caller: Sae, master: str, key_ids: Sequence[str]) -> DeliveredKeys:
+    async def collect(
+        self, caller: Sae, master: str, key_ids: Sequence[str], size_bits: int | None = None
+    ) -> DeliveredKeys:
         """See Supply.collect."""
         operation = self._handlers.skip_collect if self._is_skip else self._handlers.etsi014_collect
-        return self._report_grade(await self._call(operation, Collect(master, caller.sae, key_ids)))
+        return self._report_grade(await self._call(operation, Collect(master, caller.sae, key_ids, size_bits)))
 
     async def entropy(self, caller: Sae, size_bytes: int) -> bytes:
         """See Supply.entropy."""

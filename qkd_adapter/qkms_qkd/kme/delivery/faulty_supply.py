@@ -103,11 +103,15 @@ class FaultySupply:
             self._drawn[request_key] = delivered
         return delivered
 
-    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> DeliveredKeys:
+    async def collect(
+        self, caller: Caller, master: str, key_ids: Sequence[str], size_bits: int | None = None
+    ) -> DeliveredKeys:
         """Collects keys: altered ones if they are to be wrong, the same ones again if redelivering."""
         faults = self._faults()
         request_key = caller.sae, master, tuple(key_ids)
-        delivered = self._collected.get(request_key) or await self._supply.collect(caller, master, key_ids)
+        delivered = self._collected.get(request_key) or await self._supply.collect(
+            caller, master, key_ids, size_bits
+        )
         if faults.redeliver:
             self._collected[request_key] = delivered
         if not faults.wrong_key:

@@ -129,13 +129,15 @@ class Delivery:
             raise ExtensionNotMetError if demand.mandatory else _no_link(self._settings.kme.id, kmes[0])
         return await relaying.draw(caller.sae, demand, disjoint_routes)
 
-    async def collect(self, caller: Caller, master: str, key_ids: Sequence[str]) -> DeliveredKeys:
+    async def collect(
+        self, caller: Caller, master: str, key_ids: Sequence[str], size_bits: int | None = None
+    ) -> DeliveredKeys:
         """Collects these keys, which `master` drew for the caller. Raises RefusedError, UnauthorizedError."""
         self._kme_of(caller.sae, master)
         try:
             return DeliveredKeys(
                 await self._worker.run(
-                    self._uncollected.collect, master, caller.sae, key_ids, self._worker.now_s()
+                    self._uncollected.collect, master, caller.sae, key_ids, self._worker.now_s(), size_bits
                 )
             )
         except KeyNotFoundError:
@@ -169,17 +171,18 @@ class Delivery:
 
     def _relaying_for(self, demand: Demand) -> "tuple[Relaying | None, int]":
         """The relaying for these keys and the number of routes. Raises RefusedError, ExtensionNotMetError."""
-        if any(old in demand.mandatory and new in demand.mandatory for old, new in OLD_NAMES.items()):
-            raise RefusedError("an extension_mandatory parameter is given by both its old name and its new one")
-        mandatory = {OLD_NAMES.get(name, name): value for name, value in demand.mandatory.items()}
-        route_type = mandatory.get(ROUTE_TYPE, "any")
-        asked = mandatory.get(DISJOINT_ROUTES, 1)
-        if route_type not in ("any", "direct") or type(asked) is not int or asked < 1:
+        route_types, counts = (
+            [value for name, value in demand.mandatory if OLD_NAMES.get(name, name) == extension]
+            for extension in (ROUTE_TYPE, DISJOINT_ROUTES)
+        )
+        if any(each not in ("any", "direct") for each in route_types) or any(
+            type(n) is not int or n < 1 for n in counts
+        ):
             raise ExtensionNotMetError
         network = self._settings.network
-        if network is None or route_type == "direct" or not demand.names_relays:
+        if network is None or "direct" in route_types or not demand.names_relays:
             return None, 0
-        return self._relaying, max(network.disjoint_routes, asked)
+        return self._relaying, max([network.disjoint_routes, *counts])
 
 
 def _no_link(own: str, kme: str) -> RefusedError:

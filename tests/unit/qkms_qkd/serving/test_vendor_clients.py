@@ -1,7 +1,11 @@
 """Requests of real clients: with vendor fields, null for missing values, or no body at all."""
 
+import httpx
 import pytest
 from tests.unit.qkms_qkd.kme_network import KmeNetwork
+
+from key_sizes import check_key_size
+from qkms_qkd.http.tls import client_context
 
 pytestmark = pytest.mark.cluster
 
@@ -30,3 +34,15 @@ def test_requests_of_vendor_clients_are_served(quiet_pair: KmeNetwork, body: dic
         collected = http.post("/api/v1/keys/node-1/dec_keys", json=asked)
         assert collected.json()["keys"][0]["key"] == key["key"]
         assert http.post("/api/v1/keys/node-1/dec_keys").status_code == 400
+
+
+async def test_key_size_is_honoured_at_both_ends(quiet_pair):
+    quiet_pair.wait_stored("kme-1", "kme-2", 1)
+    master, slave = (
+        httpx.AsyncClient(
+            verify=client_context(quiet_pair.node(kme)), base_url=quiet_pair.url(kme), trust_env=False
+        )
+        for kme in ("kme-1", "kme-2")
+    )
+    async with master, slave:
+        await check_key_size(master, "/api/v1/keys/node-2", slave, "/api/v1/keys/node-1")

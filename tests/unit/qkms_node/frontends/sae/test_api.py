@@ -17,6 +17,7 @@ import httpx
 import pytest
 
 from eventually import eventually
+from key_sizes import check_key_size
 from local_node import LocalNode, local_node
 from qkms.pki.development import DevelopmentPki, Identity
 from qkms.tls import Session
@@ -281,3 +282,17 @@ async def test_names_that_are_not_text_are_answered_with_400(tmp_path: Path) -> 
             await raw.get(f"{served.skip_url}/key/%ED%A0%80?remoteSystemID={B}"),
         ]
     assert [answer.status_code for answer in answers] == [400] * len(answers)
+
+
+async def test_every_value_of_a_repeated_extension_must_be_met(tmp_path):
+    async with serving(tmp_path) as served, http(served.a) as master:
+        met, unmet = {"qkms_grade": "PQC"}, {"qkms_grade": "QKD+PQC"}
+        for extensions, status in (([unmet, met], 400), ([met, unmet], 400), ([met, met], 200)):
+            assert (await served.a.draw(NODE, B, extension_mandatory=extensions)).status == status
+        twice = '{"extension_mandatory": [{"qkms_grade": "QKD+PQC", "qkms_grade": "PQC"}]}'
+        assert (await master.post(f"{served.url}/api/v1/keys/{B}/enc_keys", content=twice)).status_code == 400
+
+
+async def test_key_size_is_honoured_at_both_ends(tmp_path):
+    async with serving(tmp_path) as served, http(served.a) as master, http(served.b) as slave:
+        await check_key_size(master, f"{served.url}/api/v1/keys/{B}", slave, f"{served.url}/api/v1/keys/{A}")

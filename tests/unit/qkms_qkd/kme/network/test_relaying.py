@@ -80,7 +80,7 @@ def test_a_request_that_cannot_be_met_is_refused_and_costs_no_key(ring: KmeNetwo
         ({"route_type": "direct"}, 400),
         ({"qkms_route_type": "direct"}, 400),
         ({"qkms_disjoint_routes": 0}, 400),
-        ({"disjoint_routes": 2, "qkms_disjoint_routes": 2}, 400),
+        ({"disjoint_routes": 3, "qkms_disjoint_routes": 2}, 503),
         ({"disjoint_routes": 0}, 400),
         ({"disjoint_routes": "2"}, 400),
         ({"route_type": "scenic"}, 400),
@@ -90,6 +90,8 @@ def test_a_request_that_cannot_be_met_is_refused_and_costs_no_key(ring: KmeNetwo
         assert answered == status, refusal
     assert "2 of 3 disjoint routes" in refusal["message"]
     assert refusal["details"] == [{"code": "LINK_DOWN"}]
+    repeated = [{"qkms_route_type": "direct"}, {"qkms_route_type": "any"}]
+    assert ask(ring, "kme-1", "node-3/enc_keys", extension_mandatory=repeated)[0] == 400
     status, _ = ask(ring, "kme-1", "node-2/enc_keys", extension_mandatory=[{"disjoint_routes": "2"}])
     assert status == 400
 
