@@ -220,7 +220,12 @@ def test_secret_data_takes_a_key_file_only_as_it_is(qkms):
     key, pem = create_key(qkms, "SECRET_DATA"), private_key("p384")
     assert "--format raw" in qkms("keys", "import", key, data=pem, code=USAGE).stderr
     qkms("keys", "import", key, "--format", "raw", data=pem)
-    qkms("keys", "import", create_key(qkms, "CHACHA20_POLY1305"), data=json.dumps(OCT))
+    qkms(
+        "keys",
+        "import",
+        create_key(qkms, "CHACHA20_POLY1305"),
+        data=json.dumps(OCT | {"k": encode_url(SECRET[:32])}),
+    )
 
 
 @pytest.mark.parametrize("passphrase", ["", TYPED])
