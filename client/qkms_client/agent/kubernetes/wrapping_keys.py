@@ -23,7 +23,6 @@ from pathlib import Path
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from qkms.crypto.ciphertext import ciphertext_version
 from qkms.errors import CiphertextMalformed
 from qkms_client.agent.events import EventSink
 from qkms_client.agent.kubernetes.key_cache import CONTEXT, KeyCache
@@ -219,10 +218,6 @@ class WrappingKeys:
         wrapped = self._wrap(secret, linearizable())
         if wrapped.version != key.primary_version:
             raise _Rotated(f"{self.name} has just been rotated")
-        try:
-            ciphertext_version(wrapped.ciphertext)
-        except CiphertextMalformed:
-            raise NotReady(f"{self.name} has no native symmetric version; rotate it, or use another key") from None
         self._cache.unwrap(wrapped.ciphertext, linearizable())  # never encrypt what may not be decrypted
         self._cache.add(wrapped.ciphertext, secret)
         key_id = self._name_version(wrapped.version, versions)

@@ -15,11 +15,11 @@ from qkms.crypto import labels
 from qkms.crypto.hkdf import expand
 from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import SYMMETRIC
-from qkms_node.keys.origin import Format
 from qkms_node.keys.scheme import Scheme
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
+from qkms_node.service.crypto.formats import has_vault_format, is_convergent, require_native
 from qkms_node.service.keys.versions import Selection, Usable
 
 FORMAT = 1
@@ -99,7 +99,7 @@ class MessageKeys(KeyUseCases):
         selection, _ = self._admit(principal, "crypto.decrypt", key_id, number, None, context)
         self._require_algorithm(selection)
         used = self._versions.to_process(selection, SYMMETRIC, "decrypt")
-        if not _is_native(used.version):
+        if has_vault_format(used.version):
             raise Altered
         return _message_key(used, context, salt)
 
@@ -121,22 +121,16 @@ class MessageKeys(KeyUseCases):
     def _to_protect(self, selection: Selection, context: Mapping[str, str]) -> Usable[Scheme]:
         self._require_algorithm(selection)
         used = self._versions.to_protect(selection, SYMMETRIC, "encrypt")
-        if not _is_native(used.version):
-            problem = f"the primary version of keys/{selection.key_id} has Vault's format"
-            raise QkmsError("ALGORITHM_UNSUITABLE", f"{problem}, which XKS cannot use; rotate the key")
+        require_native(used, "encrypt")
         require_context(used, context)
         return used
 
     def _require_algorithm(self, selection: Selection) -> None:
         key = selection.key
-        if key is not None and (key.algorithm != ALGORITHM or (key.transit and key.transit.convergent)):
+        if key is not None and (key.algorithm != ALGORITHM or is_convergent(key)):
             kind = "is convergent" if key.algorithm == ALGORITHM else f"has algorithm {key.algorithm}"
             advice = f"XKS needs a key with {ALGORITHM} and random nonces"
             raise QkmsError("ALGORITHM_UNSUITABLE", f"keys/{key.key_id} {kind}; {advice}")
-
-
-def _is_native(version: VersionRecord) -> bool:
-    return not version.origin or version.origin.format is Format.NATIVE
 
 
 def _message_key(used: Usable[Scheme], context: Mapping[str, str], salt: bytes) -> bytes:

@@ -105,6 +105,23 @@ async def test_other_algorithms_are_refused(node, algorithm):
         assert read_error(response) == (400, "InvalidKeyUsageException"), method
 
 
+async def test_a_convergent_key_is_refused(node):
+    created = await node.vault("transit/keys/equal", derived=True, convergent_encryption=True)
+    assert created.is_success
+    for method in ("metadata", "encrypt"):
+        assert "is convergent" in (await node.xks(f"keys/equal/{method}", **ENCRYPT)).json()["errorMessage"]
+
+
+async def test_ids_may_have_capitals_but_no_mount(node):
+    for key in ("A" * 128, "team:archive"):
+        await node.admin.create_key(key)
+    assert await read_status(node, "A" * 128) == "ENABLED"
+    assert len(await query(node, resource="A" * 128)) >= 2
+    for key in ("team%3Aarchive", "A" * 129):
+        assert not (await node.xks(f"keys/{key}/encrypt", **ENCRYPT)).is_success
+    assert "1 to 128" in (await node.xks(f"keys/{'A' * 129}/metadata")).text
+
+
 async def test_a_key_outside_the_policy_looks_like_a_missing_one(tmp_path):
     only_reads = Rule(principals=(BOB.uri,), actions=("keys.get",), keys=("archive",))
     async with frontend_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",)), only_reads)) as node:
