@@ -156,7 +156,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
             config.tls.trust_domain,
         ),
         certificates=CertificateHandlers(revocations, recovery, headers),
-        transit=TransitHandlers(encryption, macs, signing, exportable),
+        transit=TransitHandlers(macs, signing, exportable),
         transit_keys=TransitKeyHandlers(
             transit_keys, deletion, CertificateRequests(*uses), exportable, config.limits
         ),

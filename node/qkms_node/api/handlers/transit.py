@@ -10,7 +10,6 @@ from qkms_node.keys.encoding import ENCODINGS
 from qkms_node.keys.forms import Pkcs8
 from qkms_node.keys.hashes import HASHES, compute_hash
 from qkms_node.keys.transit_signatures import TransitOptions as TransitOptions
-from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
@@ -46,15 +45,6 @@ class Message:
 
 
 @dataclass(slots=True)
-class DataKeyRequest:
-    """`size`: in bytes."""
-
-    name: str
-    context: dict[str, str]
-    size: int
-
-
-@dataclass(slots=True)
 class ExportRequest:
     """`name`: of a key version. `hmac_key`: export the key of its HMACs instead."""
 
@@ -65,20 +55,10 @@ class ExportRequest:
 class TransitHandlers(Handlers):
     """Methods that produce something also return the number of the version."""
 
-    def __init__(self, encryption: Encryption, macs: Macs, signing: Signing, exportable: ExportableKeys) -> None:
-        self._encryption = encryption
+    def __init__(self, macs: Macs, signing: Signing, exportable: ExportableKeys) -> None:
         self._macs = macs
         self._signing = signing
         self._exportable = exportable
-
-    @read("crypto.data_key", name="CryptoService/GenerateDataKey")
-    def generate_data_key(self, caller: Caller, request: DataKeyRequest) -> tuple[bytes, bytes, int]:
-        """Returns the key in clear and encrypted."""
-        key_id, context = fields.key_name("name", request.name), fields.context(request.context)
-        key, ciphertext, version, _ = self._encryption.data_key(
-            caller.principal, key_id, context, None, request.size
-        )
-        return key, ciphertext, version.version
 
     @read("crypto.mac", name="CryptoService/Mac")
     def mac(self, caller: Caller, request: Message) -> tuple[bytes, int]:

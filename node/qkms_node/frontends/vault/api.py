@@ -43,7 +43,11 @@ ROUTES = (
     *mounts.ROUTES,
     *auth.ROUTES,
 )
-DECLARATIONS = (*(route.declared for route in ROUTES), *(each.declared for each in signing.ITEMS), mounts.CONFIG)
+DECLARATIONS = (
+    *(route.declared for route in ROUTES),
+    *(each.declared for each in encryption.ITEMS + signing.ITEMS),
+    mounts.CONFIG,
+)
 _ROUTER = Router(ROUTES)
 
 

@@ -1,135 +1,226 @@
-"""`transit/encrypt`, `decrypt`, `rewrap` and `datakey`.
+"""`encrypt`, `decrypt`, `rewrap` and `datakey`.
 
-Ciphertexts are those of CryptoService behind `vault:vN:`, so either API can decrypt what the other encrypted.
+Ciphertexts of native versions are those of CryptoService behind `vault:vN:`, so either API decrypts them.
 """
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from qkms.v1 import crypto_pb2 as pb
-from qkms.v1 import key_pb2
-from qkms_node.api.call import new_id
-from qkms_node.api.handlers.transit import DataKeyRequest
+from qkms_node.api.handlers.transit_encryption import ItemRequest
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.items import build_envelope, call_each
-from qkms_node.frontends.vault.keys import DEFAULT_TYPE, TYPES, key_name
+from qkms_node.frontends.vault.items import PARTIAL_STATUS, Items, Results
+from qkms_node.frontends.vault.keys import create_key
 from qkms_node.frontends.vault.responses import Envelope
 from qkms_node.frontends.vault.routes import WRITE, Route, VaultRequest
+from qkms_node.service.crypto.transit_encryption import Item, Result
 
 DATA_KEY_BITS = (128, 256, 512)
+UPSERT_TYPES = ("aes256-gcm96", "aes128-gcm96", "chacha20-poly1305", "rsa-2048", "rsa-3072", "rsa-4096")
 
 
 async def encrypt(call: VaultRequest) -> Envelope:
-    """Encrypts; creates the key if there is none and the caller may create it, as Vault does."""
-    api, caller, body = call.api, call.caller, call.body
-    name = call.key_id
+    """Encrypts; creates the key if there is none and the caller may create it."""
+    name, convergent = call.key_name, fields.flag(call.body, "convergent_encryption")
 
-    def decode(item: Body) -> pb.EncryptRequest:
-        for unknown in ("nonce", "convergent_encryption"):
-            if item.get(unknown):
-                raise InvalidField(unknown, "is not supported: every encryption here is randomised")
+    def decode(item: Body) -> ItemRequest:
         if "plaintext" not in item:
             raise InvalidField("plaintext", "is missing")
-        return pb.EncryptRequest(plaintext=fields.read_bytes(item, "plaintext"), **_read_binding(name, item))
+        return ItemRequest(name, _read_item(item), fields.read_bytes(item, "plaintext"))
 
-    results = await call_each(api.pipeline, caller, api.crypto.Encrypt, body, decode, _encode_ciphertext)
-    if any(isinstance(result, QkmsError) and result.code == "KEY_NOT_FOUND" for result in results):
-        algorithm = TYPES.get(fields.text(body, "type") or DEFAULT_TYPE, TYPES[DEFAULT_TYPE])
-        creation = key_pb2.CreateKeyRequest(
-            request_id=new_id(), key_id=name, algorithm=algorithm, deletion_protection=True
-        )
-        try:
-            await api.pipeline.call(caller, api.keys.CreateKey, creation)
-        except QkmsError as error:
-            if error.code != "KEY_EXISTS":  # another request has just created it
-                raise
-        results = await call_each(api.pipeline, caller, api.crypto.Encrypt, body, decode, _encode_ciphertext)
-    return build_envelope(body, results)
+    def encode(result: Result) -> dict[str, Any]:
+        if convergent and not result.is_convergent:
+            _warn(call, "convergent_encryption is ignored: the key exists, and is not convergent")
+        return _encode_ciphertext(call, result)
+
+    is_mixed = _check_contexts(call, _ENCRYPTED)
+    run = partial(_ENCRYPTED.call_each, call, call.api.transit_encryption.encrypt, decode, encode)
+    results = await run()
+    if _is_key_missing(results):
+        await _upsert(call, convergent=convergent, is_mixed=is_mixed)
+        results = await run()
+    return _ENCRYPTED.respond(call, results)
 
 
 async def decrypt(call: VaultRequest) -> Envelope:
     """Decrypts."""
-    api, caller, body = call.api, call.caller, call.body
-    name = call.key_id
 
-    def decode(item: Body) -> pb.DecryptRequest:
-        version, ciphertext = fields.decode_versioned("ciphertext", fields.text(item, "ciphertext"))
-        return pb.DecryptRequest(ciphertext=ciphertext, version=version, **_read_binding(name, item))
+    def encode(result: Result) -> dict[str, Any]:
+        _report_context(call, result)
+        return {"plaintext": fields.encode_base64(result.plaintext)}
 
-    return build_envelope(
-        body, await call_each(api.pipeline, caller, api.crypto.Decrypt, body, decode, _encode_plaintext)
-    )
+    _check_contexts(call, _DECRYPTED)
+    return await _DECRYPTED.serve(call, call.api.transit_encryption.decrypt, _decode_ciphertexts(call), encode)
 
 
 async def rewrap(call: VaultRequest) -> Envelope:
-    """Encrypts again with the latest version."""
-    api, caller, body = call.api, call.caller, call.body
-    name = call.key_id
-
-    def decode(item: Body) -> pb.RewrapRequest:
-        _, ciphertext = fields.decode_versioned("ciphertext", fields.text(item, "ciphertext"))
-        return pb.RewrapRequest(ciphertext=ciphertext, **_read_binding(name, item))
-
-    return build_envelope(
-        body, await call_each(api.pipeline, caller, api.crypto.Rewrap, body, decode, _encode_ciphertext)
-    )
+    """Encrypts again, with the latest version unless the request names another."""
+    _check_contexts(call, _REWRAPPED)
+    operation = call.api.transit_encryption.rewrap
+    return await _REWRAPPED.serve(call, operation, _decode_ciphertexts(call), partial(_encode_ciphertext, call))
 
 
 async def generate_data_key(call: VaultRequest) -> Envelope:
-    """Generates a key and encrypts it; `kind` is plaintext or wrapped."""
-    api, caller, body = call.api, call.caller, call.body
-    kind = fields.text(body, "kind")
-    name = call.key_id
+    """Generates a key and encrypts it."""
+    kind, bits = fields.text(call.body, "plaintext"), fields.number(call.body, "bits", 256)
     if kind not in ("plaintext", "wrapped"):
-        raise InvalidField("type", "must be plaintext or wrapped")
-    bits = fields.number(body, "bits", 256)
+        raise InvalidField("path", "must be datakey/plaintext/NAME or datakey/wrapped/NAME")
     if bits not in DATA_KEY_BITS:
         raise InvalidField("bits", f"must be one of {', '.join(map(str, DATA_KEY_BITS))}")
-    request = DataKeyRequest(key_name(name), fields.context(body), bits // 8)
-    key, ciphertext, version = await api.pipeline.call(caller, api.transit.generate_data_key, request)
-    data = {"ciphertext": fields.encode_versioned(version, ciphertext), "key_version": version}
-    return Envelope(data | {"plaintext": fields.encode_base64(key)} if kind == "plaintext" else data)
+    request = ItemRequest(call.key_name, _read_item(call.body), size=bits // 8)
+    result = await call.call(call.api.transit_encryption.generate_data_key, request)
+    data = _encode_ciphertext(call, result)
+    return Envelope(data | {"plaintext": fields.encode_base64(result.plaintext)} if kind == "plaintext" else data)
 
 
-def _read_binding(name: str, item: Body) -> dict[str, Any]:
-    """The key, and everything that a ciphertext is bound to."""
-    bound: dict[str, Any] = {"name": key_name(name)}
-    if "context" in item:
-        bound["context"] = fields.context(item)
-    if "associated_data" in item:
-        bound["additional_authenticated_data"] = fields.read_bytes(item, "associated_data")
-    return bound
+def _is_key_missing(results: Results) -> bool:
+    return any(isinstance(result, QkmsError) and result.code == "KEY_NOT_FOUND" for result in results)
 
 
-def _encode_ciphertext(response: pb.EncryptResponse | pb.RewrapResponse) -> dict[str, Any]:
-    version = response.version
-    return {"ciphertext": fields.encode_versioned(version, response.ciphertext), "key_version": version}
+async def _upsert(call: VaultRequest, *, convergent: bool, is_mixed: bool) -> None:
+    """Creates the key, which is derived if the request has a context."""
+    items, kind = _ENCRYPTED.read(call), fields.text(call.body, "type") or UPSERT_TYPES[0]
+    derived = bool(items[0].get("context"))
+    if kind not in UPSERT_TYPES:
+        raise InvalidField("type", f"is {kind[:40]!r}; encrypt creates keys of {', '.join(UPSERT_TYPES)}")
+    if is_mixed:
+        raise InvalidField("context", "must be set in all items or in none, since it decides the kind of the key")
+    if convergent and not derived:
+        raise InvalidField("convergent_encryption", "needs a context")
+    if len(items) == 1:  # a request that is sure to fail creates nothing
+        item, is_rsa = _read_item(items[0]), kind.startswith("rsa-")
+        if item.target > 1:
+            raise InvalidField("key_version", f"does not exist: there is no key {call.key_id} yet")
+        if item.aad if is_rsa else item.oaep:
+            raise InvalidField("associated_data" if is_rsa else "padding_scheme", f"is not supported by {kind}")
+    await create_key(call, {"type": kind, "derived": derived, "convergent_encryption": convergent}, is_upsert=True)
 
 
-def _encode_plaintext(response: pb.DecryptResponse) -> dict[str, Any]:
-    return {"plaintext": fields.encode_base64(response.plaintext)}
+def _decode_ciphertexts(call: VaultRequest) -> Callable[[Body], ItemRequest]:
+    name = call.key_name
 
+    def decode(item: Body) -> ItemRequest:
+        fields.read_bytes(item, "nonce")  # which Vault checks, and then ignores
+        version, ciphertext = fields.decode_versioned("ciphertext", fields.text(item, "ciphertext"))
+        return ItemRequest(name, _read_item(item, version), ciphertext)
+
+    return decode
+
+
+def _read_item(item: Body, source: int = 0) -> Item:
+    """`item` has only the fields that its path declares."""
+    oaep = False
+    for name in ("padding_scheme", "decrypt_padding_scheme", "encrypt_padding_scheme"):
+        if padding := fields.text(item, name):
+            if padding != "oaep":
+                raise InvalidField(name, _ONLY_OAEP)
+            oaep = True
+    aad = fields.read_bytes(item, "associated_data")
+    return Item(fields.context(item), aad, source, fields.number(item, "key_version"), oaep)
+
+
+def _check_contexts(call: VaultRequest, items: Items) -> bool:
+    """Returns whether only some items have a context. Vault refuses that; earlier releases accepted it."""
+    is_mixed = len({bool(item.get("context")) for item in items.read(call)}) > 1
+    if is_mixed:
+        _warn(call, "context should be set in all items of a batch or in none")
+    return is_mixed
+
+
+def _encode_ciphertext(call: VaultRequest, result: Result) -> dict[str, Any]:
+    _report_context(call, result)
+    return {
+        "ciphertext": fields.encode_versioned(result.version, result.ciphertext),
+        "key_version": result.version,
+    }
+
+
+def _report_context(call: VaultRequest, result: Result) -> None:
+    if result.ignored_context:
+        _warn(call, "context is ignored, because the key is not derived; to bind data, use associated_data")
+
+
+def _warn(call: VaultRequest, warning: str) -> None:
+    if warning not in call.warnings:
+        call.warnings.append(warning)
+
+
+_ONLY_OAEP = "must be oaep: decryption with pkcs1v15 would be a padding oracle"
+_NONCE = {"nonce": "is not supported: the node chooses nonces, as Vault does for keys made since 0.6.2"}
+_BINDING = {
+    "context": "has up to 32,766 bytes. Keys that are not derived ignore it with a warning, but keys from other "
+    "APIs or earlier releases bind it",
+    "associated_data": "has up to 64 KiB",
+}
+_BATCH = {"batch_input": "has up to 1,000 items. A malformed item fails alone, where Vault answers 500"}
+_NO_IV = {"iv": "has no effect, as in Vault with these key types"}
+_NO_NONCE = {"nonce": "has no effect, as in Vault with keys made since 0.6.2"}
+
+_TO_ENCRYPT = "plaintext context associated_data key_version padding_scheme iv"
+_TO_DECRYPT = "ciphertext context associated_data padding_scheme nonce"
+_TO_REWRAP = "ciphertext context associated_data key_version decrypt_padding_scheme encrypt_padding_scheme"
+
+_ENCRYPTED = Items("MOUNT/encrypt/{name}", _TO_ENCRYPT, _NONCE, _NO_IV, failure_status=400)
+_DECRYPTED = Items(
+    "MOUNT/decrypt/{name}", _TO_DECRYPT, {}, _NO_NONCE, failure_status=400, failed={"plaintext": ""}
+)
+_REWRAPPED = Items("MOUNT/rewrap/{name}", _TO_REWRAP, _NONCE)
+ITEMS = (_ENCRYPTED, _DECRYPTED, _REWRAPPED)
 
 ROUTES = (
     Route(
         WRITE,
         "MOUNT/encrypt/{name}",
         encrypt,
-        "plaintext context associated_data type nonce convergent_encryption "
-        "batch_input partial_failure_response_code",
+        f"{_TO_ENCRYPT} type convergent_encryption batch_input {PARTIAL_STATUS}",
+        _NONCE,
+        {
+            "plaintext": "has up to 2 MiB. If it is too long for an RSA key, the status is 400, not 500",
+            **_BINDING,
+            "padding_scheme": _ONLY_OAEP,
+            **_NO_IV,
+            "type": "applies if the key is created, and cannot be xchacha20-poly1305 or AES-CBC",
+            "convergent_encryption": "applies if the key is created. A convergent version from Vault refuses to "
+            "encrypt with associated_data",
+            "batch_input": f"{_BATCH['batch_input']}. Every failed item causes status 400. If only some "
+            "items have a context, an existing key warns where Vault refuses",
+        },
     ),
     Route(
         WRITE,
         "MOUNT/decrypt/{name}",
         decrypt,
-        "ciphertext context associated_data batch_input partial_failure_response_code",
+        f"{_TO_DECRYPT} batch_input {PARTIAL_STATUS}",
+        notes={
+            "ciphertext": "causes status 400, not 500, if an RSA key cannot decrypt it",
+            "padding_scheme": _ONLY_OAEP,
+            **_NO_NONCE,
+            **_BATCH,
+        },
     ),
     Route(
         WRITE,
         "MOUNT/rewrap/{name}",
         rewrap,
-        "ciphertext context associated_data batch_input partial_failure_response_code",
+        f"{_TO_REWRAP} batch_input {PARTIAL_STATUS}",
+        _NONCE,
+        {
+            "ciphertext": "is returned unchanged if it has the target version already",
+            "associated_data": "is bound as in encrypt; Vault cannot rewrap such data",
+            "decrypt_padding_scheme": _ONLY_OAEP,
+            "encrypt_padding_scheme": _ONLY_OAEP,
+            **_BATCH,
+            PARTIAL_STATUS: "is not in Vault; without it, failed items leave the status 200",
+        },
     ),
-    Route(WRITE, "MOUNT/datakey/{kind}/{name}", generate_data_key, "bits context"),
+    Route(
+        WRITE,
+        "MOUNT/datakey/{plaintext}/{name}",
+        generate_data_key,
+        "bits context associated_data key_version padding_scheme",
+        _NONCE,
+        {"associated_data": "is bound as in OpenBao; Vault ignores it", "padding_scheme": _ONLY_OAEP},
+    ),
 )

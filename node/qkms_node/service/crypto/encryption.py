@@ -129,18 +129,14 @@ class Encryption(KeyUseCases):
         return ciphertext, number, target.version, effective
 
     def data_key(
-        self, principal: str, key_id: str, context: Context, wanted: Consistency | None, size: int = DATA_KEY_BYTES
+        self, principal: str, key_id: str, context: Context, wanted: Consistency | None
     ) -> tuple[bytes, bytes, VersionRecord, Consistency]:
-        """Generates a data key; returns it in clear and encrypted under the key.
-
-        For other sizes than the usual one, which only Vault's API offers, `crypto.encrypt` suffices as well.
-        """
-        implied_by = "" if size == DATA_KEY_BYTES else "crypto.encrypt"
-        selection, effective = self._admit(principal, "crypto.data_key", key_id, 0, wanted, context, implied_by)
+        """Generates a data key; returns it in clear and encrypted under the key."""
+        selection, effective = self._admit(principal, "crypto.data_key", key_id, 0, wanted, context)
         used = self._versions.to_protect(selection, SYMMETRIC, "generate data key")
         require_native(used, "generate data key")
         require_context(used, context)
-        plaintext = os.urandom(size)
+        plaintext = os.urandom(DATA_KEY_BYTES)
         return plaintext, self._encrypt(used, plaintext, context, b""), used.version, effective
 
     def derive(

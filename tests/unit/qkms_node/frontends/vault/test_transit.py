@@ -22,7 +22,7 @@ def test_durations_are_read_as_in_vault(value):
 async def test_first_encryptions_at_once_all_succeed(node):
     made = await asyncio.gather(*(node.transit("encrypt/letters", plaintext="") for _ in range(4)))
     assert all(each["ciphertext"].startswith("vault:v1:") for each in made)
-    assert "KEY_EXISTS" in {record["code"] for record in node.records()}
+    assert [record["method"] for record in node.records()].count("KeyService/CreateKey") > 1
 
 
 async def test_a_key_is_shown_without_the_versions_that_no_longer_verify(node):
