@@ -101,10 +101,10 @@ BAD: dict[str, tuple[str, Bad]] = {
     "reading an unknown key": ("KEY_NOT_FOUND", lambda d: d.get("keys/nobody-made-this")),
     "a name without its collection": ("INVALID_FIELD", lambda d: d.encrypt(name=d.key)),
     "an empty name": ("INVALID_FIELD", lambda d: d.encrypt(name="")),
-    "a name in capitals": ("INVALID_FIELD", lambda d: d.encrypt(name="keys/ORDERS")),
+    "a name with the default mount": ("INVALID_FIELD", lambda d: d.encrypt(name="keys/transit:orders")),
     "a name with a path traversal": ("INVALID_FIELD", lambda d: d.get("keys/../../etc/passwd")),
     "a name with a zero byte": ("INVALID_FIELD", lambda d: d.get("keys/a\x00b")),
-    "a name of 64 characters": ("INVALID_FIELD", lambda d: d.create(key_id="a" * 64)),
+    "a name of 256 characters": ("INVALID_FIELD", lambda d: d.create(key_id="a" * 256)),
     "an oversized plaintext": ("PLAINTEXT_TOO_LARGE", lambda d: d.encrypt(plaintext=bytes(LIMIT + 1))),
     "an oversized AAD": (
         "INVALID_FIELD",
@@ -225,7 +225,7 @@ def test_a_bad_request_has_its_code_and_changes_nothing(title: str, healthy: Wor
 def test_a_refusal_names_the_field_and_the_limit(desk: Desk) -> None:
     too_large = refusal_of(lambda: desk.encrypt(plaintext=bytes(LIMIT + 1)))
     assert too_large.metadata["limit"] == str(LIMIT)
-    nameless = refusal_of(lambda: desk.encrypt(name="keys/ORDERS"))
+    nameless = refusal_of(lambda: desk.encrypt(name="keys/two words"))
     assert [violation.field for violation in nameless.fields] == ["name"]
     conflict = refusal_of(lambda: desk.rotate(expected_primary_version=1))
     assert (conflict.metadata["expected"], conflict.metadata["actual"]) == ("1", "2")

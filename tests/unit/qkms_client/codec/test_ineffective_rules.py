@@ -61,7 +61,8 @@ def refuse_at_node(stub, method, **fields):
     [
         ("crypto.decrypt", "keys/payments", "did you mean 'payments'?"),
         ("crypto.decrypt", "payments,orders", "did you mean 'payments' and 'orders'"),
-        ("crypto.decrypt", "Payments", "did you mean 'payments'?"),
+        ("crypto.decrypt", "transit:payments", "did you mean 'payments'?"),
+        ("crypto.decrypt", "team/Payments", "did you mean 'team:Payments'?"),
         ("decrypt", "*", "did you mean 'crypto.decrypt'?"),
         ("crypto.decrpyt", "*", "did you mean 'crypto.decrypt'?"),
         ("backup.save", "payments", "keys '*'"),
@@ -101,6 +102,7 @@ def test_empty_keys_do_not_mean_all_in_the_sdk(sdk, name):
     ("text", "advice"),
     [
         (f'{ALLOW}[[rule]]\neffect = "deny"\nactions = ["*"]', "'rule' is outside [[rules]]; write each"),
+        (f'{ALLOW}own_keys = "true"', "must be true or false"),
         (f"{ALLOW}keys = []", "keys: is empty"),
         (f'effect = "deny"\n{ALLOW}', "move it into each rule"),
         (f'description = "x"\n{ALLOW}', "--description"),
@@ -118,6 +120,10 @@ def test_nothing_in_a_file_is_dropped(qkms, name, text, advice):
         ("policy create {} --allow keys.get --allow crypto.random --key a", 0, "'crypto.random' matches nothing"),
         ("policy create {} --allow crypto.* --key a --deny crypto.sign --key b", 0, "applies to both"),
         ("policy create {} --allow crypto.* --context-key tenant=a", 0, "is one context key"),
+        ("policy create {} --allow crypto.* --allow sessions.* --own-keys", 0, "nothing on own keys"),
+        ("policy create {} --deny crypto.* --own-keys", 2, "--own-keys needs --allow"),
+        ("policy create {} --allow crypto.* --creator a", 2, "--creator needs --own-keys"),
+        ("policy create {} --allow crypto.* --own-keys --creator a/", 3, "creators: 'a/' matches no principal"),
         ("tenant create {} --principal a,b", 0, "is one principal"),
         ("tenant create {} --principal service/a", 0, "only a common name"),
         ("tenant create {} --max-sessions 1", 0, "limits nothing"),
@@ -130,6 +136,17 @@ def test_nothing_in_a_file_is_dropped(qkms, name, text, advice):
 def test_doubtful_input_is_reported(qkms, name, line, code, message):
     result = qkms(line.format(name))
     assert (result.exit_code, message in result.stderr) == (code, True)
+
+
+def test_own_keys_from_options_and_from_a_file(qkms, sdk, name):
+    shown = qkms(f"policy create {name} --allow crypto.* --own-keys --creator db-*").stdout
+    assert "own keys; also those of db-*" in shown
+    rules = sdk.get_policy(name).rules
+    qkms(f"policy update {name} --allow keys.get")
+    qkms(
+        f"policy update {name} --file -", '[[rules]]\nactions = ["crypto.*"]\nown_keys = true\ncreators = ["db-*"]'
+    )
+    assert sdk.get_policy(name).rules == rules == (Rule(("crypto.*",), own_keys=True, creators=("db-*",)),)
 
 
 def test_explain_decides_as_the_call_would(sdk, name):

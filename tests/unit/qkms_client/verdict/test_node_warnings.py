@@ -11,6 +11,8 @@ from tests.unit.qkms_client.verdict.test_judge import CALLER, everywhere, three
 from qkms.pki.authority import Authority
 from qkms_client.verdict import findings
 from qkms_client.verdict.judge import Level, judge
+from qkms_node.access.key_warnings import check_shared_objects, describe_ownerless
+from qkms_node.access.policy import Rule, Rules
 from qkms_node.access.revocations import describe_refusal
 from qkms_node.access.rule_warnings import _check_principals, check_configured
 from qkms_node.config.kme_checks import find_kme_warnings
@@ -129,6 +131,8 @@ WRITERS = {
     "ledger-filling": write_ledger_filling,
     "upgrade-pending": write_upgrade_pending,
     "access-pattern": write_access_pattern,
+    "shared-objects": lambda _: check_shared_objects(Rules((Rule("r", ("*",), ("*",), ("kmip-*",)),)), (), ()),
+    "objects-without-creator": lambda _: [describe_ownerless(2)],
     "root-policy": write_root_policy,
 }
 

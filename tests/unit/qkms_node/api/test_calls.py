@@ -118,7 +118,7 @@ async def test_data_keys_decrypt_and_derived_keys_repeat(node: LocalNode) -> Non
     ("request_", "reason", "field"),
     [
         (crypto_pb2.EncryptRequest(name="payments"), "INVALID_FIELD", "name"),
-        (crypto_pb2.EncryptRequest(name="keys/UPPER"), "INVALID_FIELD", "name"),
+        (crypto_pb2.EncryptRequest(name="keys/two words"), "INVALID_FIELD", "name"),
         (
             crypto_pb2.EncryptRequest(name="keys/payments", plaintext=bytes(65537)),
             "PLAINTEXT_TOO_LARGE",
