@@ -6,6 +6,7 @@ from scripts.reference.markdown import code, codes, inline, table
 
 from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.vault import api as vault
+from qkms_node.frontends.xks import requests as xks
 from qkms_qkd.serving.messages import Api
 from qkms_qkd.serving.sae_api import ETSI014
 from qkms_qkd.serving.skip_api import SKIP
@@ -24,6 +25,10 @@ PROTOCOLS: dict[str, tuple[str, Iterable[Declaration]]] = {
     "Vault and OpenBao": (
         "A refused field may have its default value. As in Vault, an undefined field causes a warning.",
         vault.DECLARATIONS,
+    ),
+    "AWS KMS external key store": (
+        "AWS may add fields, so undefined ones are ignored. Those in `requestMetadata` are audited.",
+        xks.DECLARATIONS,
     ),
     "ETSI GS QKD 014": (
         "Undefined query parameters are refused. In a body, undefined fields are ignored, repeated ones refused.",

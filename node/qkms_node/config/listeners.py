@@ -103,6 +103,9 @@ def list_own_listeners(config: Config) -> dict[str, ListenerSettings]:
         name = where.rpartition(".")[2]
         tls = _build_tls(config, name, section)
         listeners.append(ListenerSettings(name, f"{where}.listen", section.listen, IDLE_S[name], tls))
+    if (xks := config.integrations.xks) is not None and xks.ping_listen is not None:
+        field = "integrations.xks.ping_listen"
+        listeners.append(ListenerSettings("xks_ping", field, xks.ping_listen, METRICS_IDLE_S))
     return {settings.name: settings for settings in listeners}
 
 

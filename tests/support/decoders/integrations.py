@@ -12,9 +12,10 @@ from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip import labels, ttlv
 from qkms_node.frontends.vault import api as vault_api
 from qkms_node.frontends.vault import fields
-from qkms_node.frontends.xks import api as xks_api
 from qkms_node.frontends.xks import credentials, signature
+from qkms_node.frontends.xks import requests as xks
 from qkms_node.service.crypto import xks as cipher
+from signed_by_aws import CALLER
 
 SIGNATURE = (
     f"AWS4-HMAC-SHA256 Credential={'A' * 20}/20260101/eu-west-1/kms-xks-proxy/aws4_request, "
@@ -71,9 +72,9 @@ DECODERS = (
     ),
     Decoder(
         "request of AWS KMS",
-        ("qkms_node.frontends.xks.api",),
-        lambda raw: xks_api._input(xks_api._body(raw), "plaintext"),
-        json.dumps({"plaintext": "AAAA", "encryptionAlgorithm": "AES_GCM"}).encode(),
+        ("qkms_node.frontends.xks.requests",),
+        lambda raw: (xks.read_audited(raw), xks.decode(raw, xks.Encrypt)),
+        json.dumps({"requestMetadata": CALLER, "plaintext": "AAAA", "encryptionAlgorithm": "AES_GCM"}).encode(),
         (QkmsError,),
     ),
     Decoder(
