@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from scripts.reference.markdown import code, codes, inline, table
 
 from qkms_node.frontends.declarations import Declaration
+from qkms_node.frontends.kmip import api as kmip
 from qkms_node.frontends.vault import api as vault
 from qkms_node.frontends.xks import requests as xks
 from qkms_qkd.serving.messages import Api
@@ -25,6 +26,10 @@ PROTOCOLS: dict[str, tuple[str, Iterable[Declaration]]] = {
     "Vault and OpenBao": (
         "A refused field may have its default value. As in Vault, an undefined field causes a warning.",
         vault.DECLARATIONS,
+    ),
+    "KMIP": (
+        "A refused Boolean may be false. As the specification says, an undefined field fails with Invalid Field.",
+        kmip.DECLARATIONS,
     ),
     "AWS KMS external key store": (
         "AWS may add fields, so undefined ones are ignored. Those in `requestMetadata` are audited.",

@@ -24,6 +24,7 @@ from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.import_export import ImportExportHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.kmip_objects import ObjectHandlers
 from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
 from qkms_node.api.handlers.members import MemberHandlers
@@ -94,6 +95,7 @@ class Api:
     transit_encryption: TransitEncryptionHandlers
     mounts: MountHandlers
     kmip: KmipHandlers
+    objects: ObjectHandlers
     logins: LoginHandlers
     xks: XksHandlers
     metrics: MetricsHandlers

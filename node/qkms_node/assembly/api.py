@@ -13,6 +13,7 @@ from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.import_export import ImportExportHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.kmip_objects import ObjectHandlers
 from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
 from qkms_node.api.handlers.members import MemberHandlers
@@ -58,13 +59,16 @@ from qkms_node.service.crypto.transit_encryption import TransitEncryption
 from qkms_node.service.crypto.xks import MessageKeys
 from qkms_node.service.keys.deletion import Deletion
 from qkms_node.service.keys.import_export import ImportExport
+from qkms_node.service.keys.key_imports import KeyImports
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.mounts import Mounts
-from qkms_node.service.keys.object_names import ObjectNames
 from qkms_node.service.keys.staging import Staging
 from qkms_node.service.keys.transit import TransitKeys
+from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.voters import Voters
 from qkms_node.service.keys.watch import Watch
+from qkms_node.service.kmip.material import ObjectMaterial
+from qkms_node.service.kmip.objects import ManagedObjects
 from qkms_node.service.qkd.status import LinkReporter
 from qkms_node.service.restore.commit import Restore
 from qkms_node.service.restore.gate import RestoreGate
@@ -107,6 +111,8 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     import_export = ImportExport(guard, voters, store, roots, background.versions, materials, base.work)
     key_handlers = KeyHandlers(keys, watch, headers, config.limits)
     import_handlers = ImportExportHandlers(import_export, keys, headers)
+    key_imports = KeyImports(guard, voters, store, materials, VersionFactory(store, roots, base.work), base.work)
+    objects = ManagedObjects(guard, store, proposer, freshness, keys, key_imports)
     audit = Audit(config, guard, store, freshness, base.calls, background.anchorer, base.work)
     sealing = NodeSeal(config, guard, replica, store, roots, background.voter, background.successors)
     preparation = Preparation(config, guard, store, roots, freshness, base.versions, now_ms)
@@ -162,7 +168,8 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         ),
         transit_encryption=TransitEncryptionHandlers(TransitEncryption(*uses)),
         mounts=MountHandlers(Mounts(guard, store, proposer, freshness, deletion)),
-        kmip=KmipHandlers(key_handlers, import_handlers, keys, ObjectNames(guard, store, freshness), exportable),
+        kmip=KmipHandlers(keys, exportable),
+        objects=ObjectHandlers(objects, ObjectMaterial(*uses), keys, key_handlers, import_handlers, config.limits),
         logins=LoginHandlers(tokens, gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),
         metrics=MetricsHandlers(guard),

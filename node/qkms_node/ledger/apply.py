@@ -25,6 +25,7 @@ from qkms_node.ledger.keys import (
     versions,
 )
 from qkms_node.ledger.keys import rules as key_rules
+from qkms_node.ledger.kmip import rules as object_rules  # noqa: F401
 from qkms_node.ledger.members import cluster_version, joining
 from qkms_node.ledger.members import rules as member_rules  # noqa: F401
 from qkms_node.ledger.records import RequestRecord

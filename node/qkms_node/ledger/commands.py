@@ -28,6 +28,7 @@ from qkms_node.ledger.history.commands import *
 from qkms_node.ledger.keys.commands import *
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.keys.transit_commands import *
+from qkms_node.ledger.kmip.commands import *
 from qkms_node.ledger.members.commands import *
 from qkms_node.ledger.members.records import MemberRecord
 from qkms_node.ledger.mounts.commands import *

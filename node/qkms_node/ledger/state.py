@@ -51,10 +51,10 @@ from qkms_node.ledger.sites.records import AttachmentRecord, DeclarationRecord
 from qkms_node.ledger.store.certificates import CertificateTable
 from qkms_node.ledger.store.counted import (
     CountedTable,
+    KeyTable,
     NameTable,
     TokenTable,
     grant_tally,
-    key_tally,
     sae_key_tally,
     session_tally,
     version_tally,
@@ -97,7 +97,7 @@ class State:
     root_requested: bool = False
     root_needed: bool = False
     first_event: int = 1
-    keys: NameTable[KeyRecord] = field(default_factory=key_tally)
+    keys: KeyTable = field(default_factory=KeyTable)
     versions: CountedTable[tuple[str, int], VersionRecord] = field(default_factory=version_tally)
     roots: Table[int, RootRecord] = field(default_factory=Table)
     nodes: Table[str, NodeRecord] = field(default_factory=Table)

@@ -9,11 +9,12 @@ from decoders.table import NO_TOML, Decoder, file, folder
 from qkms_client.errors import InvalidField
 from qkms_client.formats import cloud_imports
 from qkms_node.errors import QkmsError
-from qkms_node.frontends.kmip import labels, ttlv
+from qkms_node.frontends.kmip import ttlv
 from qkms_node.frontends.vault import api as vault_api
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.xks import credentials, signature
 from qkms_node.frontends.xks import requests as xks
+from qkms_node.ledger.kmip import labels
 from qkms_node.service.crypto import xks as cipher
 from signed_by_aws import CALLER
 
@@ -58,10 +59,10 @@ DECODERS = (
     ),
     Decoder(
         "labels of a KMIP object",
-        ("qkms_node.frontends.kmip.labels",),
+        ("qkms_node.ledger.kmip.labels",),
         lambda raw: labels.decode_labels({f"{labels.METADATA}-0": raw.decode("latin-1")}),
         b"QgElAQAAABBCAFYHAAAAAWEAAAAAAAAA",
-        (ttlv.Malformed,),
+        (labels.DamagedLabels,),
     ),
     Decoder(
         "request of Vault's API",

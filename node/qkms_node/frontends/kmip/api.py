@@ -4,6 +4,8 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
+import structlog
+
 from qkms_node.api.caller import Caller
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.kmip.fields import Failure, check_fields, declare
@@ -14,9 +16,17 @@ from qkms_node.frontends.kmip.reasons import explain
 from qkms_node.frontends.kmip.table import SERVED, STRUCTURES, VERSIONS, build_version, read_version
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode, encode, structure
 
+log = structlog.get_logger(__name__)
+
 MAX_OPERATIONS = 100
 MANDATORY = 1
 """The Asynchronous Indicator of KMIP 2 that forbids a synchronous response."""
+_NAMING_CREDENTIALS = (1, 2)
+"""Username and Password, and Device. Some clients cannot be configured without them."""
+_WITHOUT_EFFECT = frozenset(
+    {Operation.LOCATE, Operation.CHECK, Operation.GET, Operation.GET_ATTRIBUTES, Operation.GET_ATTRIBUTE_LIST}
+    | {Operation.OBTAIN_LEASE, Operation.QUERY, Operation.DISCOVER_VERSIONS}
+)
 
 HEADER = declare(
     "Request Header",
@@ -37,8 +47,10 @@ HEADER = declare(
         "effect",
         Tag.ASYNCHRONOUS_INDICATOR: "permits what nodes never do; Mandatory is refused",
         Tag.ATTESTATION_CAPABLE_INDICATOR: "offers what nodes never ask for",
-        Tag.AUTHENTICATION: "grants nothing and is not verified: the TLS certificate alone identifies the client",
-        Tag.BATCH_ERROR_CONTINUATION_OPTION: "is Stop or Continue; Undo is refused for several operations",
+        Tag.AUTHENTICATION: "may hold a username or a device, whose password is not verified and grants nothing: "
+        "the TLS certificate alone identifies the client. Other credentials are refused",
+        Tag.BATCH_ERROR_CONTINUATION_OPTION: "is Stop or Continue; "
+        "Undo only if no operation but the last changes an object",
         Tag.BATCH_ORDER_OPTION: "always holds",
     },
 )
@@ -59,6 +71,7 @@ class KmipApi:
 
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
+        self._has_warned = False
 
     async def respond(self, caller: Caller, message: bytes) -> bytes:
         """The response to a message."""
@@ -73,6 +86,9 @@ class KmipApi:
                 raise Malformed(f"KMIP {asked[0]}.{asked[1]} is not supported")
             version, items = asked, list(request.all(Tag.BATCH_ITEM))
             _check_message(header, items)
+            if header.get(Tag.AUTHENTICATION) and caller.principal and not self._has_warned:
+                self._has_warned = True
+                log.warning("kmip.credentials_not_verified", principal=caller.principal)
             return await self._run_batch(Request(self._objects, caller, version, request), header, items)
         except (Malformed, Failure, QkmsError) as error:
             return _encode_response(version, [_build_failure(items[0] if items else None, error, version)])
@@ -115,8 +131,13 @@ def _check_message(header: Item, items: Sequence[Item]) -> None:
     if header.read(Tag.MAXIMUM_RESPONSE_SIZE, Type.INTEGER, 0) < 0:
         raise InvalidField("Maximum Response Size", "must not be negative")
     option = header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, STOP)
-    if option not in (STOP, CONTINUE) and len(items) > 1:
-        raise Failure(Reason.FEATURE_NOT_SUPPORTED, "a batch cannot be undone; ask for Stop or Continue")
+    before_last = {item.read(Tag.OPERATION, Type.ENUMERATION) for item in items[:-1]}
+    if option not in (STOP, CONTINUE) and before_last - _WITHOUT_EFFECT:
+        raise Failure(Reason.FEATURE_NOT_SUPPORTED, "changes cannot be undone; ask for Stop or Continue")
+    credentials = (each for given in header.all(Tag.AUTHENTICATION) for each in given.members())
+    if any(each.read(Tag.CREDENTIAL_TYPE, Type.ENUMERATION) not in _NAMING_CREDENTIALS for each in credentials):
+        message = "this type of credential is not supported: the TLS certificate identifies the client"
+        raise Failure(Reason.AUTHENTICATION_NOT_SUCCESSFUL, message)
     if header.get(Tag.ASYNCHRONOUS_INDICATOR) == Item(Tag.ASYNCHRONOUS_INDICATOR, Type.ENUMERATION, MANDATORY):
         raise Failure(Reason.FEATURE_NOT_SUPPORTED, "responses are always synchronous")
     for item in items:

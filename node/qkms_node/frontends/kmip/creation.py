@@ -1,53 +1,111 @@
 """Create, Register and ReKey."""
 
 import time
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
+from qkms_node.frontends.kmip.enumerations import Algorithm, ObjectType
+from qkms_node.frontends.kmip.fields import Failure
 from qkms_node.frontends.kmip.key_blocks import read_key_block
-from qkms_node.frontends.kmip.names import SYMMETRIC_KEY_OBJECT, Operation, Tag
-from qkms_node.frontends.kmip.objects import KEY_BYTES
+from qkms_node.frontends.kmip.names import Operation, Reason, Tag
+from qkms_node.frontends.kmip.objects import require_undestroyed
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
+from qkms_node.frontends.kmip.templates import DATES, build_record, fill_record, read_value, set_instances
 from qkms_node.frontends.kmip.ttlv import Item, Type
+from qkms_node.ledger.kmip.records import KmipRecord, Restrictions, Shape
 
 _ATTRIBUTES = (Tag.TEMPLATE_ATTRIBUTE, Tag.ATTRIBUTES)
+_STORAGE = {Tag.PROTECTION_STORAGE_MASKS: "is not supported: all objects are stored alike"}
+_GENERATED: dict[tuple[int, int], str] = {
+    (Algorithm.AES, 256): "AES_256_GCM",
+    (Algorithm.AES, 192): "AES_192_GCM",
+    (Algorithm.AES, 128): "AES_128_GCM",
+    (Algorithm.HMAC_SHA256, 256): "HMAC_SHA256",
+    (Algorithm.HMAC_SHA512, 512): "HMAC_SHA512",
+}
+"""The algorithms of the core, by KMIP's algorithm and length. The first length is the default."""
 
 
-@serve(Operation.CREATE, Tag.OBJECT_TYPE, *_ATTRIBUTES)
+@serve(
+    Operation.CREATE,
+    Tag.OBJECT_TYPE,
+    *_ATTRIBUTES,
+    refused=_STORAGE,
+    notes={Tag.OBJECT_TYPE: "is Symmetric Key: AES of 128, 192 or 256 bits, HMAC-SHA256 or HMAC-SHA512"},
+)
 async def create(request: Request) -> Payload:
-    """Creates a key."""
-    _require_symmetric(request.payload)
-    uid = await request.objects.create(request.caller, attributes.parse_client_attributes(request.payload))
-    return [Item(Tag.OBJECT_TYPE, Type.ENUMERATION, SYMMETRIC_KEY_OBJECT), build_uid(uid)]
+    """Creates a symmetric key."""
+    if request.payload.read(Tag.OBJECT_TYPE, Type.ENUMERATION) != ObjectType.SYMMETRIC_KEY:
+        raise InvalidField("Object Type", "must be Symmetric Key")
+    items = list(attributes.parse(request.payload))
+    algorithm = read_value(items, Tag.CRYPTOGRAPHIC_ALGORITHM, Algorithm.AES)
+    usual = next((bits for each, bits in _GENERATED if each == algorithm), 0)
+    shape = Shape(algorithm=int(algorithm), bits=read_value(items, Tag.CRYPTOGRAPHIC_LENGTH, usual))
+    uid = await request.objects.create(request.caller, _choose_algorithm(shape), build_record(shape, items))
+    return [Item(Tag.OBJECT_TYPE, Type.ENUMERATION, ObjectType.SYMMETRIC_KEY), build_uid(uid)]
 
 
-@serve(Operation.REGISTER, Tag.OBJECT_TYPE, *_ATTRIBUTES, Tag.SYMMETRIC_KEY)
+@serve(Operation.REGISTER, Tag.OBJECT_TYPE, *_ATTRIBUTES, Tag.SYMMETRIC_KEY, refused=_STORAGE)
 async def register(request: Request) -> Payload:
-    """Imports a key."""
-    _require_symmetric(request.payload)
+    """Imports an AES key."""
     key = request.payload.get(Tag.SYMMETRIC_KEY)
-    if key is None or (block := key.get(Tag.KEY_BLOCK)) is None:
-        raise InvalidField("key block", "is missing")
-    material = (await read_key_block(request, SYMMETRIC_KEY_OBJECT, block)).material
-    if len(material) != KEY_BYTES:
-        raise InvalidField("key material", f"must have {KEY_BYTES} bytes")
-    given = attributes.parse_client_attributes(request.payload)
-    return [build_uid(await request.objects.register(request.caller, material, given))]
+    if key is None or (item := key.get(Tag.KEY_BLOCK)) is None:
+        raise InvalidField("Key Block", "is missing")
+    block = await read_key_block(request, ObjectType.SYMMETRIC_KEY, item)
+    shape = Shape(algorithm=int(block.algorithm or Algorithm.AES), bits=8 * len(block.material))
+    record = build_record(shape, attributes.parse(request.payload))
+    return [
+        build_uid(
+            await request.objects.create(request.caller, _choose_algorithm(shape), record, "", block.material)
+        )
+    ]
 
 
-@serve(Operation.REKEY, Tag.UNIQUE_IDENTIFIER, *_ATTRIBUTES)
+@serve(Operation.REKEY, Tag.UNIQUE_IDENTIFIER, Tag.OFFSET, *_ATTRIBUTES, refused=_STORAGE)
 async def rekey(request: Request) -> Payload:
-    """Creates the successor of a key."""
+    """Creates the successor of a symmetric key, which takes its names, and copies its attributes and its owner."""
+    items, offset_s = list(attributes.parse(request.payload)), request.payload.read(Tag.OFFSET, Type.INTERVAL)
+    if offset_s is not None and any(item.tag in DATES for item in items):
+        raise Failure(Reason.INVALID_MESSAGE, "an Offset and dates cannot be given together")
     old = await request.objects.find(request.caller, request.uid)
-    inherited = replace(old.given, activated_s=int(time.time()) if old.given.activated_s else 0)
-    given = attributes.parse_client_attributes(request.payload, inherited)
-    return [build_uid(await request.objects.create(request.caller, given, old.uid if old.given.name else ""))]
+    if old.record.shape.object_type != ObjectType.SYMMETRIC_KEY:
+        raise Failure(Reason.INVALID_OBJECT_TYPE, f"{old.uid} is not a symmetric key")
+    require_undestroyed(old)
+    inherited = KmipRecord(
+        replace(old.record.shape, key_format=Shape().key_format),
+        old.record.names,
+        _inherit(old.record.restrictions, offset_s),
+        old.record.attributes,
+        complete=old.record.complete,
+        fresh=True,
+        replaces=old.uid,
+    )
+    record = fill_record(set_instances(inherited, Tag.ORIGINAL_CREATION_DATE, []), items)
+    return [build_uid(await request.objects.create(request.caller, _choose_algorithm(record.shape), record))]
 
 
-def _require_symmetric(payload: Item) -> None:
-    if payload.read(Tag.OBJECT_TYPE, Type.ENUMERATION) != SYMMETRIC_KEY_OBJECT:
-        raise InvalidField("object type", "must be a symmetric key")
+def _choose_algorithm(shape: Shape) -> str:
+    if (algorithm := _GENERATED.get((shape.algorithm, shape.bits))) is None:
+        raise InvalidField(
+            "Cryptographic Algorithm and Length",
+            "must be AES with 128, 192 or 256 bits, HMAC-SHA256 with 256, or HMAC-SHA512 with 512",
+        )
+    return algorithm
+
+
+def _inherit(old: Restrictions, offset_s: int | None) -> Restrictions:
+    """Copies the dates; with an offset, moves them all so that the successor becomes active that much from now."""
+    new = replace(old, revoke_s=None, limits=old.limits and replace(old.limits, count=old.limits.total))
+    if offset_s is None:
+        return new
+    activate_s = int(time.time()) + offset_s
+    shift_s = 0 if old.activate_s is None else activate_s - old.activate_s
+    dates = {name: each + shift_s for name in DATES.values() if (each := getattr(old, name)) is not None}
+    if any(abs(each) >= 2**63 for each in dates.values()):
+        raise InvalidField("Offset", "moves a date of the object out of range")
+    return replace(new, **dates | {"activate_s": activate_s})
 
 
 OPERATIONS = (create, register, rekey)

@@ -1,105 +1,107 @@
 """Locate."""
 
-from collections.abc import Iterable, Mapping, Sequence
+import time
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from qkms_node.api.handlers.kmip_objects import Search
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
-from qkms_node.frontends.kmip.names import ATTRIBUTE_TYPES, NAME_TYPES, RAW, Operation, State, Tag
-from qkms_node.frontends.kmip.objects import ManagedObject
+from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, Setter
+from qkms_node.frontends.kmip.attributes import Id
+from qkms_node.frontends.kmip.description import list_instances
+from qkms_node.frontends.kmip.names import NAME_TYPES, Operation, State, Tag
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
-from qkms_node.frontends.kmip.ttlv import Item, Type
+from qkms_node.frontends.kmip.states import compute_state
+from qkms_node.frontends.kmip.ttlv import Item, Type, encode
+from qkms_node.ledger.kmip.index import list_terms
+from qkms_node.service.kmip.objects import Candidates, ManagedObject
 
 ONLINE, DESTROYED = 1, 4
 """Bits of the Storage Status Mask. Nothing is ever archived."""
-DEFAULT_MEMBER = 2
+FRESH_MEMBER, DEFAULT_MEMBER = 1, 2
 UNDEFINED_DATE = 2**63 - 1
 
 _OPTIONS = (Tag.MAXIMUM_ITEMS, Tag.OFFSET_ITEMS, Tag.STORAGE_STATUS_MASK, Tag.OBJECT_GROUP_MEMBER)
 _CONTAINERS = (Tag.ATTRIBUTE, Tag.ATTRIBUTES, Tag.TEMPLATE_ATTRIBUTE)
-_OF_VERSION = (Tag.STATE, Tag.COMPROMISE_DATE, Tag.LAST_CHANGE_DATE)
-_IMPLIED = (
-    Item(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, RAW),
-    Item(Tag.SENSITIVE, Type.BOOLEAN, False),
-    Item(Tag.EXTRACTABLE, Type.BOOLEAN, True),
-)
-"""True of every object, but not reported, because clients of early versions do not know these attributes."""
+_LOOSE = (Tag.UNIQUE_IDENTIFIER, Tag.NAME, Tag.OBJECT_TYPE, Tag.OBJECT_GROUP, Tag.STATE)
+"""Attributes that some clients send as fields of the payload."""
+_UNINDEXED = (Tag.LINK, Tag.ORIGINAL_CREATION_DATE)
+"""Metadata of which the server derives instances."""
 
 
 @dataclass(frozen=True)
-class Search:
-    """`criteria`: the values that an object must have, by attribute. `page`: the matches to return."""
+class Criteria:
+    """`sought`: the values that an object must have, by attribute."""
 
-    criteria: Mapping[attributes.Id, Sequence[Item]]
+    sought: Mapping[Id, Sequence[Item]]
     storage: int
-    newest_only: bool
-    page: slice
+    now_s: float
 
-    @property
-    def name(self) -> str:
-        """The name that is sought; empty if any will do."""
-        return next((item.read(Tag.NAME_VALUE, Type.TEXT) for item in self.criteria.get(Tag.NAME, ())), "")
-
-    def select(self, objects: Iterable[ManagedObject]) -> list[str]:
-        """Returns the identifiers of all matches, the newest first, in the same order at every node."""
-        stored = (one for one in objects if self.storage & (DESTROYED if one.state >= State.DESTROYED else ONLINE))
-        found = sorted(((one.initial_ms, one.uid) for one in stored if self._matches(one)), reverse=True)
-        return [uid for _, uid in found[: 1 if self.newest_only else None]]
-
-    def may_match(self, one: ManagedObject) -> bool:
-        """Whether an object matches in all that is known before its key version is read."""
-        return self._matches(one, skip=_OF_VERSION)
-
-    def _matches(self, one: ManagedObject, skip: Sequence[attributes.Id] = ()) -> bool:
-        actual = attributes.group([*attributes.describe(one), *_IMPLIED])
-        if not one.given.complete and (self.name or Tag.UNIQUE_IDENTIFIER in self.criteria):
-            # What was not stored must not hide an object from the client that names it.
-            actual = {
-                key: list(items) for key, items in self.criteria.items() if attributes.is_metadata(key)
-            } | actual
-            if one.given.name:
-                actual[Tag.NAME] = [attributes.build_name(one.given.name, kind) for kind in NAME_TYPES]
-        return all(
-            _satisfies(actual.get(key, []), sought) for key, sought in self.criteria.items() if key not in skip
+    def narrow(self) -> Candidates:
+        """Returns what the index can find the matches by."""
+        uids, names = self.sought.get(Tag.UNIQUE_IDENTIFIER), self.sought.get(Tag.NAME)
+        indexed = (items for key, items in self.sought.items() if _is_metadata(key) and key not in _UNINDEXED)
+        return Candidates(
+            uids[0].value if uids else None,
+            names[0].read(Tag.NAME_VALUE, Type.TEXT) if names else None,
+            [term for items in indexed for item in items for term in list_terms(encode(item))],
         )
 
+    def match(self, one: ManagedObject) -> bool:
+        """Whether an object has every value."""
+        if not self.storage & (DESTROYED if compute_state(one, self.now_s) >= State.DESTROYED else ONLINE):
+            return False
+        return all(_satisfies(self._list_actual(one, key), items) for key, items in self.sought.items())
 
-@serve(Operation.LOCATE, *_OPTIONS, *_CONTAINERS, *map(Tag, ATTRIBUTE_TYPES))
+    def _list_actual(self, one: ManagedObject, key: Id) -> Sequence[Item]:
+        actual = list_instances(one, key, self.now_s)
+        if one.record.complete or not (Tag.NAME in self.sought or Tag.UNIQUE_IDENTIFIER in self.sought):
+            return actual
+        # What was not stored must not hide an object from the client that names it.
+        if key == Tag.NAME:
+            return [attributes.build_name(name.value, kind) for name in one.record.names for kind in NAME_TYPES]
+        return self.sought[key] if not actual and _is_metadata(key) else actual
+
+
+@serve(Operation.LOCATE, *_OPTIONS, *_CONTAINERS, *_LOOSE)
 async def locate(request: Request) -> Payload:
     """Finds the objects that match every attribute of the request."""
-    search = parse_search(request.payload)
-    uids = search.select(await request.objects.list_candidates(request.caller, search.name, search.may_match))
-    total = Item(Tag.LOCATED_ITEMS, Type.INTEGER, len(uids)) if request.version >= (1, 3) else None
-    return [total, *map(build_uid, uids[search.page])]
-
-
-OPERATIONS = (locate,)
-
-
-def parse_search(payload: Item) -> Search:
-    """Reads every field of a Locate request. Raises InvalidField, Malformed."""
-    # Some clients send an attribute, such as the Unique Identifier, as a field of the payload.
-    loose = [item for item in payload.members() if item.tag not in (*_OPTIONS, *_CONTAINERS)]
-    for item in loose:
-        if item.tag not in ATTRIBUTE_TYPES:
-            raise InvalidField(f"{item.tag:#08x}", "is not a field of Locate")
-    criteria = attributes.group([*attributes.parse(payload), *map(attributes.validate, loose)])
-    if any(items[0].kind is Type.TIME and len(items) > 2 for items in criteria.values()):
-        raise InvalidField("date", "is given more than twice; give one time, or the two ends of a range")
-    member = payload.read(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION)
-    if member not in (None, DEFAULT_MEMBER) or Tag.FRESH in criteria or Tag.DIGEST in criteria:
-        raise InvalidField("attributes", "Fresh and Digest cannot be searched; use a name", code="NOT_SUPPORTED")
-    if member and Tag.OBJECT_GROUP not in criteria:
-        raise InvalidField("object group member", "needs an Object Group")
+    payload, objects = request.payload, request.objects
     offset, limit = payload.read(Tag.OFFSET_ITEMS, Type.INTEGER, 0), payload.read(Tag.MAXIMUM_ITEMS, Type.INTEGER)
     if min(offset, limit or 0) < 0:
-        raise InvalidField("offset items, maximum items", "must not be negative")
-    storage = payload.read(Tag.STORAGE_STATUS_MASK, Type.INTEGER) or ONLINE
-    return Search(criteria, storage, bool(member), slice(offset, None if limit is None else offset + limit))
+        raise InvalidField("Offset Items, Maximum Items", "must not be negative")
+    member = payload.read(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION)
+    criteria = _parse_criteria(payload, member)
+    uids = await objects.call(
+        request.caller, objects.api.objects.locate, Search(criteria.narrow(), criteria.match)
+    )
+    uids = uids[:1] if member == DEFAULT_MEMBER else uids
+    total = Item(Tag.LOCATED_ITEMS, Type.INTEGER, len(uids)) if request.version >= (1, 3) else None
+    return [total, *map(build_uid, uids[offset : None if limit is None else offset + limit])]
+
+
+def _parse_criteria(payload: Item, member: int | None) -> Criteria:
+    loose = [attributes.validate(item) for item in payload.members() if item.tag in _LOOSE]
+    fresh = [Item(Tag.FRESH, Type.BOOLEAN, True)] if member == FRESH_MEMBER else []
+    sought = attributes.group(dict.fromkeys([*attributes.parse(payload), *loose, *fresh]))
+    if any(items[0].kind is Type.TIME and len(items) > 2 for items in sought.values()):
+        raise InvalidField("date", "is given more than twice; give one time, or the two ends of a range")
+    if Tag.DIGEST in sought:
+        raise InvalidField("Digest", "is not stored, so it cannot be searched; use a name", code="NOT_SUPPORTED")
+    if member is not None and (member not in (FRESH_MEMBER, DEFAULT_MEMBER) or Tag.OBJECT_GROUP not in sought):
+        raise InvalidField("Object Group Member", "must be Fresh or Default, and needs an Object Group")
+    return Criteria(sought, payload.read(Tag.STORAGE_STATUS_MASK, Type.INTEGER) or ONLINE, time.time())
+
+
+def _is_metadata(key: Id) -> bool:
+    if isinstance(key, tuple):
+        return key[0] not in ("", "y")
+    return key in DEFINITIONS and DEFINITIONS[key].setter is Setter.METADATA
 
 
 def _satisfies(actual: Sequence[Item], sought: Sequence[Item]) -> bool:
-    if ATTRIBUTE_TYPES.get(sought[0].tag) is Type.TIME:
+    if sought[0].tag in DEFINITIONS and sought[0].kind is Type.TIME:
         ends = [item.value for item in sought]
         return bool(min(ends) <= (actual[0].value if actual else UNDEFINED_DATE) <= max(ends))
     return all(any(_covers(value, item) for value in actual) for item in sought)
@@ -109,6 +111,13 @@ def _covers(actual: Item, sought: Item) -> bool:
     """Compares values. A request may leave out bits of a usage mask and fields of a structure."""
     if sought.tag == Tag.CRYPTOGRAPHIC_USAGE_MASK:
         return bool(actual.value & sought.value == sought.value)
+    if sought.tag == Tag.USAGE_LIMITS:  # the total and the count are minimums
+        amounts = (Tag.USAGE_LIMITS_TOTAL, Tag.USAGE_LIMITS_COUNT)
+        enough = all(actual.read(tag, Type.LONG) >= sought.read(tag, Type.LONG, 0) for tag in amounts)
+        return enough and sought.get(Tag.USAGE_LIMITS_UNIT) in (None, actual.get(Tag.USAGE_LIMITS_UNIT))
     if actual.kind is sought.kind is Type.STRUCTURE:
         return set(sought.value) <= set(actual.value)
     return actual == sought
+
+
+OPERATIONS = (locate,)

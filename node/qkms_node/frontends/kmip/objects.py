@@ -1,172 +1,159 @@
-"""KMIP's objects: each is a key with one version, and what only KMIP needs is in its labels.
+"""KMIP's objects, as calls of the pipeline.
 
-Clients want the key itself, so these keys are exportable. Their material is made in the cluster like any other,
-and only callers that may `keys.export` get it.
+Clients want the key itself, so these keys are exportable unless their client says otherwise. Their material is
+made in the cluster like any other, and only callers that may `keys.export` get it.
 """
 
-import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
-from google.protobuf.duration_pb2 import Duration
-from google.protobuf.field_mask_pb2 import FieldMask
+from msgspec.structs import replace
 
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
-from qkms_node.api.handlers.kmip import Material
-from qkms_node.api.handlers.transit import ExportRequest
+from qkms_node.api.handlers.kmip_objects import Change, Creation, Lookup
 from qkms_node.api.operations import Operation
-from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.frontends.kmip.labels import (
-    ClientAttributes,
-    decode_labels,
-    encode_labels,
-    read_number,
-    remove_name,
-)
-from qkms_node.frontends.kmip.names import State
-from qkms_node.frontends.kmip.ttlv import Malformed
-from qkms_node.kmip_labels import ACTIVATED, DEACTIVATED, PREFIX, REPLACES, select_name
+from qkms_node.errors import QkmsError
+from qkms_node.frontends.kmip.enumerations import RevocationReason
+from qkms_node.frontends.kmip.fields import Failure
+from qkms_node.frontends.kmip.labelled import LabelledObjects
+from qkms_node.frontends.kmip.names import BYTES, Reason, State
+from qkms_node.frontends.kmip.states import compute_own_state, compute_state
+from qkms_node.ledger.kmip.labels import ACTIVATED, DEACTIVATED, encode_labels, is_object
+from qkms_node.ledger.kmip.records import KmipRecord, Revocation
+from qkms_node.service.kmip.objects import ManagedObject
 
-KEY_BYTES = 32
-CONCURRENT_READS = 16
-ENDED = frozenset({pb.DESTROYED, pb.DESTROY_SCHEDULED, pb.PRE_ACTIVATION})
-"""States without a key to get. In PRE_ACTIVATION, a Register was broken off."""
-MIN_STALENESS = Duration(nanos=1_000_000)
-
-
-@dataclass(frozen=True)
-class ManagedObject:
-    """A key, as KMIP sees it. Times count from the Unix epoch; 0: never."""
-
-    uid: str
-    given: ClientAttributes
-    state: State
-    initial_ms: int
-    deactivated_s: int
-    compromised_s: int
-    changed_s: int
+COMPROMISES = (RevocationReason.KEY_COMPROMISE, RevocationReason.CA_COMPROMISE)
 
 
 class Objects:
-    """Creates, finds and ends objects for one caller at a time. Methods raise QkmsError."""
+    """Creates, finds and ends objects for one caller at a time. Methods raise QkmsError and Failure."""
 
     def __init__(self, api: Api) -> None:
         self.api = api
         self.call = api.pipeline.call
-        self._keys, self._kmip, self._export = api.keys, api.kmip, api.transit.export
-        self._staging, self._imports = api.staging, api.import_export
+        self.peek = api.objects.peek
+        self._objects = api.objects
+        self._labelled = LabelledObjects(api)
 
-    async def create(self, caller: Caller, given: ClientAttributes, replaces: str = "") -> str:
-        """Creates a key, which takes over the name of the object that it `replaces`; returns its identifier."""
-        uid = f"{PREFIX}{new_id()}"
-        labels = encode_labels(given) | ({REPLACES: replaces} if replaces else {})
-        request = pb.CreateKeyRequest(key_id=uid, algorithm=pb.AES_256_GCM, exportable=True, labels=labels)
-        await self.call(caller, self._kmip.create, request)
-        if replaces:
-            await self._label(caller, replaces, remove_name)
-        return uid
+    def choose_uid(self, caller: Caller) -> str:
+        """Returns the identifier for a new object."""
+        return self._objects.choose_uid(caller.principal)
 
-    async def register(self, caller: Caller, material: bytes, given: ClientAttributes) -> str:
-        """Imports the caller's key. It gets its labels last, so an interrupted call blocks no name."""
-        uid, labels = f"{PREFIX}{new_id()}", encode_labels(given)
-        creation = pb.CreateKeyRequest(
-            key_id=uid,
-            algorithm=pb.AES_256_GCM,
-            exportable=True,
-            labels=labels,
-            skip_initial_version=True,
-            max_staleness=MIN_STALENESS,  # lets the first version become active at once
-        )
-        await self.call(caller, self._kmip.create, creation)
-        name, version = f"keys/{uid}", self._kmip.name_version(uid)
-        opening = pb.GetImportParametersRequest(request_id=new_id(), name=name, method=pb.MLKEM768_AES_KWP)
-        parameters = (await self.call(caller, self._imports.GetImportParameters, opening)).parameters
-        importing = Material(parameters.name, parameters.public_key, material, new_id())
-        await self.call(caller, self._kmip.import_material, importing)
-        await self.call(
-            caller, self._staging.ValidateVersion, pb.ValidateVersionRequest(request_id=new_id(), name=version)
-        )
-        activation = pb.ActivateVersionRequest(request_id=new_id(), name=version, expected_primary_version=0)
-        await self.call(caller, self._staging.ActivateVersion, activation)
-        mask = FieldMask(paths=["max_staleness", "labels"])
-        try:
-            await self.call(
-                caller,
-                self._kmip.label,
-                pb.UpdateKeyRequest(key=pb.Key(name=name, labels=labels), update_mask=mask),
-            )
-        except QkmsError as error:
-            if error.code == "KEY_EXISTS":
-                with suppress(QkmsError):  # the caller may lack the permission
-                    await self.destroy(caller, uid)
-            raise
+    async def create(
+        self, caller: Caller, algorithm: str, record: KmipRecord, uid: str = "", material: bytes | None = None
+    ) -> str:
+        """Creates an object with new material, or with this one; returns its identifier."""
+        uid = uid or self.choose_uid(caller)
+        labels = None if self._objects.keeps_records() or algorithm != "AES_256_GCM" else encode_labels(record)
+        if labels is None:
+            await self.call(caller, self._objects.create, Creation(f"keys/{uid}", algorithm, record, material))
+        elif material is None:
+            await self._labelled.create(caller, uid, labels, record.replaces if record.names else "")
+        else:
+            await self._labelled.register(caller, uid, labels, material, partial(self._erase, caller, uid))
         return uid
 
     async def find(self, caller: Caller, uid: str) -> ManagedObject:
         """Looks up an object by UID."""
-        key = (await self.call(caller, self._keys.GetKey, pb.GetKeyRequest(name=f"keys/{uid}"))).key
-        return await self._read_object(caller, key)
+        return await self.call(caller, self._objects.find, Lookup(f"keys/{uid}"))
 
-    async def list_candidates(
-        self, caller: Caller, name: str, keep: Callable[[ManagedObject], bool]
-    ) -> list[ManagedObject]:
-        """Lists the objects that may have this name, or all if it is empty.
+    async def change(self, caller: Caller, uid: str, change: Callable[[ManagedObject], KmipRecord]) -> None:
+        """Changes the attributes of an object in one step. `change` may run more than once."""
+        await self.call(caller, self._objects.change, Change(f"keys/{uid}", change))
 
-        `keep` sees each object before its state is read, which costs a call.
-        """
-        request = pb.ListKeysRequest(page_size=1_000, filter=pb.KeyFilter(labels=select_name(name)))
-        keys: list[pb.Key] = []
-        while True:
-            page = await self.call(caller, self._keys.ListKeys, request)
-            keys += page.keys
-            request.page_token = page.next_page_token
-            if not request.page_token:
-                break
-        # A name moves when the successor is created, even if the ReKey is interrupted after that.
-        replaced = {f"keys/{key.labels[REPLACES]}" for key in keys if name and REPLACES in key.labels}
-        keys = [key for key in keys if key.name not in replaced and keep(_build_object(key))]
-        found = []
-        for at in range(0, len(keys), CONCURRENT_READS):
-            found += await asyncio.gather(
-                *(self._read_object(caller, key) for key in keys[at : at + CONCURRENT_READS])
-            )
-        return found
+    async def material(self, caller: Caller, uid: str, *, wrapped: bool = False) -> bytes:
+        """Exports the material. `wrapped`: it will not leave the node in clear."""
+        material = await self.call(caller, self._objects.get, Lookup(self._objects.name_version(uid), wrapped))
+        await self.mark_served(caller, uid)
+        return material
 
-    async def material(self, caller: Caller, uid: str) -> bytes:
-        """Exports the key material in clear."""
-        return await self.call(caller, self._export, ExportRequest(self._kmip.name_version(uid)))
+    async def mark_served(self, caller: Caller, uid: str) -> None:
+        """Notes that an object is no longer Fresh."""
+        if self.peek(uid).fresh:
+            await self._note(caller, uid, "keys.export", fresh=False)
+
+    async def count_usage(self, caller: Caller, uid: str, action: str, size: int) -> None:
+        """Counts one message of `size` bytes against the Usage Limits, if there are any."""
+        if (limits := self.peek(uid).restrictions.limits) is not None:
+            await self.allocate(caller, uid, action, size if limits.unit == BYTES else 1)
+
+    async def allocate(self, caller: Caller, uid: str, action: str, amount: int) -> None:
+        """Takes an amount from the Usage Limits of an object that may protect data."""
+
+        def take(one: ManagedObject) -> KmipRecord:
+            given = one.record.restrictions
+            if given.limits is None:
+                raise Failure(Reason.ATTRIBUTE_NOT_FOUND, f"{uid} has no Usage Limits")
+            require_protecting(one)
+            if amount > given.limits.count:
+                message = f"{uid} has {given.limits.count} left of its Usage Limits, not {amount}; use another key"
+                raise Failure(Reason.USAGE_LIMIT_EXCEEDED, message)
+            return _restrict(one, limits=replace(given.limits, count=given.limits.count - amount))
+
+        await self.call(caller, self._objects.change, Change(f"keys/{uid}", take, action))
 
     async def activate(self, caller: Caller, uid: str) -> None:
-        """Makes an object active. Raises QkmsError if it was before."""
-        if (await self.find(caller, uid)).state is not State.PRE_ACTIVE:
-            raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is not in the state Pre-Active")
-        await self._mark(caller, uid, ACTIVATED)
+        """Makes a Pre-Active object active."""
 
-    async def revoke(self, caller: Caller, uid: str, *, compromised: bool) -> None:
-        """Ends the use of an object for new data."""
-        version = self._kmip.name_version(uid)
-        if compromised:
-            request = pb.CompromiseVersionRequest(request_id=new_id(), name=version, reason="revoked over KMIP")
-            await self.call(caller, self._keys.CompromiseVersion, request)
+        def activate(one: ManagedObject) -> KmipRecord:
+            if compute_state(one, time.time()) is not State.PRE_ACTIVE:
+                raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is not in the state Pre-Active")
+            return _restrict(one, activate_s=int(time.time()))
+
+        if self._has_record(one := await self.find(caller, uid)):
+            await self.change(caller, uid, activate)
         else:
-            await self._end_use(caller, self._kmip.deactivate, version)
+            activate(one)
+            await self._mark(caller, uid, ACTIVATED)
+
+    async def revoke(self, caller: Caller, uid: str, revocation: Revocation) -> None:
+        """Ends the use of an object for new data. The first reason stays, unless a compromise follows it."""
+        version = self._objects.name_version(uid)
+
+        def record(one: ManagedObject) -> KmipRecord:
+            earlier = one.record.revocation
+            if revocation.code in COMPROMISES:
+                is_known = earlier is not None and earlier.code in COMPROMISES
+                return one.record if is_known else replace(one.record, revocation=revocation)
+            if earlier is not None or compute_own_state(one, time.time()) > State.DEACTIVATED:
+                return one.record
+            return replace(_restrict(one, revoke_s=int(time.time())), revocation=revocation)
+
+        if revocation.code in COMPROMISES:
+            request = pb.CompromiseVersionRequest(request_id=new_id(), name=version, reason="revoked over KMIP")
+            await self.call(caller, self.api.keys.CompromiseVersion, request)
+            if self._objects.keeps_records() and self._objects.is_object(uid):
+                await self.call(caller, self._objects.change, Change(f"keys/{uid}", record, "keys.compromise"))
+            return
+        await self._end_use(caller, self._objects.deactivate, version)
+        one = await self.find(caller, uid)
+        require_undestroyed(one)
+        if self._has_record(one):
+            await self.call(caller, self._objects.change, Change(f"keys/{uid}", record, is_repeatable=True))
+        else:
             await self._mark(caller, uid, DEACTIVATED)
 
     async def destroy(self, caller: Caller, uid: str) -> None:
-        """Destroys an object after the cluster's grace period. Refuses one that is active."""
-        if (await self.find(caller, uid)).state is State.ACTIVE:
+        """Destroys an object after the cluster's grace period. Refuses one that is active, also if disabled."""
+        one = await self.find(caller, uid)
+        require_undestroyed(one)
+        if compute_own_state(one, time.time()) is State.ACTIVE:
             raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is active; revoke it first")
-        version = self._kmip.name_version(uid)
-        await self._end_use(caller, self._keys.DisableVersion, version)
-        await self.call(
-            caller, self._keys.DestroyVersion, pb.DestroyVersionRequest(request_id=new_id(), name=version)
-        )
+        await self._erase(caller, uid)
+        if self._has_record(one):
+            await self._note(caller, uid, "keys.destroy", destroy_s=int(time.time()))
+
+    async def _erase(self, caller: Caller, uid: str) -> None:
+        version = self._objects.name_version(uid)
+        await self._end_use(caller, self.api.keys.DisableVersion, version)
+        request = pb.DestroyVersionRequest(request_id=new_id(), name=version)
+        await self.call(caller, self.api.keys.DestroyVersion, request)
 
     async def _end_use(
         self, caller: Caller, operation: Operation[pb.DisableVersionRequest, Any], version: str
@@ -177,44 +164,32 @@ class Objects:
             if error.code != "ILLEGAL_TRANSITION":  # a compromised version is out of use already
                 raise
 
+    def _has_record(self, one: ManagedObject) -> bool:
+        """Whether an object has a record, or gets one by its next change."""
+        return self._objects.keeps_records() and is_object(one.key)
+
     async def _mark(self, caller: Caller, uid: str, label: str) -> None:
-        await self._label(caller, uid, lambda labels: labels | {label: str(int(time.time()))})
+        await self._labelled.relabel(caller, uid, lambda labels: labels | {label: str(int(time.time()))})
 
-    async def _label(self, caller: Caller, uid: str, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
-        """Changes labels, unless somebody else changes the key at the same time."""
-        key = (await self.call(caller, self._keys.GetKey, pb.GetKeyRequest(name=f"keys/{uid}"))).key
-        changed = pb.Key(name=key.name, etag=key.etag, labels=change(dict(key.labels)))
-        request = pb.UpdateKeyRequest(request_id=new_id(), key=changed, update_mask=FieldMask(paths=["labels"]))
-        await self.call(caller, self._keys.UpdateKey, request)
-
-    async def _read_object(self, caller: Caller, key: pb.Key) -> ManagedObject:
-        request = pb.ListVersionsRequest(parent=key.name, page_size=1)
-        versions = (await self.call(caller, self._keys.ListVersions, request)).versions
-        return _build_object(key, versions[0] if versions else None)
+    async def _note(self, caller: Caller, uid: str, action: str, **changes: object) -> None:
+        """Records what an operation has done. That has succeeded even if this fails."""
+        with suppress(QkmsError):
+            change = Change(f"keys/{uid}", lambda one: replace(one.record, **changes), action)
+            await self.call(caller, self._objects.change, change)
 
 
-def _build_object(key: pb.Key, version: pb.KeyVersion | None = None) -> ManagedObject:
-    try:
-        given, deactivated = decode_labels(key.labels), read_number(key.labels, DEACTIVATED)
-    except Malformed as error:
-        raise InvalidField(key.name, f"has damaged labels ({error}); ask an operator to repair them") from None
-    compromised = version.compromise_time.seconds if version else 0
-    return ManagedObject(
-        key.name.removeprefix("keys/"),
-        given,
-        _state(version.state if version else pb.PRE_ACTIVATION, given.activated_s, deactivated),
-        key.create_time.ToMilliseconds(),
-        deactivated,
-        compromised,
-        max(key.create_time.seconds, given.activated_s, deactivated, compromised),
-    )
+def require_undestroyed(one: ManagedObject) -> None:
+    """Raises Failure for a destroyed object."""
+    if compute_own_state(one, time.time()) >= State.DESTROYED:
+        raise Failure(Reason.OBJECT_DESTROYED, f"{one.uid} is destroyed")
 
 
-def _state(version: pb.VersionState.ValueType, activated: int, deactivated: int) -> State:
-    if version in ENDED:
-        return State.DESTROYED
-    if version == pb.COMPROMISED:
-        return State.COMPROMISED
-    if deactivated or version == pb.DEACTIVATED:
-        return State.DEACTIVATED
-    return State.ACTIVE if 0 < activated <= time.time() else State.PRE_ACTIVE
+def require_protecting(one: ManagedObject) -> None:
+    """Raises Failure unless the state and dates of an object let it protect new data."""
+    now_s, stop_s = time.time(), one.record.restrictions.protect_stop_s
+    if compute_state(one, now_s) is not State.ACTIVE or (stop_s is not None and stop_s <= now_s):
+        raise Failure(Reason.WRONG_KEY_LIFECYCLE_STATE, f"{one.uid} is not Active, or past its Protect Stop Date")
+
+
+def _restrict(one: ManagedObject, **changes: object) -> KmipRecord:
+    return replace(one.record, restrictions=replace(one.record.restrictions, **changes))

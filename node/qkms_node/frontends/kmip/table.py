@@ -1,14 +1,43 @@
 """The table of operations, and the two that describe the server: Query and Discover Versions."""
 
+from collections.abc import Iterable
+from functools import partial
 from importlib.metadata import version
 
 from qkms_node.frontends.declarations import Declaration
-from qkms_node.frontends.kmip import attribute_operations, creation, encryption, key_blocks, lifecycle, locate
-from qkms_node.frontends.kmip.names import SYMMETRIC_KEY_OBJECT, Operation, Tag, Version
+from qkms_node.frontends.kmip import (
+    attribute_operations,
+    attribute_table,
+    creation,
+    encryption,
+    key_blocks,
+    lifecycle,
+    locate,
+)
+from qkms_node.frontends.kmip.description import UNSPECIFIED_RNG
+from qkms_node.frontends.kmip.enumerations import ObjectType, QueryFunction
+from qkms_node.frontends.kmip.names import Operation, Tag, Version
 from qkms_node.frontends.kmip.operations import Payload, Request, Served, serve
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 
 VERSIONS = ((2, 1), (2, 0), (1, 4), (1, 3), (1, 2), (1, 1), (1, 0))
+OBJECT_TYPES = (
+    *(ObjectType.SYMMETRIC_KEY, ObjectType.PUBLIC_KEY, ObjectType.PRIVATE_KEY),
+    *(ObjectType.SECRET_DATA, ObjectType.OPAQUE_OBJECT),
+)
+PROFILES = {(1, 3): (0x5E, 0x6C, 0x72), (1, 4): (0x82, 0x90, 0x96)}
+"""Those whose mandatory test cases all pass: Symmetric Key Lifecycle, Opaque Managed Object Store, and Storage
+Array with Self-Encrypting Drives."""
+
+_VENDOR = f"qkms {version('qkms')}"
+_LACKING = (Tag.STREAMING_CAPABILITY, Tag.ASYNCHRONOUS_CAPABILITY, Tag.ATTESTATION_CAPABILITY)
+_BATCHES = {Tag.BATCH_UNDO_CAPABILITY: False, Tag.BATCH_CONTINUE_CAPABILITY: True}
+_LAST_OPERATION = {
+    (1, 0): Operation.PUT,
+    (1, 1): Operation.DISCOVER_VERSIONS,
+    **dict.fromkeys(((1, 2), (1, 3)), Operation.JOIN_SPLIT_KEY),
+    (1, 4): Operation.EXPORT,
+}
 _VERSION_TAGS = (Tag.PROTOCOL_VERSION_MAJOR, Tag.PROTOCOL_VERSION_MINOR)
 
 
@@ -26,16 +55,37 @@ def build_version(numbers: Version) -> Item:
 
 @serve(Operation.QUERY, Tag.QUERY_FUNCTION)
 async def query(request: Request) -> Payload:
-    """Describes the server."""
-    asked = {item.value for item in request.payload.all(Tag.QUERY_FUNCTION)}
-    answer: Payload = []
-    if 1 in asked:
-        answer += [Item(Tag.OPERATION, Type.ENUMERATION, operation) for operation in SERVED]
-    if 2 in asked:
-        answer.append(Item(Tag.OBJECT_TYPE, Type.ENUMERATION, SYMMETRIC_KEY_OBJECT))
-    if 3 in asked:
-        answer.append(Item(Tag.VENDOR_IDENTIFICATION, Type.TEXT, f"qkms {version('qkms')}"))
-    return answer
+    """Describes the server. It has no namespaces, extensions, attestation, validations or defaults to report."""
+    asked = {item.value for item in request.payload.all(Tag.QUERY_FUNCTION) if item.kind is Type.ENUMERATION}
+    lacking = [Item(tag, Type.BOOLEAN, False) for tag in _LACKING]
+    batches = [Item(tag, Type.BOOLEAN, has) for tag, has in _BATCHES.items() if request.version >= (1, 4)]
+    answers = {
+        QueryFunction.OPERATIONS: _enumerate(Tag.OPERATION, filter(partial(_is_defined, request.version), SERVED)),
+        QueryFunction.OBJECTS: _enumerate(Tag.OBJECT_TYPE, OBJECT_TYPES),
+        QueryFunction.SERVER_INFORMATION: [
+            Item(Tag.VENDOR_IDENTIFICATION, Type.TEXT, _VENDOR),
+            structure(Tag.SERVER_INFORMATION, []),
+        ],
+    }
+    if request.version >= (1, 3):
+        answers |= {
+            QueryFunction.RNGS: [structure(Tag.RNG_PARAMETERS, UNSPECIFIED_RNG)],
+            QueryFunction.PROFILES: [
+                structure(Tag.PROFILE_INFORMATION, [name])
+                for name in _enumerate(Tag.PROFILE_NAME, PROFILES.get(request.version, ()))
+            ],
+            QueryFunction.CAPABILITIES: [structure(Tag.CAPABILITY_INFORMATION, [*lacking, *batches])],
+        }
+    return [item for function, items in answers.items() if function in asked for item in items]
+
+
+def _enumerate(tag: Tag, values: Iterable[int]) -> list[Item]:
+    return [Item(tag, Type.ENUMERATION, value) for value in values]
+
+
+def _is_defined(numbers: Version, operation: int) -> bool:
+    """Clients fail on operations that their version does not have."""
+    return operation <= _LAST_OPERATION.get(numbers, operation)
 
 
 @serve(Operation.DISCOVER_VERSIONS, Tag.PROTOCOL_VERSION)
@@ -56,5 +106,10 @@ _ALL = (
     *encryption.OPERATIONS,
 )
 SERVED: dict[int, Served] = {one.number: one for one in sorted(_ALL, key=lambda one: one.number)}
-STRUCTURES: tuple[Declaration, ...] = (*key_blocks.STRUCTURES, *encryption.STRUCTURES)
+STRUCTURES: tuple[Declaration, ...] = (
+    *attribute_table.STRUCTURES,
+    *lifecycle.STRUCTURES,
+    *key_blocks.STRUCTURES,
+    *encryption.STRUCTURES,
+)
 """The declarations of structures inside payloads."""

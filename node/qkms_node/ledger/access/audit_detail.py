@@ -42,6 +42,8 @@ def build_detail(command: c.AnyCommand) -> dict[str, Any] | None:
             fields = {"version": command.new.version}
         case c.ImportKey():
             fields = {"version": command.versions[-1].version}
+        case c.ChangeObject():
+            fields = {"restrictions": command.record.restrictions, "is_note": bool(command.request.forget)}
         case c.ReportBackup():
             fields = {"recovery_set": command.recovery_set, "sha256": command.sha256.hex()}
         case _ if type(command) in _FIELDS:

@@ -7,6 +7,7 @@ import msgspec
 from qkms_node.keys.origin import Origin
 from qkms_node.ledger.command import Command, Mutation
 from qkms_node.ledger.keys.records import TransitRecord
+from qkms_node.ledger.kmip.records import KmipRecord
 
 
 class NewVersion(msgspec.Struct, frozen=True):
@@ -22,7 +23,7 @@ class NewVersion(msgspec.Struct, frozen=True):
 class CreateKey(Mutation, frozen=True, tag="create_key"):
     """Creates a key with version 1 active, or without any version (`new` is None).
 
-    `required_context`, `allow_leases`, `transit`: as in KeyRecord.
+    `required_context`, `allow_leases`, `transit`, `kmip`: as in KeyRecord. `names_checked`: as in ChangeObject.
     """
 
     key_id: str
@@ -41,6 +42,8 @@ class CreateKey(Mutation, frozen=True, tag="create_key"):
     required_context: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     allow_leases: bool | msgspec.UnsetType = msgspec.UNSET
     transit: TransitRecord | msgspec.UnsetType = msgspec.UNSET
+    kmip: KmipRecord | msgspec.UnsetType = msgspec.UNSET
+    names_checked: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class KeyChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):

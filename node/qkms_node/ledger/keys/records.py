@@ -6,6 +6,7 @@ import msgspec
 
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.origin import Origin
+from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.records import Record
 
 
@@ -138,6 +139,7 @@ class KeyRecord(Record, frozen=True):
     creator: str | msgspec.UnsetType = msgspec.UNSET
     transit: TransitRecord | msgspec.UnsetType = msgspec.UNSET
     run_starts: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
+    kmip: KmipRecord | msgspec.UnsetType = msgspec.UNSET
 
 
 class WrappingRecord(Record, frozen=True):

@@ -36,6 +36,7 @@ from qkms_node.ledger.keys.conditions import (
 from qkms_node.ledger.keys.numbers import initial_number, iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step, next_state
+from qkms_node.ledger.kmip.objects import add_object
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
@@ -74,6 +75,8 @@ def create_key(state: State, command: CreateKey) -> Outcome:
     key = KeyRecord(
         **given, create_ms=state.time_ms, primary=number, version_count=number, revision=state.revision + 1
     )
+    if command.kmip:
+        key = add_object(state, key, command.kmip, command.names_checked or 0)
     if version is not None:
         state.versions[key.key_id, number] = version
     key = state.keys[key.key_id] = with_next_rotation(state, key)

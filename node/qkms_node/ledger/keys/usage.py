@@ -10,6 +10,7 @@ from enum import Enum
 from qkms_node.ledger.keys.conditions import require_enabled, require_primary
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS
+from qkms_node.ledger.kmip.labels import is_object
 from qkms_node.ledger.state import Refusal, State
 
 
@@ -18,6 +19,8 @@ class Use(Enum):
 
     PROTECT = "protect"
     PROCESS = "process"
+    RETRIEVE = "be retrieved"
+    """KMIP's Get. Like PROCESS, but the specification also serves a compromised object."""
 
 
 def version_for(state: State, key_id: str, number: int | None, use: Use) -> tuple[KeyRecord, VersionRecord]:
@@ -38,7 +41,7 @@ def version_for(state: State, key_id: str, number: int | None, use: Use) -> tupl
 
 def require_recent(key: KeyRecord, version: VersionRecord, use: Use) -> None:
     """Refuses a version below the key's minimum for this purpose with VERSION_TOO_OLD."""
-    least = key.min_decrypt if use is Use.PROCESS else max(key.min_decrypt, key.min_encrypt)
+    least = max(key.min_decrypt, key.min_encrypt) if use is Use.PROTECT else key.min_decrypt
     if version.version < least:
         raise Refusal(
             "VERSION_TOO_OLD",
@@ -64,7 +67,9 @@ def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:
                 state=version.state.name,
             )
         case VersionState.COMPROMISED:
-            if use is Use.PROCESS and key.allow_compromised_decrypt:
+            if (use is not Use.PROTECT and key.allow_compromised_decrypt) or (
+                use is Use.RETRIEVE and is_object(key)
+            ):
                 return
             raise Refusal(
                 "VERSION_COMPROMISED",

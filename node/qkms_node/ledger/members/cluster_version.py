@@ -25,6 +25,7 @@ from qkms_node.ledger.commands import (
     AddMember,
     AnyCommand,
     BootstrapTopology,
+    ChangeObject,
     ClientCommand,
     CreateKey,
     CreatePolicy,
@@ -54,6 +55,7 @@ from qkms_node.ledger.commands import (
     UpdateKey,
     UpdatePolicy,
 )
+from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.records import AlarmKind
 from qkms_node.ledger.state import State
@@ -117,6 +119,8 @@ def _needs_integrations(command: AnyCommand) -> bool:
         case CreatePolicy() | UpdatePolicy():
             return any(rule.own_keys for rule in command.rules)
         case ImportKey():
+            return True
+        case ChangeObject() | CreateKey(kmip=KmipRecord()):
             return True
         case CreateKey():
             return bool(command.transit) or command.algorithm in ADDED_IN_VERSION_9 or not is_basic(command.key_id)

@@ -16,6 +16,7 @@ import msgspec
 from qkms.key_ids import is_object_id, tenant_of
 from qkms_node.ledger.access.records import GrantRecord, TokenRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
+from qkms_node.ledger.kmip.index import ObjectIndex
 from qkms_node.ledger.sessions.records import SaeKeyRecord, SessionRecord, SessionState
 from qkms_node.ledger.store.tables import BLOCK, Table
 
@@ -124,6 +125,29 @@ class NameTable(CountedTable[str, V]):
         self._new.append(stored)
 
 
+class KeyTable(NameTable[KeyRecord]):
+    """Counts keys by tenant and by algorithm. Counts KMIP objects by creator, and indexes them in `objects`."""
+
+    __slots__ = ("objects",)
+
+    def __init__(self) -> None:
+        super().__init__(
+            tenant=lambda key_id, _: tenant_of(key_id),
+            algorithm=lambda _, key: key.algorithm,
+            object_creator=lambda key_id, key: (key.creator or "") if is_object_id(key_id) else None,
+        )
+        self.objects = ObjectIndex()
+
+    def _count_in(self, key: str, value: KeyRecord) -> None:
+        super()._count_in(key, value)
+        self.objects.add(value)
+
+    def _forget(self, key: str) -> None:
+        super()._forget(key)
+        if (old := self.get(key)) is not None:
+            self.objects.remove(old)
+
+
 class TokenTable(CountedTable[str, TokenRecord]):
     """Counts access tokens by principal and kind, and orders them by expiry.
 
@@ -167,15 +191,6 @@ class TokenTable(CountedTable[str, TokenRecord]):
             insort(self.by_logins, (count, principal))
         else:
             del self.logins[principal]
-
-
-def key_tally() -> NameTable[KeyRecord]:
-    """Counts keys by tenant and by algorithm, and KMIP objects by creator."""
-    return NameTable(
-        tenant=lambda key_id, _: tenant_of(key_id),
-        algorithm=lambda _, key: key.algorithm,
-        object_creator=lambda key_id, key: (key.creator or "") if is_object_id(key_id) else None,
-    )
 
 
 def version_tally() -> CountedTable[tuple[str, int], VersionRecord]:

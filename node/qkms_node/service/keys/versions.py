@@ -17,11 +17,12 @@ from qkms_node.keys.data import ContextKeys
 from qkms_node.keys.scheme import Scheme
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import VersionBinding, check_version, unwrap_version
-from qkms_node.kmip_labels import require_active_object
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.keys.usage import Use, require_recent, version_for
+from qkms_node.ledger.kmip.records import Restrictions
 from qkms_node.ledger.members.cluster_version import cluster_version
+from qkms_node.service.kmip.restrictions import RETRIEVALS, find_restrictions, require_permitted
 from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness, Level, bounded
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
@@ -43,6 +44,8 @@ class Usable(Generic[S_co]):
     scheme: S_co
     material: VersionSecret
     derived: ContextKeys
+    restrictions: Restrictions | None = None
+    """Of a KMIP object. They depend on the operation and the time, so each use checks them."""
 
 
 @dataclass(slots=True)
@@ -160,9 +163,17 @@ class Versions:
         with self._store.view() as state:
             return version_for(state, key_id, None, Use.PROCESS)[1].version
 
-    def to_protect(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
-        """Returns the version for encrypting, signing and the like: the primary one. Raises QkmsError."""
-        return self._usable(selection, self.scheme(selection, family, operation), protects=True)
+    def to_protect(
+        self, selection: Selection, family: Mapping[str, S], operation: str, *, counted: bool = False
+    ) -> Usable[S]:
+        """Returns the version for encrypting, signing and the like: the primary one. Raises QkmsError.
+
+        `counted`: the caller counts the use against the Usage Limits of a KMIP object.
+        """
+        used = self._usable(selection, self.scheme(selection, family, operation), operation, protects=True)
+        if used.restrictions is not None:
+            require_permitted(used.key, used.restrictions, operation, time.time(), protects=True, counted=counted)
+        return used
 
     def to_protect_with(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
         """Like `to_protect`, for Vault's `key_version`: superseded versions from `min_encrypt` on protect too."""
@@ -174,15 +185,20 @@ class Versions:
         scheme = self.scheme(selection, family, operation)
         with self._store.view():
             require_recent(key, version, Use.PROTECT)
-        require_active_object(key.key_id, key.labels, version.version, time.time())
-        return self._usable(selection, scheme, protects=False)
+        used = self._usable(selection, scheme, operation, protects=False)
+        if used.restrictions is not None:
+            require_permitted(used.key, used.restrictions, operation, time.time(), protects=True)
+        return used
 
     def to_process(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
         """Returns the version that the caller names, for decrypting, verifying and the like. Raises QkmsError."""
         scheme = self.scheme(selection, family, operation)
         if not selection.number:
             raise InvalidField("version", "is required: pass the version returned when the data was protected")
-        return self._usable(selection, scheme, protects=False)
+        used = self._usable(selection, scheme, operation, protects=False)
+        if used.restrictions is not None:
+            require_permitted(used.key, used.restrictions, operation, time.time(), protects=False)
+        return used
 
     def sweep(self) -> None:
         """Wipes cached versions that the ledger has deleted or rewrapped, or that must no longer be used."""
@@ -208,7 +224,7 @@ class Versions:
         material.wipe()
         derived.forget()
 
-    def _usable(self, selection: Selection, scheme: S, *, protects: bool) -> Usable[S]:
+    def _usable(self, selection: Selection, scheme: S, operation: str, *, protects: bool) -> Usable[S]:
         usable: Any = selection.usable.get(protects)
         if usable is not None:
             self._hits += 1
@@ -216,11 +232,10 @@ class Versions:
             return usable  # type: ignore[no-any-return]  # its scheme is that of the key
         key_id = selection.key_id
         with self._store.view() as state:
-            use = Use.PROTECT if protects else Use.PROCESS
+            use = Use.PROTECT if protects else Use.RETRIEVE if operation in RETRIEVALS else Use.PROCESS
             key, version = version_for(state, key_id, selection.number or None, use)
             root = state.roots.get(version.epoch)
-        if protects:
-            require_active_object(key.key_id, key.labels, version.version, time.time())
+            restrictions = find_restrictions(state, key, version.version)
         cached = (key_id, version.version, version.wrapped)
         opened = self._opened.get(cached)
         if opened is not None:
@@ -237,6 +252,7 @@ class Versions:
             if len(self._opened) > CACHED_VERSIONS:
                 self._drop(next(iter(self._opened)))
         self._opened.move_to_end(cached)
-        found = Usable(key, version, scheme, *opened)
-        selection.usable[protects] = found
+        found = Usable(key, version, scheme, *opened, restrictions)
+        if version.state in DECRYPTS:  # a compromised version is not usable for every operation
+            selection.usable[protects] = found
         return found

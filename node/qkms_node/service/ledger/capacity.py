@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import QkmsError
-from qkms_node.kmip_labels import DEACTIVATED
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.kmip.labels import DEACTIVATED
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.state import State
 from qkms_node.service.ledger.store import LedgerStore

@@ -6,6 +6,7 @@ If the key was still encrypting at the end, the restore rotates it again, and a 
 until then.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any
@@ -21,6 +22,9 @@ from qkms_node.ledger.keys import discarding, rules, staging, transit, versions
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step
+from qkms_node.ledger.kmip.labels import DamagedLabels, read_record
+from qkms_node.ledger.kmip.objects import store_record
+from qkms_node.ledger.kmip.records import Restrictions
 from qkms_node.ledger.state import Refusal, State
 from qkms_node.service.restore.replay.findings import Finding, Findings
 from qkms_node.service.restore.replay.records import MAX_TIME_MS, Mutation, Number
@@ -44,6 +48,9 @@ class _Detail(msgspec.Struct):
     grace_ms: Number | None = None
     reason: str = ""
     changes: c.KeyChanges = c.KeyChanges()
+    restrictions: Restrictions | None = None
+    is_note: bool = False
+    """Whether a change of a KMIP object only recorded what another operation did."""
     exportable: bool = False
     allow_plaintext_backup: bool = False
     min_available: Number = 0
@@ -69,6 +76,8 @@ class _Trace:
     stops: set[str] = field(default_factory=set)
     """Why the lost primary version did not encrypt."""
     unknown_update_ms: int = 0
+    attributes_ms: int = 0
+    """When a KMIP client last changed attributes that the log does not have."""
     is_recovered: bool = False
     """Whether the key was a discarded one in the backup."""
 
@@ -78,6 +87,7 @@ class KeyReplay:
 
     METHODS = frozenset(
         {"create_key", "update_key", "disable_key", "enable_key", "delete_key", *_ADDS_VERSION, *_OF_VERSIONS}
+        | {"change_object"}
         | {"configure_key", "trim_key", "set_certificate_chain", "discard_key", *_OF_DISCARDED}
     )
 
@@ -136,6 +146,9 @@ class KeyReplay:
                     findings.applied.append(Finding(f"{name}/versions/{number}", text, time_ms))
             if text := _describe_key(trace.key, self._state.keys[key_id]):
                 findings.applied.append(Finding(name, text, trace.time_ms))
+            if trace.attributes_ms:
+                text = "KMIP attributes changed, perhaps its names; its client must set them again"
+                findings.lost.append(Finding(name, text, trace.attributes_ms))
             if trace.unknown_update_ms:
                 text = "updated, but the log does not say how; check its minimum versions and other settings"
                 findings.unapplied.append(Finding(name, text, trace.unknown_update_ms))
@@ -169,10 +182,22 @@ class KeyReplay:
                 transit.trim(state, key, detail.min_available, detail.grace_ms or 0)
             case "set_certificate_chain":
                 raise Refusal("UNKNOWN_COMMAND", "the log does not have the certificates; set them again")
+            case "change_object":
+                self._restrict(trace, detail or _Detail())
             case "update_key" if detail is None:
                 trace.unknown_update_ms = record.time_ms
             case "update_key" if detail is not None:
                 self._update(state.keys[key_id], record, detail.changes)
+
+    def _restrict(self, trace: _Trace, detail: _Detail) -> None:
+        """Of the attributes of a KMIP object, the log has those that restrict its use."""
+        key = self._state.keys[trace.key.key_id]
+        with suppress(DamagedLabels):
+            record = read_record(key)
+            if detail.restrictions is not None and detail.restrictions != record.restrictions:
+                store_record(self._state, key, replace(record, restrictions=detail.restrictions))
+            elif not detail.is_note:
+                trace.attributes_ms = trace.time_ms
 
     def _update(self, key: KeyRecord, record: Mutation, changes: c.KeyChanges) -> None:
         """Not by the rule, which compares the settings with a primary version that may be lost."""
@@ -295,6 +320,8 @@ def _describe_version(old: VersionRecord, new: VersionRecord) -> str:
 
 def _describe_key(old: KeyRecord, new: KeyRecord) -> str:
     parts = [("enabled", "disabled")[new.disabled]] if old.disabled != new.disabled else []
+    if new.kmip and not (old.kmip and old.kmip.restrictions == new.kmip.restrictions):
+        parts.append(f"KMIP restrictions = {msgspec.json.encode(new.kmip.restrictions).decode()}")
     for name in (*_SETTINGS, "exportable"):
         if (value := getattr(new, name)) != getattr(old, name):
             label = f"{name}_version" if name in _MINIMUMS else name

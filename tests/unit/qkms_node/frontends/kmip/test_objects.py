@@ -9,7 +9,7 @@ from local_node import BOB
 from qkms.pki.development import Identity
 from qkms_node.frontends.kmip.names import CONTINUE, KEY_COMPROMISE, RAW, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
-from qkms_node.service.keys.object_names import ObjectNames
+from qkms_node.service.kmip.names import ObjectNames
 
 ABSENT = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "absent")
 GROUP, OTHER_GROUP = attribute("Object Group", "a"), attribute("Object Group", "b")

@@ -1,0 +1,181 @@
+"""The forms of KeyService's methods for KMIP objects. In requests, `name` is that of the key."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from qkms.crypto.wrapping import Method, wrap
+from qkms.v1 import key_pb2 as pb
+from qkms_node.api.call import new_id
+from qkms_node.api.caller import Caller
+from qkms_node.api.convert import fields
+from qkms_node.api.convert.header import mutation_request
+from qkms_node.api.handlers.import_export import ImportExportHandlers
+from qkms_node.api.handlers.keys import KeyHandlers
+from qkms_node.api.operations import Handlers, Operation, read, write
+from qkms_node.config.sections import LimitsSection
+from qkms_node.ledger.commands import CreateKey, DeactivateVersion
+from qkms_node.ledger.kmip.records import KmipRecord
+from qkms_node.service.keys.lifecycle import Keys
+from qkms_node.service.kmip.material import ObjectMaterial
+from qkms_node.service.kmip.objects import Candidates, ManagedObject, ManagedObjects
+from qkms_node.service.ledger.proposer import make_request
+
+_CHANGES = ("keys.update", "keys.compromise", "keys.destroy", "keys.export")
+_USES = ("crypto.encrypt", "crypto.sign", "crypto.mac")
+
+
+@dataclass(slots=True, repr=False)
+class Lookup:
+    """Names an object. `wrapped`: for `get`. `encode`: for `digest`."""
+
+    name: str
+    wrapped: bool = False
+    encode: Callable[[bytes], bytes] = bytes
+
+
+@dataclass(slots=True, repr=False)
+class Search:
+    """The objects to look at, and the condition that they must meet."""
+
+    candidates: Candidates
+    matches: Callable[[ManagedObject], bool]
+
+
+@dataclass(slots=True, repr=False)
+class Creation:
+    """A new object. `material`: in its external encoding; None to generate it."""
+
+    name: str
+    algorithm: str
+    record: KmipRecord
+    material: bytes | None
+    request_id: str = field(default_factory=new_id)
+
+
+@dataclass(slots=True, repr=False)
+class Change:
+    """A change of attributes, and the action that allows it.
+
+    One that follows from another action, or `is_repeatable`, takes no room among the remembered requests.
+    """
+
+    name: str
+    change: Callable[[ManagedObject], KmipRecord]
+    action: str = "keys.update"
+    is_repeatable: bool = False
+    request_id: str = field(default_factory=new_id)
+
+
+@dataclass(slots=True, repr=False)
+class Material:
+    """Key material in clear, with the `name` and `public_key` of the import parameters for it."""
+
+    name: str
+    public_key: bytes
+    material: bytes
+    request_id: str = field(default_factory=new_id)
+
+
+class ObjectHandlers(Handlers):
+    """Reads, creates and changes objects."""
+
+    def __init__(
+        self,
+        objects: ManagedObjects,
+        material: ObjectMaterial,
+        keys: Keys,
+        key_handlers: KeyHandlers,
+        import_handlers: ImportExportHandlers,
+        limits: LimitsSection,
+    ) -> None:
+        self.keeps_records, self.choose_uid = objects.keeps_records, objects.choose_uid
+        self.is_object, self.peek = objects.is_object, objects.peek
+        self._objects = objects
+        self._material = material
+        self._keys = keys
+        self._key_handlers = key_handlers
+        self._import_handlers = import_handlers
+        self._limits = limits
+
+    def name_version(self, uid: str) -> str:
+        """An object is the first version of a key."""
+        return f"keys/{uid}/versions/{self._objects.first_number(uid)}"
+
+    @read("keys.get", name="KeyService/GetKey")
+    async def find(self, caller: Caller, request: Lookup) -> ManagedObject:
+        return await self._objects.find(caller.principal, fields.key_name("name", request.name))
+
+    @read("keys.list", name="KeyService/ListKeys")
+    async def locate(self, caller: Caller, request: Search) -> list[str]:
+        return await self._objects.locate(caller.principal, request.candidates, request.matches)
+
+    @read("keys.export", name="KeyService/ExportVersion")
+    def get(self, caller: Caller, request: Lookup) -> bytes:
+        uid, _ = fields.version_name("name", request.name)
+        return self._material.get(caller.principal, uid, self._objects.first_number(uid), wrapped=request.wrapped)
+
+    @read("keys.get", name="KeyService/GetKey")
+    def digest(self, caller: Caller, request: Lookup) -> bytes | None:
+        uid = fields.key_name("name", request.name)
+        return self._material.digest(caller.principal, uid, self._objects.first_number(uid), request.encode)
+
+    @write("keys.create", name="KeyService/CreateKey")
+    async def create(self, caller: Caller, request: Creation) -> None:
+        identity = make_request(request.request_id, caller.principal, "kmip/create", request.name.encode())
+        uid, staleness_ms = fields.key_name("name", request.name), self._limits.default_max_staleness_ms
+        command = CreateKey(identity, uid, request.algorithm, 0, staleness_ms, {}, None, exportable=True)
+        await self._objects.create(command, request.record, request.material)
+
+    @write(*_CHANGES, *_USES, name="KeyService/UpdateKey")
+    async def change(self, caller: Caller, request: Change) -> None:
+        identity = make_request(request.request_id, caller.principal, "kmip/change", request.name.encode())
+        identity = replace(identity, forget=request.is_repeatable or request.action != "keys.update" or UNSET)
+        await self._objects.change(identity, request.action, fields.key_name("name", request.name), request.change)
+
+    @write("keys.disable", name="KeyService/DeactivateVersion", urgent=True)
+    async def deactivate(self, caller: Caller, request: pb.DisableVersionRequest) -> None:
+        """Ends the use of a version for new data, permanently."""
+        key_id, number = fields.version_name("name", request.name)
+        await self._keys.deactivate(DeactivateVersion(mutation_request(caller.principal, request), key_id, number))
+
+    # Before cluster version 9. These choose their own request id, and write it into the request for the audit.
+
+    @write("keys.create", name="KeyService/CreateKey")
+    async def create_in_labels(self, caller: Caller, request: pb.CreateKeyRequest) -> None:
+        """Creates an object. One without a version only checks its name, and gets its labels by `label`."""
+        if request.skip_initial_version:
+            await self._objects.names.check_labels(caller.principal, request.key_id, request.labels)
+            unlabelled = pb.CreateKeyRequest()
+            unlabelled.CopyFrom(request)
+            unlabelled.ClearField("labels")
+            unlabelled.request_id = request.request_id = new_id()
+            await self._key_handlers.CreateKey.handler(caller, unlabelled)
+        else:
+            await self._claim(caller, request.key_id, request.labels, self._key_handlers.CreateKey, request)
+
+    @write("keys.update", name="KeyService/UpdateKey")
+    async def label(self, caller: Caller, request: pb.UpdateKeyRequest) -> None:
+        """Gives a registered object its labels, and with them its name."""
+        uid = fields.key_name("key.name", request.key.name)
+        await self._claim(caller, uid, request.key.labels, self._key_handlers.UpdateKey, request)
+
+    @write("keys.import", name="KeyService/ImportVersion")
+    async def import_material(self, caller: Caller, request: Material) -> None:
+        wrapped = wrap(Method.MLKEM768_AES_KWP, request.public_key, request.material, request.name)
+        message = pb.ImportVersionRequest(
+            request_id=request.request_id, name=request.name, wrapped_material=wrapped
+        )
+        await self._import_handlers.ImportVersion.handler(caller, message)
+
+    async def _claim(
+        self, caller: Caller, uid: str, labels: Mapping[str, str], operation: Operation[Any, Any], request: Any
+    ) -> None:
+        async def mutate(request_id: str) -> None:
+            request.request_id = request_id
+            await operation.handler(caller, request)
+
+        await self._objects.names.claim_by_labels(caller.principal, uid, labels, mutate)

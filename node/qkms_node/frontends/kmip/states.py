@@ -1,0 +1,25 @@
+"""Derives the State of an object from its key, its version and its dates. Pure."""
+
+from qkms_node.frontends.kmip.names import State
+from qkms_node.ledger.keys.records import VersionState
+from qkms_node.ledger.kmip.objects import ENDED
+from qkms_node.service.kmip.objects import ManagedObject
+
+
+def compute_state(one: ManagedObject, now_s: float) -> State:
+    """The state that clients see: an object that an operator has disabled is Deactivated until it is enabled."""
+    own = compute_own_state(one, now_s)
+    suspended = one.key.disabled or (one.version is not None and one.version.state is VersionState.SUSPENDED)
+    return State.DEACTIVATED if suspended and own < State.DEACTIVATED else own
+
+
+def compute_own_state(one: ManagedObject, now_s: float) -> State:
+    """The state that an object has, or returns to, while it is enabled."""
+    version, given = one.version, one.record.restrictions
+    if version is None or version.state in ENDED:
+        return State.DESTROYED_COMPROMISED if version and version.compromise_ms else State.DESTROYED
+    if version.compromise_ms:
+        return State.COMPROMISED
+    if given.is_deactivated(now_s) or one.key.deactivate_ms or version.version != one.key.primary:
+        return State.DEACTIVATED
+    return State.PRE_ACTIVE if given.is_pre_active(now_s) else State.ACTIVE

@@ -1,0 +1,1 @@
+"""The attributes of KMIP objects, which are keys."""

@@ -1,0 +1,131 @@
+"""KMIP objects in the labels of their keys, where they were kept before cluster version 9.
+
+Such an object gets a record when it is first changed. With a record, labels only show operators its first name.
+"""
+
+import base64
+from collections.abc import Iterator, Mapping
+
+from qkms.key_ids import is_object_id
+from qkms_node.ledger.keys.records import KeyRecord
+from qkms_node.ledger.kmip.records import KmipRecord, Name, Restrictions, Shape
+
+OWNED = {"kmip": "object"}
+NAME, NAME_TYPE, REPLACES = "kmip-name", "kmip-name-type", "kmip-replaces"
+MASK, ACTIVATED, DEACTIVATED = "kmip-usage", "kmip-activated", "kmip-deactivated"
+METADATA, COMPLETE = "kmip-metadata", "kmip-complete"
+GROUP, CUSTOM = "kmip-group", "kmip-x-"
+"""Labels with which an operator gives any object an Object Group or a custom attribute."""
+LABEL_CHARACTERS = 63
+MAX_NAME = 8 * LABEL_CHARACTERS
+MAX_METADATA_BYTES = 2_048
+AES_256 = Shape(algorithm=3, bits=256)
+DEFAULT_USAGE = 0x0C
+HEADER_BYTES = 8
+
+_SHAPES = {"AES_128_GCM": Shape(algorithm=3, bits=128), "AES_192_GCM": Shape(algorithm=3, bits=192)}
+_ATTRIBUTES_HEADER = bytes.fromhex("42012501")
+
+
+class DamagedLabels(Exception):
+    """Somebody has changed the labels of an object so that they cannot be read."""
+
+
+def is_object(key: KeyRecord) -> bool:
+    """Whether a key was created over KMIP."""
+    return bool(key.kmip) or (is_object_id(key.key_id) and OWNED.items() <= key.labels.items())
+
+
+def read_record(key: KeyRecord) -> KmipRecord:
+    """Returns the record of a key, or what its labels amount to. Raises DamagedLabels."""
+    return key.kmip or decode_labels(key.labels, _SHAPES.get(key.algorithm, AES_256))
+
+
+def decode_labels(labels: Mapping[str, str], shape: Shape = AES_256) -> KmipRecord:
+    """Raises DamagedLabels."""
+    name, kind = read_name(labels), _read_number(labels, NAME_TYPE, 31) or 1
+    return KmipRecord(
+        shape,
+        (Name(name, kind),) if name else (),
+        read_restrictions(labels),
+        read_metadata(labels),
+        complete=COMPLETE in labels,
+        replaces=labels.get(REPLACES, ""),
+    )
+
+
+def read_restrictions(labels: Mapping[str, str]) -> Restrictions:
+    """A damaged date leaves the object out of use."""
+    return Restrictions(
+        usage=_read_number(labels, MASK, 31),
+        lenient=True,
+        activate_s=_read_number(labels, ACTIVATED, 63) or None,
+        revoke_s=_read_number(labels, DEACTIVATED, 63) if DEACTIVATED in labels else None,
+    )
+
+
+def read_metadata(labels: Mapping[str, str]) -> tuple[bytes, ...]:
+    """Returns the attributes that only describe an object. Raises DamagedLabels."""
+    try:
+        stored = base64.b64decode(_join_text(METADATA, labels), validate=True)
+    except ValueError:
+        raise DamagedLabels(f"the labels {METADATA}-* are not base64") from None
+    return tuple(split_items(stored[HEADER_BYTES:]))
+
+
+def encode_labels(record: KmipRecord) -> dict[str, str] | None:
+    """Returns the labels of a new object; None if labels cannot hold it."""
+    given, content = record.restrictions, b"".join(record.attributes)
+    holdable = Restrictions(given.usage, given.lenient, given.activate_s)
+    too_large = len(record.names) > 1 or HEADER_BYTES + len(content) > MAX_METADATA_BYTES
+    if too_large or given != holdable or record.shape != AES_256:
+        return None
+    metadata = _ATTRIBUTES_HEADER + len(content).to_bytes(4) + content if content else b""
+    name = record.names[0] if record.names else Name("")
+    numbers = {
+        MASK: given.usage or DEFAULT_USAGE,
+        ACTIVATED: given.activate_s,
+        NAME_TYPE: name.kind if name.kind != 1 else 0,
+        COMPLETE: int(record.complete),
+    }
+    return (
+        OWNED
+        | _split_text(NAME, name.value)
+        | _split_text(METADATA, base64.b64encode(metadata).decode())
+        | {label: str(number) for label, number in numbers.items() if number}
+    )
+
+
+def relabel(labels: Mapping[str, str], record: KmipRecord) -> dict[str, str]:
+    """Returns the labels of a key that has this record: those of operators, and its first name."""
+    stored = (f"{NAME}-", f"{METADATA}-", REPLACES, MASK, ACTIVATED, DEACTIVATED, COMPLETE)
+    kept = {label: text for label, text in labels.items() if not label.startswith(stored)}
+    name = record.names[0].value if record.names else ""
+    return dict(sorted((kept | OWNED | _split_text(NAME, name)).items()))
+
+
+def read_name(labels: Mapping[str, str]) -> str:
+    """Returns the whole name; empty if there is none."""
+    return _join_text(NAME, labels)
+
+
+def split_items(data: bytes) -> Iterator[bytes]:
+    """Yields consecutive TTLV items, without validating them."""
+    at = 0
+    while at < len(data):
+        size = int.from_bytes(data[at + 4 : at + HEADER_BYTES])
+        yield data[at : (at := at + HEADER_BYTES + size + -size % 8)]
+
+
+def _split_text(label: str, text: str) -> dict[str, str]:
+    starts = range(0, len(text), LABEL_CHARACTERS)
+    return {f"{label}-{number}": text[at : at + LABEL_CHARACTERS] for number, at in enumerate(starts)}
+
+
+def _join_text(label: str, labels: Mapping[str, str]) -> str:
+    return "".join(labels.get(f"{label}-{number}", "") for number in range(len(labels)))
+
+
+def _read_number(labels: Mapping[str, str], label: str, bits: int) -> int:
+    text = labels.get(label, "")
+    return int(text) if text.isascii() and text.isdecimal() and int(text) < 2**bits else 0

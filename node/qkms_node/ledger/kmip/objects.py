@@ -1,0 +1,79 @@
+"""Gives keys the records of KMIP objects, and keeps their names unique.
+
+Whose names conflict depends on the policy, which rules do not evaluate. So the proposer judges the objects that
+have a name, and the rule refuses if there is one that the proposer has not seen. Of concurrent claims, one wins.
+"""
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from qkms_node.ledger.keys.numbers import first_number
+from qkms_node.ledger.keys.records import KeyRecord, VersionState
+from qkms_node.ledger.kmip import labels
+from qkms_node.ledger.kmip.records import KmipRecord, Name
+from qkms_node.ledger.records import EventType
+from qkms_node.ledger.state import Refusal, State
+
+ENDED = frozenset({VersionState.DESTROYED, VersionState.DESTROY_SCHEDULED, VersionState.PRE_ACTIVATION})
+"""States without a key to get. In PRE_ACTIVATION, a Register was broken off: its client has no identifier."""
+SHARED_NAMES = frozenset({"Symmetric Key", "Secret Data", "Private Key", "Public Key", "Opaque Object"})
+"""PyKMIP gives these to all objects that its caller leaves unnamed, so they need not be unique."""
+NAME_UNCHECKED = "name_unchecked"
+"""In the metadata of a refusal: the proposer must judge the holders of the name again."""
+
+
+def list_holders(state: State, name: str) -> list[KeyRecord]:
+    """Returns the objects that have a name, destroyed ones included."""
+    keys = [key for uid in state.keys.objects.find([name.encode()]) if name in list_names(key := state.keys[uid])]
+    # In labels, a name moves when the successor is created, even if the ReKey is interrupted after that.
+    replaced = {key.labels.get(labels.REPLACES) for key in keys}
+    return [key for key in keys if key.kmip or key.key_id not in replaced]
+
+
+def list_names(key: KeyRecord) -> list[str]:
+    """Returns the names of an object."""
+    return [name.value for name in key.kmip.names] if key.kmip else [labels.read_name(key.labels)]
+
+
+def exists(state: State, key: KeyRecord) -> bool:
+    """Whether an object has not been destroyed, and so keeps others from taking its names."""
+    version = state.versions.get((key.key_id, first_number(state, key.key_id)))
+    return version is not None and version.state not in ENDED
+
+
+def require_names_checked(state: State, names: Iterable[Name], revision: int) -> None:
+    """Refuses with KEY_EXISTS if an object with one of the names was created or changed after `revision`."""
+    for name in names:
+        holders = () if name.value in SHARED_NAMES else list_holders(state, name.value)
+        if any(key.revision > revision and exists(state, key) for key in holders):
+            raise Refusal("KEY_EXISTS", f"another object took the name {name.value!r}", **{NAME_UNCHECKED: True})
+
+
+def add_object(state: State, key: KeyRecord, record: KmipRecord, names_checked: int) -> KeyRecord:
+    """Returns a new key as an object. It takes the names and the owner of the object that it replaces.
+
+    Refuses before it changes anything; call it after all other conditions.
+    """
+    require_names_checked(state, record.names, names_checked)
+    if record.replaces:
+        old = state.key(record.replaces)
+        try:
+            previous = replace(labels.read_record(old), names=(), replaced_by=key.key_id)
+        except labels.DamagedLabels as error:
+            raise Refusal("INVALID_FIELD", f"keys/{old.key_id} has damaged labels: {error}") from None
+        store_record(state, old, previous)
+        key = replace(key, creator=old.creator or key.creator)
+    return _attach(key, record)
+
+
+def store_record(state: State, key: KeyRecord, record: KmipRecord) -> None:
+    """Stores an object with a changed record, at the next revision."""
+    changed = _attach(key, replace(record, change_s=state.time_ms // 1000))
+    state.keys[key.key_id] = replace(changed, revision=state.revision + 1)
+    state.emit(EventType.KEY_UPDATED, f"keys/{key.key_id}")
+
+
+def _attach(key: KeyRecord, record: KmipRecord) -> KeyRecord:
+    exportable = key.exportable and record.restrictions.extractable
+    return replace(key, kmip=record, labels=labels.relabel(key.labels, record), exportable=exportable)

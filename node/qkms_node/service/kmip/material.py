@@ -1,0 +1,48 @@
+"""Reads the material of KMIP objects."""
+
+import hashlib
+from collections.abc import Callable
+
+from qkms_node.errors import QkmsError
+from qkms_node.keys.algorithms import ALGORITHMS
+from qkms_node.keys.importing import encode_material
+from qkms_node.service.crypto.admission import KeyUseCases
+from qkms_node.service.keys.import_export import require_exportable
+from qkms_node.service.ledger.freshness import LINEARIZABLE
+
+_WITHOUT_MATERIAL = frozenset(
+    {"KEY_DISABLED", "VERSION_DISABLED", "VERSION_DESTROYED", "VERSION_STAGED", "VERSION_TOO_OLD"}
+    | {"VERSION_NOT_FOUND", "VERSION_LOST", "VERSION_COMPROMISED"}
+)
+
+
+class ObjectMaterial(KeyUseCases):
+    """Methods raise QkmsError."""
+
+    def get(self, principal: str, uid: str, number: int, *, wrapped: bool) -> bytes:
+        """Returns the material in its external encoding. `wrapped`: it will not leave the node in clear."""
+        selection, _ = self._admit(principal, "keys.export", uid, number, LINEARIZABLE)
+        used = self._versions.to_process(selection, ALGORITHMS, "get wrapped" if wrapped else "get")
+        require_exportable(used.key)
+        return bytes(encode_material(used.key.algorithm, used.material))
+
+    def digest(self, principal: str, uid: str, number: int, encode: Callable[[bytes], bytes]) -> bytes | None:
+        """Returns SHA-256 of the material as `encode` converts it; None if the caller may not know that.
+
+        A digest confirms guesses, so it is not stored, needs `keys.export`, and is withheld for secret data that
+        cannot be got in clear: that may be a password.
+        """
+        selection, _ = self._admit(principal, "keys.get", uid, number, None)
+        if not self._guard.allows(principal, "keys.export", uid, selection.grade):
+            return None
+        try:
+            used = self._versions.to_process(selection, ALGORITHMS, "digest")
+        except QkmsError as error:
+            if error.code in _WITHOUT_MATERIAL:
+                return None
+            raise
+        key = used.key
+        is_readable = key.exportable and not (key.kmip and key.kmip.restrictions.sensitive)
+        if not is_readable and (not key.kmip or key.algorithm == "SECRET_DATA"):
+            return None
+        return hashlib.sha256(encode(bytes(encode_material(key.algorithm, used.material)))).digest()

@@ -1,0 +1,80 @@
+"""Decides whether a principal may give an object a name.
+
+Before cluster version 9 the ledger knows nothing of names, but it accepts only one mutation for each request id.
+The mutation that labels an object then takes its request id from the name and from the objects that had it before.
+Nodes that find a name free at the same time propose the same id: one succeeds, and the others find its object.
+"""
+
+import uuid
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from itertools import count
+
+from qkms_node.access.guard import Guard
+from qkms_node.errors import QkmsError
+from qkms_node.ledger.keys.records import KeyRecord
+from qkms_node.ledger.kmip.labels import REPLACES, read_name
+from qkms_node.ledger.kmip.objects import SHARED_NAMES, exists, list_holders
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
+from qkms_node.service.ledger.store import LedgerStore
+
+_NAMESPACE = uuid.UUID("6f0c1f0e-5c0b-4b53-9a3e-0d7b8e1c42a7")
+
+
+class ObjectNames:
+    """Methods raise QkmsError, KEY_EXISTS for a taken name."""
+
+    def __init__(self, guard: Guard, store: LedgerStore, freshness: Freshness) -> None:
+        self._guard = guard
+        self._store = store
+        self._freshness = freshness
+
+    def require_free(self, principal: str, names: Iterable[str], replaces: str = "") -> int:
+        """Returns the revision at which the names are free, or belong to the object that gives them up."""
+        with self._store.view() as state:
+            revision = state.revision
+            holders = {
+                name: [key for key in list_holders(state, name) if exists(state, key)]
+                for name in sorted({*names} - SHARED_NAMES)
+            }
+        for name, keys in holders.items():
+            if all(key.key_id != replaces for key in keys) and any(self._reaches(principal, key) for key in keys):
+                raise QkmsError(
+                    "KEY_EXISTS", f"another object has the name {name!r}; locate it, or choose another name"
+                )
+        return revision
+
+    async def check_labels(self, principal: str, uid: str, labels: Mapping[str, str]) -> list[str]:
+        """Like `require_free`, for a new object in labels. Returns the objects that have or had its name."""
+        self._guard.still(principal, "keys.create", uid)
+        if not (name := read_name(labels)):
+            return []
+        await self._freshness.ensure(LINEARIZABLE)
+        with self._store.view() as state:
+            holders = sorted(key.key_id for key in list_holders(state, name))
+        self.require_free(principal, [name], labels.get(REPLACES, ""))
+        return holders
+
+    async def claim_by_labels(
+        self, principal: str, uid: str, labels: Mapping[str, str], mutate: Callable[[str], Awaitable[object]]
+    ) -> None:
+        """Runs the mutation that gives a new object these labels, passing it a request id."""
+        name = read_name(labels)
+        # An id is spent while the name is free if an operator has deleted its object, or removed its labels.
+        spent = set()
+        while True:
+            holders = await self.check_labels(principal, uid, labels)
+            ids = (str(uuid.uuid5(_NAMESPACE, f"{number}/{','.join(holders)}/{name}")) for number in count())
+            request_id = next(each for each in ids if each not in spent) if name else str(uuid.uuid4())
+            try:
+                await mutate(request_id)
+            except QkmsError as error:
+                if error.code != "REQUEST_ID_REUSED":
+                    raise
+                spent.add(request_id)
+            else:
+                return
+
+    def _reaches(self, principal: str, key: KeyRecord) -> bool:
+        """An object of another owner or tenant neither blocks a name, nor shows by that that it exists."""
+        actions = ("keys.list", "keys.create")
+        return key.creator == principal or any(self._guard.allows(principal, each, key.key_id) for each in actions)
