@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
+import msgspec
+
 from qkms.durations import parse_duration
 from qkms_node.errors import InvalidField
 
@@ -90,13 +92,10 @@ def read_bytes(body: Body, name: str) -> bytes:
 
 def decode_base64(name: str, value: str) -> bytes:
     """Decodes padded base64. Like Go, it skips line breaks, which `base64` adds in a shell."""
-    value = value.replace("\n", "").replace("\r", "")
-    try:
-        if len(value) % 4 == 0 and not value.endswith("==="):
-            return binascii.a2b_base64(value, strict_mode=True)
-    except ValueError:
-        pass
-    raise InvalidField(name, "is not base64")
+    try:  # msgspec takes a seventh of the time of binascii, during which the event loop waits
+        return msgspec.convert(value.replace("\n", "").replace("\r", ""), bytes)
+    except (msgspec.ValidationError, UnicodeError):
+        raise InvalidField(name, "is not base64") from None
 
 
 def encode_base64(value: bytes) -> str:

@@ -77,8 +77,8 @@ def require_context_fits(key_id: str, algorithm: str, required: Collection[str] 
 
 
 def require_leases_fit(key_id: str, algorithm: str, allowed: bool | UnsetType | None) -> None:
-    """Refuses leases of a key that does not encrypt data by context."""
-    if allowed and algorithm not in SYMMETRIC:
+    """Refuses leases of a key with any other algorithm than the one that SDKs encrypt with."""
+    if allowed and algorithm != "AES_256_GCM":
         raise Refusal(
             "ALGORITHM_UNSUITABLE",
             f"keys/{key_id} has algorithm {algorithm}, whose keys cannot be leased",

@@ -92,7 +92,7 @@ class Encryption(KeyUseCases):
             require_unbound(used.key.algorithm, context, aad)
             plaintext = self._compute(principal, used, "decrypt", scheme.decrypt, used.material, ciphertext)
         except (CiphertextMalformed, CiphertextRejected) as error:
-            raise refuse_ciphertext(error) from error
+            raise refuse_ciphertext(error, selection.key) from error
         return plaintext, used.version, effective
 
     def rewrap(
@@ -119,7 +119,7 @@ class Encryption(KeyUseCases):
             require_native(source, "rewrap")
             plaintext = source.derived.cipher(context).decrypt(ciphertext, aad)
         except (CiphertextMalformed, CiphertextRejected) as error:
-            raise refuse_ciphertext(error) from error
+            raise refuse_ciphertext(error, selection.key) from error
         target = self._versions.to_protect(self._versions.select(key_id), SYMMETRIC, "rewrap")
         require_native(target, "rewrap")
         require_context(target, context, REWRAP_ADVICE)
@@ -239,9 +239,13 @@ def refuse_size(size: int, limit: int) -> InvalidField:
     )
 
 
-def refuse_ciphertext(error: CiphertextMalformed | CiphertextRejected) -> InvalidField:
+def refuse_ciphertext(
+    error: CiphertextMalformed | CiphertextRejected, key: KeyRecord | None = None
+) -> InvalidField:
+    """The error for a ciphertext; with the `key`, it mentions Vault's format where that may be the reason."""
     if isinstance(error, CiphertextMalformed):
-        return InvalidField("ciphertext", str(error), code="CIPHERTEXT_MALFORMED")
+        advice = "; if it begins with vault:vN:, use Vault's API" if key is not None and key.transit else ""
+        return InvalidField("ciphertext", f"{error}{advice}", code="CIPHERTEXT_MALFORMED")
     # The same error for altered data, a wrong context and wrong authenticated data:
     # distinguishing them would create an oracle.
     return InvalidField(
