@@ -122,6 +122,8 @@ def _needs_integrations(command: AnyCommand) -> bool:
             return True
         case ChangeObject() | CreateKey(kmip=KmipRecord()):
             return True
+        case RecordDirectHop():
+            return bool(command.commitment)
         case CreateKey():
             return bool(command.transit) or command.algorithm in ADDED_IN_VERSION_9 or not is_basic(command.key_id)
         case _:

@@ -47,11 +47,15 @@ class ConfirmRoot(Command, frozen=True, tag="confirm_root"):
 
 
 class RecordDirectHop(Command, frozen=True, tag="record_direct_hop"):
-    """Asks whether `sender` may pass a root to `node_id` without QKD, and records that it will."""
+    """Asks whether `sender` may pass a root to `node_id` without QKD, and records that it will.
+
+    `commitment`: of the root, because a restore can give its number to another. Needs cluster version 9.
+    """
 
     epoch: int
     sender: str
     node_id: str
+    commitment: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 class RejectEnvelope(Command, frozen=True, tag="reject_share"):

@@ -229,7 +229,7 @@ def replace_envelope(state: State, command: ReplaceEnvelope) -> Outcome:
 def record_direct_hop(state: State, command: RecordDirectHop) -> Outcome:
     """Allows and records a hop without QKD, which must stay within a site and lead to no witness."""
     root, topology = _root(state, command.epoch), read_topology(state)
-    if root.state not in NEEDED:
+    if root.state not in NEEDED or (command.commitment and command.commitment != root.commitment):
         raise Refusal("EPOCH_NOT_FOUND", f"root epoch {root.epoch} has ended", epoch=root.epoch)
     if not topology.share_site(command.sender, command.node_id) or command.node_id not in state.nodes:
         raise Refusal(

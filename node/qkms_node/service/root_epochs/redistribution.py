@@ -26,6 +26,7 @@ from qkms_node.keys.grade import Grade
 from qkms_node.keys.root_envelope import Binding, wrap_root
 from qkms_node.keys.secret import RootSecret
 from qkms_node.ledger.commands import RecordDirectHop, ReplaceEnvelope
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.ledger.roots.provenance import Provenance, provenance_of_root, would_worsen
 from qkms_node.ledger.roots.records import QBER_UNREPORTED, EnvelopeRecord, EpochState, NodeRecord, RootRecord
 from qkms_node.ledger.roots.recovery import NEEDED
@@ -176,8 +177,10 @@ class Redistribution:
         return trouble
 
     async def _send_directly(self, root: RootRecord, node: NodeRecord) -> None:
+        with self._store.view() as state:
+            commitment = root.commitment if cluster_version(state) >= INTEGRATIONS else UNSET
         # First, so that the ledger decides whether both are in one site, and not this node's copy of it.
-        await self._proposer.execute(RecordDirectHop(root.epoch, self._node_id, node.node_id))
+        await self._proposer.execute(RecordDirectHop(root.epoch, self._node_id, node.node_id, commitment))
         made = self.make_envelope(self._roots.root(root), root.epoch, node, None, has_sites=True)
         envelope = DirectEnvelope(root.epoch, made.mlkem_ciphertext, made.x25519_public, made.sealed)
         self._notes.send(node.node_id, envelope)

@@ -216,3 +216,11 @@ def test_a_cluster_without_sites_follows_the_rules_of_its_release():
 )
 def test_commands_with_sites_wait_for_their_cluster_version(command):
     assert required_version(command) == SITES
+
+
+def test_a_hop_of_another_root_with_the_same_number_is_not_recorded():
+    """As when a restore replaces the first epoch of a new cluster while a node is passing that on."""
+    world = two_sites()
+    world.do(c.RaiseVersion(9))
+    refuse(world, c.RecordDirectHop(1, "a2", "a1", b"another"), "EPOCH_NOT_FOUND")
+    assert world.do(c.RecordDirectHop(1, "a2", "a1", world.state.roots[1].commitment)).changed
