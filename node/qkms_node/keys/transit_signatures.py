@@ -37,6 +37,40 @@ class TransitOptions:
 
 def choose_to_sign(scheme: SignatureScheme, asked: TransitOptions, *, vault_defaults: bool) -> SignatureOptions:
     """The options for a new signature. Raises InputRefused."""
+    if vault_defaults and isinstance(scheme, Ed25519) and asked.hash_name == "sha2-512":
+        raise InputRefused("hash_algorithm", "asks for Ed25519ph, which is not supported; leave it out")
+    return _choose(scheme, asked, vault_defaults=vault_defaults)
+
+
+def choose_to_verify(
+    scheme: SignatureScheme, asked: TransitOptions, signature: bytes, *, vault_defaults: bool
+) -> list[SignatureOptions]:
+    """The options under one of which a signature must be valid. Raises InputRefused."""
+    if vault_defaults:
+        if isinstance(scheme, Ecdsa) and not asked.jws:
+            _require_der(signature)
+        return [choose_to_sign(scheme, asked, vault_defaults=True)]
+    as_vault = _choose(scheme, asked, vault_defaults=True)
+    if isinstance(scheme, Ecdsa) and not (asked.hash_name or asked.prehashed) and scheme.hash_name != DEFAULT_HASH:
+        return [replace(as_vault, hash_name=scheme.hash_name), as_vault]
+    is_former_rsa = isinstance(scheme, RsaPss) and not isinstance(scheme, RsaGeneral)
+    if is_former_rsa and as_vault.hash_name == DEFAULT_HASH and as_vault.salt not in (None, AUTO_SALT):
+        return [as_vault, replace(as_vault, salt=None)]  # earlier releases ignored `salt_length`
+    return [as_vault]
+
+
+def verify_any(
+    scheme: SignatureScheme,
+    public_key: bytes,
+    message: bytes,
+    signature: bytes,
+    manners: Sequence[SignatureOptions],
+) -> bool:
+    """Returns True if the signature is valid under one of the options."""
+    return any(scheme.verify(public_key, message, signature, manner) for manner in manners)
+
+
+def _choose(scheme: SignatureScheme, asked: TransitOptions, *, vault_defaults: bool) -> SignatureOptions:
     hash_name = asked.hash_name or (DEFAULT_HASH if vault_defaults else "")
     if isinstance(scheme, Ecdsa):  # Vault signs a digest of any length, whichever hash is named
         return SignatureOptions(
@@ -56,34 +90,6 @@ def choose_to_sign(scheme: SignatureScheme, asked: TransitOptions, *, vault_defa
     if hash_name not in ("", DEFAULT_HASH) and not isinstance(scheme, Ed25519):
         raise InputRefused("hash_algorithm", "cannot be chosen for this type of key; leave it out")
     return SignatureOptions(asked.prehashed)
-
-
-def choose_to_verify(
-    scheme: SignatureScheme, asked: TransitOptions, signature: bytes, *, vault_defaults: bool
-) -> list[SignatureOptions]:
-    """The options under one of which a signature must be valid. Raises InputRefused."""
-    as_vault = choose_to_sign(scheme, asked, vault_defaults=True)
-    if vault_defaults:
-        if isinstance(scheme, Ecdsa) and not asked.jws:
-            _require_der(signature)
-        return [as_vault]
-    if isinstance(scheme, Ecdsa) and not (asked.hash_name or asked.prehashed) and scheme.hash_name != DEFAULT_HASH:
-        return [replace(as_vault, hash_name=scheme.hash_name), as_vault]
-    is_former_rsa = isinstance(scheme, RsaPss) and not isinstance(scheme, RsaGeneral)
-    if is_former_rsa and as_vault.hash_name == DEFAULT_HASH and as_vault.salt not in (None, AUTO_SALT):
-        return [as_vault, replace(as_vault, salt=None)]  # earlier releases ignored `salt_length`
-    return [as_vault]
-
-
-def verify_any(
-    scheme: SignatureScheme,
-    public_key: bytes,
-    message: bytes,
-    signature: bytes,
-    manners: Sequence[SignatureOptions],
-) -> bool:
-    """Returns True if the signature is valid under one of the options."""
-    return any(scheme.verify(public_key, message, signature, manner) for manner in manners)
 
 
 def _require_der(signature: bytes) -> None:

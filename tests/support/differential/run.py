@@ -17,7 +17,7 @@ from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
 from qkms_node.frontends.vault.api import DECLARATIONS, ROUTES
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/integrations/vault.md"
+PAGES = list((Path(__file__).resolve().parents[3] / "docs/integrations").glob("vault*.md"))
 _UNRECOGNIZED = re.compile(r"Endpoint ignored these unrecognized parameters: \[(.*)\]")
 
 
@@ -117,7 +117,7 @@ class Exchange:
 class Accepted:
     """A known difference. It counts only on a path whose declaration refuses `field` or has a note on it.
 
-    With `quote` instead, it counts on every path, and docs/integrations/vault.md must have these words.
+    With `quote` instead, it counts on every path, and docs/integrations/vault*.md must have these words.
     """
 
     field: str
@@ -126,7 +126,7 @@ class Accepted:
 
     def is_documented(self, declarations):
         if self.quote:
-            return self.quote in " ".join(PAGE.read_text().split())
+            return any(self.quote in " ".join(page.read_text().split()) for page in PAGES)
         return any(self.field in declared.notes or self.field in declared.refused for declared in declarations)
 
 
@@ -177,7 +177,10 @@ class Run:
         return name
 
     async def ask_vault(self, method, path, body=None):
-        return await _ask(self._vault, method, path, _select(body or {}, "vault"))
+        try:
+            return await _ask(self._vault, method, path, _select(body or {}, "vault"))
+        except httpx.RemoteProtocolError:  # its handler panics on some values of the wrong type
+            return Reply(500, None, ["the connection was closed"], [])
 
     async def ask_node(self, method, path, body=None):
         return await _ask(

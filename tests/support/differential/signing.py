@@ -1,6 +1,7 @@
 """`sign`, `hmac` and `verify`. With a shared key, each server verifies what the other has made."""
 
 import hashlib
+import re
 
 from differential.hashes import DIGESTS, NULL_INPUT, ODD_HASHES, takes_default
 from differential.run import Accepted, PerServer
@@ -61,10 +62,25 @@ VERIFY = {"input": INPUT, "context": CONTEXT, **OPTIONS, **PROOFS}
 VERIFY_ITEM = SIGN_ITEM | PROOFS
 ODD_BATCHES = ([], "text", {"input": "aGk="}, ["aGk="], None)
 
+
+def has_only_malformed_items(exchange):
+    errors = [result.get("error", "") for result in exchange.node.results]
+    return exchange.items and errors and all(re.match(r"\w+: ", error) for error in errors)
+
+
 ACCEPTED = (
     NULL_INPUT,
-    *map(takes_default, ("algorithm", "marshaling_algorithm", "salt_length")),
-    Accepted("prehashed", lambda e: e.node_says("input: has 0 bytes") or e.node_says("it must have 1 to 64")),
+    *map(takes_default, ("algorithm", "hash_algorithm", "marshaling_algorithm", "salt_length")),
+    Accepted("prehashed", lambda e: e.body.get("prehashed") and e.node_says("input: has ")),
+    Accepted("batch_input", lambda e: e.vault.status == 500 and e.node_says("must be text")),
+    Accepted("batch_input", lambda e: e.vault.status == 400 and has_only_malformed_items(e)),
+    Accepted("signature_context", lambda e: e.vault_says('expected string for key="signature_context"')),
+    Accepted(
+        "signature", lambda e: e.body.get("marshaling_algorithm") == "jws" and e.vault_says("invalid base64 sig")
+    ),
+    Accepted(
+        "signature", lambda e: any(each in ("", None) for each in e.values("signature")) and e.values("hmac")
+    ),
     Accepted("partial_failure_response_code", lambda e: (e.vault.status, e.node.status) == (200, 207)),
 )
 

@@ -22,10 +22,12 @@ _OF_THE_VERSION = ("VERSION_NOT_FOUND", "VERSION_TOO_OLD")
 
 async def sign(call: VaultRequest) -> Envelope:
     """Signs messages, or hashes of them if `prehashed`."""
-    name, options, version = call.key_name, _read_options(call), fields.number(call.body, "key_version")
+    _check_types(call.body)
+    name, options = call.key_name, _read_options(call)
     is_batch = call.body.get("batch_input") is not None
 
     def decode(item: Body) -> Message:
+        version = fields.number(call.body, "key_version")
         data = read_input(item) if is_batch else fields.read_bytes(item, "input")
         return Message(name, version, data, options=options, derivation=fields.read_bytes(item, "context"))
 
@@ -45,6 +47,7 @@ async def sign(call: VaultRequest) -> Envelope:
 
 async def mac(call: VaultRequest) -> Envelope:
     """Computes HMACs."""
+    _check_types(call.body)
     body, name, version = call.body, call.key_name, fields.number(call.body, "key_version")
     in_path = fields.text(body, "urlalgorithm")
     hash_name = check_name("algorithm", read_first(body, "urlalgorithm", "algorithm"), HASH_NAMES)
@@ -65,6 +68,7 @@ async def mac(call: VaultRequest) -> Envelope:
 
 async def verify(call: VaultRequest) -> Envelope:
     """Verifies signatures or HMACs."""
+    _check_types(call.body)
     proofs = {_name_proof(item) for item in _VERIFY.read(call)}
     if "" in proofs:
         raise InvalidField("signature", "or hmac is missing; give one of them, in a batch for every item")
@@ -74,9 +78,17 @@ async def verify(call: VaultRequest) -> Envelope:
     return _VERIFY.respond(call, _refuse_whole(results, _OF_THE_KEY))
 
 
+def _check_types(body: Body) -> None:
+    """As in Vault, a field of the wrong type is refused even where it would have no effect."""
+    fields.flag(body, "prehashed")
+    fields.integer(body, "key_version")
+    for name in body.keys() - {"batch_input"}:
+        fields.text(body, name)
+
+
 def _name_proof(item: Body) -> str:
     """As in Vault, a signature takes precedence; an empty one does not."""
-    names = [name for name in ("signature", "hmac") if item.get(name) is not None]
+    names = [name for name in ("signature", "hmac") if name in item]
     return next((name for name in names if item[name]), names[0] if names else "")
 
 
@@ -97,6 +109,7 @@ async def _verify_macs(call: VaultRequest) -> Results:
     hash_name = check_name("hash_algorithm", named, HASH_NAMES)
 
     def decode(item: Body) -> Message:
+        _check_types(item)
         version, proof = _read_proof(item, "hmac")
         data = fields.read_bytes(item, "input") if item is body else read_input(item)
         return Message(name, version, data, hash_name, proof)
@@ -156,14 +169,20 @@ _OPTIONS = (
 )
 _NOTES = {
     "context": "only derived keys use it, as in Vault",
-    "hash_algorithm": "Ed25519 ignores it, as in Vault; ML-DSA and SLH-DSA take only the default",
+    "hash_algorithm": "empty means the default. Ed25519 ignores it, but with Vault's defaults refuses sha2-512, "
+    "as Vault does. ML-DSA and SLH-DSA take only the default",
     "algorithm": "as in Vault, signatures use it only if `hash_algorithm` is given and empty; otherwise a warning",
-    "prehashed": "a digest must not be empty; for ECDSA it has up to 64 bytes, and for ML-DSA it is mu",
+    "prehashed": "a digest is refused if it is empty, longer than 64 bytes for ECDSA, or not that of the named "
+    "hash for RSA. For ML-DSA it is mu",
     "signature_algorithm": "only RSA uses it, as in Vault",
     "salt_length": "only PSS uses it, as in Vault; empty means the default",
     "marshaling_algorithm": "empty means the default",
 }
-_PARTIAL = {PARTIAL_STATUS: "not in Vault: replaces the status 200 of a batch in which some items fail"}
+_BATCH = {
+    "batch_input": "has up to 1,000 items. A malformed item fails alone, where Vault answers 500. A missing or "
+    "unsuitable key shows only if some item is well-formed",
+    PARTIAL_STATUS: "not in Vault: replaces the status 200 of a batch in which some items fail",
+}
 _NULL = {"input": "null counts as missing"}
 
 _SIGN = Items("MOUNT/sign/{name}", "input context", _CONTEXT, _NULL, failed={"key_version": 0})
@@ -184,19 +203,15 @@ ROUTES = (
             "hash_algorithm": "not in Vault: replaces `algorithm`, except for keys with Vault's defaults",
         }
         | _NULL
-        | _PARTIAL,
+        | _BATCH,
     ),
-    Route(
-        WRITE, "MOUNT/sign/{name}[/{urlalgorithm}]", sign, f"key_version {_OPTIONS}", _CONTEXT, _NOTES | _PARTIAL
-    ),
+    Route(WRITE, "MOUNT/sign/{name}[/{urlalgorithm}]", sign, f"key_version {_OPTIONS}", _CONTEXT, _NOTES | _BATCH),
     Route(
         WRITE,
         "MOUNT/verify/{name}[/{urlalgorithm}]",
         verify,
         f"signature hmac {_OPTIONS}",
         _CONTEXT | _CMAC,
-        _NOTES
-        | _PARTIAL
-        | {"signature": "an empty one is ignored beside `hmac`; `jws` also takes standard base64"},
+        _NOTES | _BATCH | {"signature": "an empty one is ignored beside `hmac`; `jws` also takes standard base64"},
     ),
 )
