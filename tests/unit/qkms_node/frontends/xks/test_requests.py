@@ -7,6 +7,8 @@ from local_node import ALICE, BOB
 from qkms_client import AuditChain
 from qkms_node.audit.refusals import ONE_BY_ONE
 from qkms_node.config.sections import Rule
+from qkms_node.keys.origin import Format, Origin
+from qkms_node.ledger.keys.records import VersionRecord
 from signed_by_aws import CALLER
 
 ENCRYPT = {"encryptionAlgorithm": "AES_GCM", "plaintext": "aGk="}
@@ -110,6 +112,17 @@ async def test_a_convergent_key_is_refused(node):
     assert created.is_success
     for method in ("metadata", "encrypt"):
         assert "is convergent" in (await node.xks(f"keys/equal/{method}", **ENCRYPT)).json()["errorMessage"]
+
+
+async def test_a_version_from_vault_serves_nothing_until_the_key_is_rotated(node, monkeypatch):
+    made = (await node.xks("keys/archive/encrypt", **ENCRYPT)).json()
+    origin = property(lambda version: Origin(Format.VAULT) if version.version == 1 else None)
+    monkeypatch.setattr(VersionRecord, "origin", origin)
+    assert await read_status(node) == "DISABLED"
+    await node.admin.rotate_key("archive")
+    assert await read_status(node) == "ENABLED"
+    response = await node.xks("keys/archive/decrypt", **made, encryptionAlgorithm="AES_GCM")
+    assert read_error(response) == (400, "InvalidCiphertextException")
 
 
 async def test_ids_may_have_capitals_but_no_mount(node):
