@@ -20,6 +20,7 @@ from qkms_node.ledger.backups import rules as backup_rules  # noqa: F401
 from qkms_node.ledger.certificates import inventory, revocations  # noqa: F401
 from qkms_node.ledger.history import rules as history_rules  # noqa: F401
 from qkms_node.ledger.keys import (
+    discarding,
     importing,  # noqa: F401
     staging,
     versions,
@@ -28,6 +29,7 @@ from qkms_node.ledger.keys import rules as key_rules
 from qkms_node.ledger.kmip import rules as object_rules  # noqa: F401
 from qkms_node.ledger.members import cluster_version, joining
 from qkms_node.ledger.members import rules as member_rules  # noqa: F401
+from qkms_node.ledger.mounts import rules as mount_rules  # noqa: F401
 from qkms_node.ledger.records import RequestRecord
 from qkms_node.ledger.registry import RULES, applies
 from qkms_node.ledger.roots import links, recovery, restore, rewrap  # noqa: F401
@@ -98,6 +100,8 @@ def _do_due(state: State, kind: str, name: str, number: int, due_ms: int) -> boo
     match kind:
         case versions.DESTROY:
             return versions.erase_due(state, name, number, due_ms)
+        case discarding.PURGE:
+            return discarding.purge_due(state, name, due_ms)
         case key_rules.ROTATE:
             return key_rules.rotation_falls_due(state, name, due_ms)
         case key_rules.EXPIRE_IMPORT:

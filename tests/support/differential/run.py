@@ -16,6 +16,7 @@ from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient
 from qkms_node.frontends.vault.api import DECLARATIONS, ROUTES
+from qkms_node.frontends.vault.router import Router
 
 PAGES = list((Path(__file__).resolve().parents[3] / "docs/integrations").glob("vault*.md"))
 _UNRECOGNIZED = re.compile(r"Endpoint ignored these unrecognized parameters: \[(.*)\]")
@@ -52,8 +53,8 @@ def vault_server(folder):
 
 def find_route(method, path):
     """The node's route for a path below /v1; None if it has none."""
-    general = re.sub("^transit/", "MOUNT/", path).rstrip("/")
-    return next((route for route in ROUTES if method in route.methods and route.pattern.fullmatch(general)), None)
+    matches = (route for found in Router(ROUTES).match(path.rstrip("/")).values() for route, _ in found)
+    return next((route for route in matches if method in route.methods), None)
 
 
 @dataclass(frozen=True)

@@ -148,6 +148,13 @@ async def configure_cache(call: VaultRequest) -> Envelope:
     return Envelope({"size": size})
 
 
+async def reload(call: VaultRequest) -> Envelope:
+    """Terraform asks for this after it sets the cache size. All settings apply at once, so nothing is left to do."""
+    if bool(call.body.get("mounts")) == bool(fields.text(call.body, "plugin")):
+        raise InvalidField("plugin", "or mounts is required, but not both")
+    return Envelope({"reload_id": str(uuid.uuid4())})
+
+
 async def refuse_remount(call: VaultRequest) -> Envelope:
     """A key's material and ciphertexts are bound to its id, which has the path of its mount."""
     raise InvalidField("to", "a mount cannot be moved; back up its keys and restore them in the other mount")
@@ -249,6 +256,13 @@ ROUTES = (
             ("from", "to"),
             "is not supported: keys are bound to their mount; back them up and restore them in the other one",
         ),
+    ),
+    Route(
+        WRITE,
+        "sys/plugins/reload/backend",
+        reload,
+        "mounts plugin scope",
+        notes=dict.fromkeys(("mounts", "plugin", "scope"), "there is nothing to reload: settings apply at once"),
     ),
     Route(READ, "sys/internal/ui/mounts", list_for_interface),
     Route(READ, "sys/internal/ui/mounts/{path+}", probe),

@@ -27,10 +27,15 @@ def is_owner(claim: Ownership, creator: str) -> bool:
 def check_ownership(state: State, request: Request) -> None:
     """Refuses a request that was allowed on its caller's own keys, if one of them is another's."""
     for claim in request.owned or ():
-        key = state.keys.get(claim.key_id)
-        if key is not None and not is_owner(claim, key.creator or ""):
-            raise Refusal(
-                "PERMISSION_DENIED",
-                f"{request.principal} may change only its own keys, and keys/{claim.key_id} is not one of them",
-                principal=request.principal,
-            )
+        if (key := state.keys.get(claim.key_id)) is not None:
+            check_creator(request, claim.key_id, key.creator or "")
+
+
+def check_creator(request: Request, key_id: str, creator: str) -> None:
+    """The same for one id, which may also be that of a mount or of a discarded key."""
+    if any(claim.key_id == key_id and not is_owner(claim, creator) for claim in request.owned or ()):
+        raise Refusal(
+            "PERMISSION_DENIED",
+            f"{request.principal} may change only its own keys, and keys/{key_id} is not one of them",
+            principal=request.principal,
+        )

@@ -7,6 +7,7 @@ They are still rewrapped, backed up and counted like any other. Their material s
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from qkms_node.ledger.access.ownership import check_creator
 from qkms_node.ledger.commands import DiscardKey, Outcome, PurgeKey, RecoverKey
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionState
@@ -71,6 +72,7 @@ def discard(state: State, key: KeyRecord, grace_ms: int) -> KeyRecord:
 def recover_key(state: State, command: RecoverKey) -> Outcome:
     """Recovers a key unless its name is taken."""
     kept, name = find_discarded(state, command.key_id, command.delete_ms), f"keys/{command.key_id}"
+    check_creator(command.request, command.key_id, kept.creator or "")
     if state.is_taken(command.key_id):
         raise Refusal("KEY_EXISTS", f"{name} was created again; delete that key first", name=name)
     # A rewrap of another key that had this name may still be in the log; it must not match these versions.
@@ -92,7 +94,9 @@ def recover(state: State, kept: KeyRecord) -> KeyRecord:
 @applies(PurgeKey)
 def purge_key(state: State, command: PurgeKey) -> Outcome:
     """Erases a discarded key now."""
-    purge(state, find_discarded(state, command.key_id, command.delete_ms))
+    kept = find_discarded(state, command.key_id, command.delete_ms)
+    check_creator(command.request, command.key_id, kept.creator or "")
+    purge(state, kept)
     return Outcome(state.revision + 1, changed=True)
 
 

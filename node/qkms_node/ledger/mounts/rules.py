@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from qkms.key_ids import DEFAULT_MOUNT
+from qkms_node.ledger.access.ownership import check_creator
 from qkms_node.ledger.commands import DisableMount, EnableMount, Outcome, TuneMount
 from qkms_node.ledger.mounts.records import MountRecord
 from qkms_node.ledger.registry import applies
@@ -11,6 +12,11 @@ from qkms_node.ledger.state import Refusal, State
 MAX_MOUNTS = 2_000
 MAX_PER_CREATOR = 1_000
 MAX_SHOWN_BYTES = 2_048
+
+
+def resource_of(path: str) -> str:
+    """What access rules call a mount: the id of a key in it whose name is empty. So `team:*` covers `team`."""
+    return f"{path.replace('/', ':')}:"
 
 
 def find_mount(state: State, path: str) -> MountRecord | None:
@@ -33,6 +39,7 @@ def require_mount(state: State, path: str) -> MountRecord:
 def enable_mount(state: State, command: EnableMount) -> Outcome:
     """Enables a mount that is neither enabled nor above or below one. The default mount may be enabled again."""
     path = command.mount_path
+    _check_owner(state, command)
     if path != DEFAULT_MOUNT:
         for other in sorted({DEFAULT_MOUNT, *(each.path for each in state.mounts.values() if each.is_enabled)}):
             if f"{path}/".startswith(f"{other}/") or other.startswith(f"{path}/"):
@@ -45,6 +52,7 @@ def enable_mount(state: State, command: EnableMount) -> Outcome:
 def tune_mount(state: State, command: TuneMount) -> Outcome:
     """Changes the settings of a mount that exists."""
     record = require_mount(state, command.mount_path)
+    _check_owner(state, command)
     if command.disable_upsert is not None:
         record = replace(record, disable_upsert=command.disable_upsert)
     return _store(state, command, record)
@@ -53,9 +61,15 @@ def tune_mount(state: State, command: TuneMount) -> Outcome:
 @applies(DisableMount)
 def disable_mount(state: State, command: DisableMount) -> Outcome:
     """Removes a mount's record, if it has one."""
+    _check_owner(state, command)
     if state.mounts.pop(command.mount_path, None) is None:
         return Outcome(state.revision, note="already disabled")
     return Outcome(state.revision + 1, changed=True)
+
+
+def _check_owner(state: State, command: EnableMount | TuneMount | DisableMount) -> None:
+    if (record := find_mount(state, command.mount_path)) is not None:
+        check_creator(command.request, resource_of(record.path), record.creator)
 
 
 def _store(state: State, command: EnableMount | TuneMount, record: MountRecord) -> Outcome:
@@ -66,7 +80,7 @@ def _store(state: State, command: EnableMount | TuneMount, record: MountRecord) 
     if record == find_mount(state, record.path):
         return Outcome(state.revision, note="already so")
     if record.path not in state.mounts:
-        creator = command.request.principal
+        creator = "" if record.path == DEFAULT_MOUNT else command.request.principal
         _require_room(state, creator)
         record = replace(record, creator=creator, create_ms=state.time_ms)
     state.mounts[record.path] = record

@@ -1,8 +1,4 @@
-"""Use cases for the mounts of Vault's API, and the keys in them.
-
-A mount is authorized like a key in it whose name is empty: `team:` for the mount `team`. So a rule for the keys
-`team:*` covers the mount too.
-"""
+"""Use cases for the mounts of Vault's API, and the keys in them. A mount is authorized like a key."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -18,7 +14,7 @@ from qkms_node.ledger.keys.discarding import original_id, require_discardable
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.ledger.mounts.records import MountRecord
-from qkms_node.ledger.mounts.rules import MAX_MOUNTS, find_mount, require_mount
+from qkms_node.ledger.mounts.rules import MAX_MOUNTS, find_mount, require_mount, resource_of
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.deletion import Deletion
 from qkms_node.service.keys.listing import MAX_SCANNED
@@ -54,7 +50,7 @@ class Mounts:
 
     async def get(self, principal: str, path: str) -> MountRecord:
         """Returns one mount."""
-        await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.get", _resource(path))
+        await self._admit(principal, "keys.get", path)
         with self._store.view() as state:
             return require_mount(state, path)
 
@@ -67,7 +63,7 @@ class Mounts:
         return [
             record
             for record in records
-            if record.path == DEFAULT_MOUNT or self._guard.allows(principal, "keys.list", _resource(record.path))
+            if record.path == DEFAULT_MOUNT or self._allows(principal, "keys.list", record)
         ]
 
     async def list_keys(
@@ -77,7 +73,7 @@ class Mounts:
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.list")
         visible = []
         async for key in self._iterate_keys(path, after and join_key_id(path, after), deleted=deleted):
-            if self._guard.allows(principal, "keys.list", original_id(key.key_id)):
+            if self._guard.allows(principal, "keys.list", original_id(key.key_id), creator=key.creator or ""):
                 visible.append(key)
                 if len(visible) == limit:
                     break
@@ -85,7 +81,7 @@ class Mounts:
 
     async def enable(self, command: EnableMount) -> None:
         """Enables a mount."""
-        self._guard.require(command.request.principal, "keys.create", _resource(command.mount_path))
+        self._guard.require(command.request.principal, "keys.create", resource_of(command.mount_path))
         with self._store.view() as state:
             is_old = cluster_version(state) < INTEGRATIONS
         if not (is_old and command.mount_path == DEFAULT_MOUNT and not command.shown):
@@ -93,7 +89,7 @@ class Mounts:
 
     async def tune(self, command: TuneMount) -> None:
         """Changes the settings of a mount."""
-        self._guard.require(command.request.principal, "keys.update", _resource(command.mount_path))
+        self._guard.require(command.request.principal, "keys.update", resource_of(command.mount_path))
         await self._proposer.execute(command)
 
     async def disable(self, request: Request, path: str) -> bool:
@@ -102,7 +98,7 @@ class Mounts:
         Everybody shares the default mount, so there only the caller's own keys are deleted.
         """
         principal, is_shared = request.principal, path == DEFAULT_MOUNT
-        await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.delete", _resource(path))
+        await self._admit(principal, "keys.delete", path)
         doomed, is_left = [], False
         async for key in self._iterate_keys(path, "", deleted=False):
             if is_shared and not (key.transit and not key.transit.pinned and key.creator == principal):
@@ -120,6 +116,21 @@ class Mounts:
             await asyncio.gather(*(self._discard(request, key_id, place) for place, key_id in batch))
         await self._proposer.execute(DisableMount(request, path))
         return is_left
+
+    async def _admit(self, principal: str, action: str, path: str) -> None:
+        await admit(self._guard, self._freshness, LINEARIZABLE, principal, action, resource_of(path))
+        with self._store.view() as state:
+            record = find_mount(state, path)
+        if record is not None and not self._allows(principal, action, record):
+            raise QkmsError(
+                "PERMISSION_DENIED",
+                f"{principal} may {action} only on its own mounts, and {path}/ is not one of them",
+                principal=principal,
+                action=action,
+            )
+
+    def _allows(self, principal: str, action: str, record: MountRecord) -> bool:
+        return self._guard.allows(principal, action, resource_of(record.path), creator=record.creator)
 
     async def _discard(self, request: Request, key_id: str, place: int) -> None:
         part = replace(request, request_id=f"{request.request_id}/{place}")
@@ -141,7 +152,3 @@ class Mounts:
                 return
             after = ids[-1]
             await asyncio.sleep(0)
-
-
-def _resource(path: str) -> str:
-    return f"{path.replace('/', ':')}:"
