@@ -46,6 +46,7 @@ if TYPE_CHECKING:
         ImportParameters,
         Key,
         KeyEvent,
+        KeyImport,
         KeyState,
         KeyVersion,
         KnownCertificate,
@@ -77,6 +78,7 @@ if TYPE_CHECKING:
         Staging,
         Topology,
         Verification,
+        VersionFormat,
         VersionState,
     )
     from qkms_client.types.access import (
@@ -145,6 +147,7 @@ __all__ = [
     "IssuedToken",
     "Key",
     "KeyEvent",
+    "KeyImport",
     "KeyState",
     "KeyVersion",
     "KeyWatch",
@@ -186,6 +189,7 @@ __all__ = [
     "Tenant",
     "Topology",
     "Verification",
+    "VersionFormat",
     "VersionState",
     "at_least",
     "bounded",

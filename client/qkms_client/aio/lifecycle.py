@@ -9,12 +9,13 @@ from qkms.v1 import key_pb2 as pb
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.consistency import Consistency
 from qkms_client.errors import PermissionDenied, PrivateKeyInvalid
-from qkms_client.flows import import_export, retirement
+from qkms_client.flows import cloud_export, import_export, retirement, vault_import
 from qkms_client.flows import keys as flows
+from qkms_client.formats.cloud_imports import Cloud, CloudExport
 from qkms_client.formats.private_keys import is_der, to_pkcs8
 from qkms_client.retirement import QUIET, Retirement
 from qkms_client.transport.client_state import new_request_id
-from qkms_client.types import Activation, ImportParameters, Key, KeyVersion
+from qkms_client.types import Activation, ImportParameters, Key, KeyImport, KeyVersion
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name, version_name
 from qkms_client.types.secret import ExportedMaterial
@@ -199,6 +200,52 @@ class AsyncLifecycleCalls(AsyncRunner):
                         f"{target.name} is for {target.algorithm}; choose a key of the same algorithm"
                     )
         return await self.import_version(key, material, method, timeout=timeout)
+
+    async def import_vault_backup(
+        self,
+        key: str | Key,
+        backup: str | Octets,
+        *,
+        exportable: bool = False,
+        allow_rotation: bool = False,
+        timeout: float | None = None,
+    ) -> KeyImport:
+        """Creates a key with all versions of a backup from Vault's `transit/backup`, wrapped in transit.
+
+        `backup` may also be the output of `vault read`. Repeating the call changes nothing, except that it adds
+        the versions that Vault has made since. `exportable` also allows Vault's backups here. `allow_rotation`:
+        also if the key was imported into Vault without that.
+        Raises KeyExists, MaterialRejected, InvalidField, UpgradeRequired.
+        """
+        identifier = new_request_id(None)
+        flow = vault_import.import_vault_backup(
+            self._rules, key, backup, exportable, allow_rotation, identifier, timeout
+        )
+        return await self._run(flow)
+
+    async def export_for_cloud(
+        self,
+        key: str | Key | KeyVersion,
+        version: int | None = None,
+        *,
+        cloud: Cloud,
+        wrapping_key: Octets,
+        kid: str = "",
+        method: Method | None = None,
+        may_wrap_locally: bool = False,
+        timeout: float | None = None,
+    ) -> CloudExport:
+        """Returns a version as the file that a cloud imports, wrapped by the node to the cloud's RSA key.
+
+        `wrapping_key`: PEM or DER. `kid`: its identifier, for Azure. `method` is used if the cloud accepts it for
+        this key. `may_wrap_locally`: with an older node, get the key in clear and wrap it here.
+        Raises NotExportable, AlgorithmUnsuitable, WrappingRejected, InvalidField, UpgradeRequired.
+        """
+        name, public = version_name(key, version), bytes(wrapping_key)
+        flow = cloud_export.export_for_cloud(
+            self._rules, name, cloud, public, kid, method, may_wrap_locally, timeout
+        )
+        return await self._run(flow)
 
     async def export_wrapped(
         self,

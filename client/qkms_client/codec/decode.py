@@ -28,7 +28,8 @@ def key(message: key_pb2.Key, head: t.Header, replayed: bool = False) -> t.Key:
 
 def version(message: key_pb2.KeyVersion, head: t.Header, replayed: bool = False) -> t.KeyVersion:
     """A key version."""
-    return record(t.KeyVersion, message, replayed=replayed, header=head)
+    known = t.VersionFormat(message.format or t.VersionFormat.NATIVE)  # older nodes have no other
+    return record(t.KeyVersion, message, format=known, replayed=replayed, header=head)
 
 
 def import_parameters(message: key_pb2.ImportParameters, head: t.Header, replayed: bool) -> t.ImportParameters:

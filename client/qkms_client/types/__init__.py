@@ -44,11 +44,21 @@ if TYPE_CHECKING:
         Role,
         RootPolicy,
         SessionState,
+        VersionFormat,
         VersionState,
     )
     from qkms_client.types.header import Header
     from qkms_client.types.history import BackupStatus, History
-    from qkms_client.types.keys import Activation, ImportParameters, Key, KeyEvent, KeyVersion, Rotation, Staging
+    from qkms_client.types.keys import (
+        Activation,
+        ImportParameters,
+        Key,
+        KeyEvent,
+        KeyImport,
+        KeyVersion,
+        Rotation,
+        Staging,
+    )
     from qkms_client.types.links import Link, LinkAlarm, LinkKme, LinkSample
     from qkms_client.types.replacement import ReplacementAction, ReplacementStep
     from qkms_client.types.sessions import Session
@@ -73,6 +83,7 @@ __all__ = [
     "ImportParameters",
     "Key",
     "KeyEvent",
+    "KeyImport",
     "KeyState",
     "KeyVersion",
     "KnownCertificate",
@@ -111,6 +122,7 @@ __all__ = [
     "Staging",
     "Topology",
     "Verification",
+    "VersionFormat",
     "VersionState",
 ]
 

@@ -28,6 +28,14 @@ class Level(_Number):
     STALE_OK = 4
 
 
+class VersionFormat(_Number):
+    """The format of a version's ciphertexts. VAULT: that of Vault's transit engine, where it comes from."""
+
+    UNSPECIFIED = 0
+    NATIVE = 1
+    VAULT = 2
+
+
 class Grade(_Number):
     """Origin of a key's secrecy: a root seeded by post-quantum key exchange, QKD or both, or imported material."""
 

@@ -8,6 +8,7 @@ from qkms_client.types.enums import (
     EventType,
     Grade,
     KeyState,
+    VersionFormat,
     VersionState,
 )
 from qkms_client.types.header import Header
@@ -97,6 +98,22 @@ class KeyVersion:
     relayed: bool = False
     qber: float = 0.0
     replayed: bool = field(default=False, compare=False)
+    header: Header | None = field(default=None, compare=False, repr=False)
+    format: VersionFormat = VersionFormat.NATIVE
+
+
+@dataclass(frozen=True)
+class KeyImport:
+    """The result of importing a whole key. `versions`: the numbers in the backup.
+
+    `already_imported`: the key had all of them, and nothing changed. `may_rotate`: False if the backup is of
+    a key that takes only imported versions.
+    """
+
+    key: Key
+    versions: tuple[int, ...]
+    already_imported: bool
+    may_rotate: bool
     header: Header | None = field(default=None, compare=False, repr=False)
 
 

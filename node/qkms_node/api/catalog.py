@@ -41,6 +41,8 @@ from qkms_node.api.handlers.tokens import TokenHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
 from qkms_node.api.handlers.transit_encryption import TransitEncryptionHandlers
 from qkms_node.api.handlers.transit_keys import TransitKeyHandlers
+from qkms_node.api.handlers.transit_transfer import TransitTransferHandlers
+from qkms_node.api.handlers.whole_keys import WholeKeyHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.operations import Handlers, Operation
 from qkms_node.api.pipeline import Pipeline
@@ -73,6 +75,7 @@ class Api:
     keys: KeyHandlers
     staging: StagingHandlers
     import_export: ImportExportHandlers
+    whole_keys: WholeKeyHandlers
     crypto: CryptoHandlers
     batches: BatchHandlers
     sessions: SessionHandlers
@@ -93,6 +96,7 @@ class Api:
     transit: TransitHandlers
     transit_keys: TransitKeyHandlers
     transit_encryption: TransitEncryptionHandlers
+    transit_transfer: TransitTransferHandlers
     mounts: MountHandlers
     kmip: KmipHandlers
     objects: ObjectHandlers

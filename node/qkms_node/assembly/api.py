@@ -30,6 +30,8 @@ from qkms_node.api.handlers.tokens import TokenHandlers
 from qkms_node.api.handlers.transit import TransitHandlers
 from qkms_node.api.handlers.transit_encryption import TransitEncryptionHandlers
 from qkms_node.api.handlers.transit_keys import TransitKeyHandlers
+from qkms_node.api.handlers.transit_transfer import TransitTransferHandlers
+from qkms_node.api.handlers.whole_keys import WholeKeyHandlers
 from qkms_node.api.handlers.xks import XksHandlers
 from qkms_node.api.limiter import Limiter
 from qkms_node.api.pipeline import Pipeline
@@ -59,6 +61,7 @@ from qkms_node.service.crypto.transit_encryption import TransitEncryption
 from qkms_node.service.crypto.xks import MessageKeys
 from qkms_node.service.keys.deletion import Deletion
 from qkms_node.service.keys.import_export import ImportExport
+from qkms_node.service.keys.key_exports import KeyExports
 from qkms_node.service.keys.key_imports import KeyImports
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.keys.mounts import Mounts
@@ -67,6 +70,7 @@ from qkms_node.service.keys.transit import TransitKeys
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.voters import Voters
 from qkms_node.service.keys.watch import Watch
+from qkms_node.service.keys.wrapping_keys import WrappingKeys
 from qkms_node.service.kmip.material import ObjectMaterial
 from qkms_node.service.kmip.objects import ManagedObjects
 from qkms_node.service.qkd.status import LinkReporter
@@ -111,7 +115,10 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     import_export = ImportExport(guard, voters, store, roots, background.versions, materials, base.work)
     key_handlers = KeyHandlers(keys, watch, headers, config.limits)
     import_handlers = ImportExportHandlers(import_export, keys, headers)
-    key_imports = KeyImports(guard, voters, store, materials, VersionFactory(store, roots, base.work), base.work)
+    factory = VersionFactory(store, roots, base.work)
+    key_imports = KeyImports(guard, voters, store, freshness, materials, factory, base.work)
+    key_exports = KeyExports(guard, store, freshness, materials, base.work)
+    wrapping_keys = WrappingKeys(guard, store, freshness, materials, base.work)
     objects = ManagedObjects(guard, store, proposer, freshness, keys, key_imports)
     audit = Audit(config, guard, store, freshness, base.calls, background.anchorer, base.work)
     sealing = NodeSeal(config, guard, replica, store, roots, background.voter, background.successors)
@@ -135,6 +142,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         keys=key_handlers,
         staging=StagingHandlers(staging, keys, headers),
         import_export=import_handlers,
+        whole_keys=WholeKeyHandlers(key_imports, wrapping_keys, headers, config.limits),
         crypto=crypto,
         batches=BatchHandlers(pipeline, crypto, headers),
         sessions=SessionHandlers(Sessions(guard, store, roots, proposer, freshness), headers),
@@ -167,6 +175,9 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
             transit_keys, deletion, CertificateRequests(*uses), exportable, config.limits
         ),
         transit_encryption=TransitEncryptionHandlers(TransitEncryption(*uses)),
+        transit_transfer=TransitTransferHandlers(
+            key_imports, key_exports, wrapping_keys, base.work, config.limits
+        ),
         mounts=MountHandlers(Mounts(guard, store, proposer, freshness, deletion)),
         kmip=KmipHandlers(keys, exportable),
         objects=ObjectHandlers(objects, ObjectMaterial(*uses), keys, key_handlers, import_handlers, config.limits),

@@ -21,12 +21,13 @@ material is a bytes object and cannot be wiped.
 """
 
 import hashlib
+from collections.abc import Mapping
 from enum import IntEnum
 
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PrivateKey, MLKEM768PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.hashes import SHA1, SHA224, SHA256, SHA384, SHA512, HashAlgorithm
 from cryptography.hazmat.primitives.keywrap import (
     InvalidUnwrap,
     aes_key_unwrap_with_padding,
@@ -51,6 +52,15 @@ from qkms.redacted import Redacted
 MIN_RSA_BITS = 3072
 MAX_RSA_BITS = 8192
 _KEY_BYTES = 32
+_SHA256 = SHA256()
+OAEP_HASHES: Mapping[str, HashAlgorithm] = {
+    "SHA1": SHA1(),  # noqa: S303  (Azure prescribes it; collisions do not matter in OAEP)
+    "SHA224": SHA224(),
+    "SHA256": _SHA256,
+    "SHA384": SHA384(),
+    "SHA512": SHA512(),
+}
+"""The hashes that others use in CKM_RSA_AES_KEY_WRAP."""
 
 
 class WrappingRejected(CryptoError):
@@ -111,12 +121,15 @@ class WrappingPrivateKey(Redacted):
             return self._key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
         return self._key.private_bytes_raw()
 
-    def unwrap(self, wrapped: Octets, purpose: str) -> bytes:
-        """Unwraps the material. Raises WrappingRejected without the exact reason, which would be an oracle."""
+    def unwrap(self, wrapped: Octets, purpose: str, digest: HashAlgorithm = _SHA256) -> bytes:
+        """Unwraps the material; `digest` is that of RSA-OAEP.
+
+        Raises WrappingRejected without the exact reason, which would be an oracle.
+        """
         wrapped = bytes(wrapped)
         try:
             if isinstance(self._key, rsa.RSAPrivateKey):
-                return self._unwrap_rsa(self._key, wrapped)
+                return self._unwrap_rsa(self._key, wrapped, digest)
             ciphertext, encrypted = wrapped[:MLKEM_CIPHERTEXT_BYTES], wrapped[MLKEM_CIPHERTEXT_BYTES:]
             shared = self._key.decapsulate(ciphertext)
             return aes_key_unwrap_with_padding(_kwp_key(shared, purpose, self.public, ciphertext), encrypted)
@@ -125,11 +138,11 @@ class WrappingPrivateKey(Redacted):
                 "the material cannot be unwrapped: it was wrapped to another key or purpose, or was altered"
             ) from None
 
-    def _unwrap_rsa(self, key: rsa.RSAPrivateKey, wrapped: bytes) -> bytes:
+    def _unwrap_rsa(self, key: rsa.RSAPrivateKey, wrapped: bytes, digest: HashAlgorithm) -> bytes:
         if self.method is Method.RSA_OAEP_SHA256:
-            return key.decrypt(wrapped, _oaep())
+            return key.decrypt(wrapped, _oaep(digest))
         size = key.key_size // 8
-        kwp_key = key.decrypt(wrapped[:size], _oaep())
+        kwp_key = key.decrypt(wrapped[:size], _oaep(digest))
         if len(kwp_key) != _KEY_BYTES:
             raise InvalidUnwrap
         return aes_key_unwrap_with_padding(kwp_key, wrapped[size:])
@@ -144,18 +157,16 @@ def wrap(method: Method, public: bytes, material: Octets, purpose: str) -> bytes
     if not material:
         raise InvalidInput("there is no material to wrap")
     if method is Method.RSA_OAEP_SHA256_AES_KWP:
-        kwp_key = AESGCM.generate_key(8 * _KEY_BYTES)
-        wrapped_key = _encrypt_oaep(_load_rsa_public(public), kwp_key)
-        return wrapped_key + aes_key_wrap_with_padding(kwp_key, material)
+        return wrap_rsa_aes(load_rsa_public(public), material)
     if method is Method.RSA_OAEP_SHA256:
-        key = _load_rsa_public(public)
+        key = load_rsa_public(public)
         room = key.key_size // 8 - 2 * SHA256.digest_size - 2
         if len(material) > room:
             raise InvalidInput(
                 f"the material has {len(material)} bytes; the maximum for RSA-OAEP with this key is {room}; "
                 f"{Method.RSA_OAEP_SHA256_AES_KWP.name} and {Method.MLKEM768_AES_KWP.name} take any length"
             )
-        return _encrypt_oaep(key, material)
+        return encrypt_oaep(key, material)
     if len(public) != MLKEM_PUBLIC_BYTES:
         raise WrappingRejected(
             f"an ML-KEM-768 encapsulation key must have {MLKEM_PUBLIC_BYTES} bytes, not {len(public)}"
@@ -169,25 +180,33 @@ def wrap(method: Method, public: bytes, material: Octets, purpose: str) -> bytes
     return ciphertext + aes_key_wrap_with_padding(_kwp_key(shared, purpose, public, ciphertext), material)
 
 
-def _load_rsa_public(public: bytes) -> rsa.RSAPublicKey:
+def wrap_rsa_aes(key: rsa.RSAPublicKey, material: bytes, digest: HashAlgorithm = _SHA256) -> bytes:
+    """CKM_RSA_AES_KEY_WRAP of PKCS #11. Raises WrappingRejected."""
+    kwp_key = AESGCM.generate_key(8 * _KEY_BYTES)
+    return encrypt_oaep(key, kwp_key, digest) + aes_key_wrap_with_padding(kwp_key, material)
+
+
+def load_rsa_public(public: bytes, min_bits: int = MIN_RSA_BITS) -> rsa.RSAPublicKey:
+    """Reads a SubjectPublicKeyInfo in DER. Raises WrappingRejected."""
     try:
         key = load_der_public_key(public)
     except UNREADABLE as error:
         raise WrappingRejected("the RSA public key is not a DER SubjectPublicKeyInfo") from error
-    if not isinstance(key, rsa.RSAPublicKey) or not MIN_RSA_BITS <= key.key_size <= MAX_RSA_BITS:
-        raise WrappingRejected(f"the public key must be RSA of {MIN_RSA_BITS} to {MAX_RSA_BITS} bits")
+    if not isinstance(key, rsa.RSAPublicKey) or not min_bits <= key.key_size <= MAX_RSA_BITS:
+        raise WrappingRejected(f"the public key must be RSA of {min_bits} to {MAX_RSA_BITS} bits")
     return key
 
 
-def _encrypt_oaep(key: rsa.RSAPublicKey, data: bytes) -> bytes:
+def encrypt_oaep(key: rsa.RSAPublicKey, data: bytes, digest: HashAlgorithm = _SHA256) -> bytes:
+    """Encrypts data that fits into one RSA block. Raises WrappingRejected."""
     try:
-        return key.encrypt(data, _oaep())
+        return key.encrypt(data, _oaep(digest))
     except ValueError:
         raise WrappingRejected("the RSA public key cannot encrypt: its modulus is invalid") from None
 
 
-def _oaep() -> padding.OAEP:
-    return padding.OAEP(mgf=padding.MGF1(SHA256()), algorithm=SHA256(), label=None)
+def _oaep(digest: HashAlgorithm) -> padding.OAEP:
+    return padding.OAEP(mgf=padding.MGF1(digest), algorithm=digest, label=None)
 
 
 def _kwp_key(shared: bytes, purpose: str, public: bytes, ciphertext: bytes) -> bytes:

@@ -52,7 +52,7 @@ class _SignatureEncodingEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Sig
     SIGNATURE_ENCODING_UNSPECIFIED: _SignatureEncoding.ValueType  # 0
     """ECDSA: DER (RFC 3279, 2.2.3). RSA: I2OSP (RFC 8017). Others: as defined in their standard."""
     P1363: _SignatureEncoding.ValueType  # 1
-    """ECDSA as r || s, each as long as the curve's order (IEEE P1363, JWS): 64 or 96 bytes."""
+    """ECDSA as r || s, each as long as the curve's order (IEEE P1363, JWS): 64, 96 or 132 bytes."""
 
 class SignatureEncoding(_SignatureEncoding, metaclass=_SignatureEncodingEnumTypeWrapper):
     """The encoding of ECDSA signatures; every other algorithm has only one."""
@@ -60,7 +60,7 @@ class SignatureEncoding(_SignatureEncoding, metaclass=_SignatureEncodingEnumType
 SIGNATURE_ENCODING_UNSPECIFIED: SignatureEncoding.ValueType  # 0
 """ECDSA: DER (RFC 3279, 2.2.3). RSA: I2OSP (RFC 8017). Others: as defined in their standard."""
 P1363: SignatureEncoding.ValueType  # 1
-"""ECDSA as r || s, each as long as the curve's order (IEEE P1363, JWS): 64 or 96 bytes."""
+"""ECDSA as r || s, each as long as the curve's order (IEEE P1363, JWS): 64, 96 or 132 bytes."""
 Global___SignatureEncoding: _TypeAlias = SignatureEncoding  # noqa: Y015
 
 class _PublicKeyFormat:
@@ -1066,7 +1066,8 @@ class SignRequest(_message.Message):
     message: _builtins.bytes
     digest: _builtins.bytes
     """A hash computed by the caller, for messages of any length: SHA-256 of the message
-    (ECDSA_P256_SHA256, RSA_*), SHA-384 (ECDSA_P384_SHA384), or the message
+    (ECDSA_P256_SHA256, RSA_*), SHA-384 (ECDSA_P384_SHA384),
+    SHA-512 (ECDSA_P521_SHA512), or the message
     representative mu of ML-DSA (FIPS 204, 6.2; 64 bytes, which include the context).
     Not supported by ED25519 and SLH_DSA_*.
     """

@@ -225,6 +225,46 @@ any length. The wrapping keys of imports have 4096 bits. Not post-quantum.
 """
 Global___WrappingMethod: _TypeAlias = WrappingMethod  # noqa: Y015
 
+class _VersionFormat:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _VersionFormatEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VersionFormat.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    VERSION_FORMAT_UNSPECIFIED: _VersionFormat.ValueType  # 0
+    VERSION_FORMAT_NATIVE: _VersionFormat.ValueType  # 1
+    VERSION_FORMAT_VAULT: _VersionFormat.ValueType  # 2
+    """The version comes from Vault's transit engine, and keeps its formats."""
+
+class VersionFormat(_VersionFormat, metaclass=_VersionFormatEnumTypeWrapper):
+    """The format of a version's ciphertexts, and where its HMAC key comes from."""
+
+VERSION_FORMAT_UNSPECIFIED: VersionFormat.ValueType  # 0
+VERSION_FORMAT_NATIVE: VersionFormat.ValueType  # 1
+VERSION_FORMAT_VAULT: VersionFormat.ValueType  # 2
+"""The version comes from Vault's transit engine, and keeps its formats."""
+Global___VersionFormat: _TypeAlias = VersionFormat  # noqa: Y015
+
+class _Cloud:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _CloudEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Cloud.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    CLOUD_UNSPECIFIED: _Cloud.ValueType  # 0
+    CLOUD_AWS: _Cloud.ValueType  # 1
+    CLOUD_AZURE: _Cloud.ValueType  # 2
+    CLOUD_GCP: _Cloud.ValueType  # 3
+
+class Cloud(_Cloud, metaclass=_CloudEnumTypeWrapper):
+    """A cloud whose key management service imports wrapped keys."""
+
+CLOUD_UNSPECIFIED: Cloud.ValueType  # 0
+CLOUD_AWS: Cloud.ValueType  # 1
+CLOUD_AZURE: Cloud.ValueType  # 2
+CLOUD_GCP: Cloud.ValueType  # 3
+Global___Cloud: _TypeAlias = Cloud  # noqa: Y015
+
 class _KeyEventType:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -574,6 +614,7 @@ class KeyVersion(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     RELAYED_FIELD_NUMBER: _builtins.int
     QBER_FIELD_NUMBER: _builtins.int
+    FORMAT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}/versions/{n}"""
     version: _builtins.int
@@ -587,6 +628,8 @@ class KeyVersion(_message.Message):
     """Whether it is, or has been, under a root epoch that has relays."""
     qber: _builtins.float
     """The highest `qber` of the root epochs that it is, or has been, under."""
+    format: Global___VersionFormat.ValueType
+    """Unspecified in responses of older nodes, which have only native versions."""
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -620,10 +663,11 @@ class KeyVersion(_message.Message):
         reason: _builtins.str = ...,
         relayed: _builtins.bool = ...,
         qber: _builtins.float = ...,
+        format: Global___VersionFormat.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "staging", b"staging"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "grade", b"grade", "name", b"name", "qber", b"qber", "qkd_key_ids", b"qkd_key_ids", "reason", b"reason", "relayed", b"relayed", "root_epoch", b"root_epoch", "staging", b"staging", "state", b"state", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activate_time", b"activate_time", "compromise_time", b"compromise_time", "create_time", b"create_time", "destroy_time", b"destroy_time", "format", b"format", "grade", b"grade", "name", b"name", "qber", b"qber", "qkd_key_ids", b"qkd_key_ids", "reason", b"reason", "relayed", b"relayed", "root_epoch", b"root_epoch", "staging", b"staging", "state", b"state", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1890,6 +1934,219 @@ class ImportVersionResponse(_message.Message):
 Global___ImportVersionResponse: _TypeAlias = ImportVersionResponse  # noqa: Y015
 
 @_typing.final
+class KeyBundle(_message.Message):
+    """A key with all its versions in clear. It is only ever sent wrapped. The settings
+    without a comment are those of Vault's transit engine.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_ID_FIELD_NUMBER: _builtins.int
+    ALGORITHM_FIELD_NUMBER: _builtins.int
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    MIN_DECRYPT_VERSION_FIELD_NUMBER: _builtins.int
+    MIN_ENCRYPT_VERSION_FIELD_NUMBER: _builtins.int
+    MIN_AVAILABLE_VERSION_FIELD_NUMBER: _builtins.int
+    ROTATION_PERIOD_FIELD_NUMBER: _builtins.int
+    EXPORTABLE_FIELD_NUMBER: _builtins.int
+    ALLOW_PLAINTEXT_BACKUP_FIELD_NUMBER: _builtins.int
+    DELETION_ALLOWED_FIELD_NUMBER: _builtins.int
+    DERIVED_FIELD_NUMBER: _builtins.int
+    CONVERGENT_FIELD_NUMBER: _builtins.int
+    IMPORTED_FIELD_NUMBER: _builtins.int
+    ALLOW_ROTATION_FIELD_NUMBER: _builtins.int
+    KEY_SIZE_FIELD_NUMBER: _builtins.int
+    key_id: _builtins.str
+    """The name that the key had."""
+    algorithm: Global___KeyAlgorithm.ValueType
+    min_decrypt_version: _builtins.int
+    min_encrypt_version: _builtins.int
+    min_available_version: _builtins.int
+    exportable: _builtins.bool
+    allow_plaintext_backup: _builtins.bool
+    deletion_allowed: _builtins.bool
+    derived: _builtins.bool
+    convergent: _builtins.bool
+    imported: _builtins.bool
+    allow_rotation: _builtins.bool
+    key_size: _builtins.int
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___BundledVersion]:
+        """In ascending order; up to 3,700, with up to 256 KiB of material together."""
+
+    @_builtins.property
+    def rotation_period(self) -> _duration_pb2.Duration: ...
+    def __init__(
+        self,
+        *,
+        key_id: _builtins.str = ...,
+        algorithm: Global___KeyAlgorithm.ValueType = ...,
+        versions: _abc.Iterable[Global___BundledVersion] | None = ...,
+        min_decrypt_version: _builtins.int = ...,
+        min_encrypt_version: _builtins.int = ...,
+        min_available_version: _builtins.int = ...,
+        rotation_period: _duration_pb2.Duration | None = ...,
+        exportable: _builtins.bool = ...,
+        allow_plaintext_backup: _builtins.bool = ...,
+        deletion_allowed: _builtins.bool = ...,
+        derived: _builtins.bool = ...,
+        convergent: _builtins.bool = ...,
+        imported: _builtins.bool = ...,
+        allow_rotation: _builtins.bool = ...,
+        key_size: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["rotation_period", b"rotation_period"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_plaintext_backup", b"allow_plaintext_backup", "allow_rotation", b"allow_rotation", "convergent", b"convergent", "deletion_allowed", b"deletion_allowed", "derived", b"derived", "exportable", b"exportable", "imported", b"imported", "key_id", b"key_id", "key_size", b"key_size", "min_available_version", b"min_available_version", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "rotation_period", b"rotation_period", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeyBundle: _TypeAlias = KeyBundle  # noqa: Y015
+
+@_typing.final
+class BundledVersion(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    MATERIAL_FIELD_NUMBER: _builtins.int
+    FORMAT_FIELD_NUMBER: _builtins.int
+    HMAC_KEY_FIELD_NUMBER: _builtins.int
+    BOUND_KEY_ID_FIELD_NUMBER: _builtins.int
+    CREATE_TIME_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_CHAIN_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    material: _builtins.bytes
+    """In the form that ImportVersion accepts."""
+    format: Global___VersionFormat.ValueType
+    hmac_key: _builtins.bytes
+    """Vault's separate HMAC key. A native version derives its own."""
+    bound_key_id: _builtins.str
+    """Of a native version: the id of the key that its ciphertexts and HMACs are bound to."""
+    certificate_chain: _builtins.str
+    """Certificates in PEM, the version's own first."""
+    @_builtins.property
+    def create_time(self) -> _timestamp_pb2.Timestamp: ...
+    def __init__(
+        self,
+        *,
+        version: _builtins.int = ...,
+        material: _builtins.bytes = ...,
+        format: Global___VersionFormat.ValueType = ...,
+        hmac_key: _builtins.bytes = ...,
+        bound_key_id: _builtins.str = ...,
+        create_time: _timestamp_pb2.Timestamp | None = ...,
+        certificate_chain: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bound_key_id", b"bound_key_id", "certificate_chain", b"certificate_chain", "create_time", b"create_time", "format", b"format", "hmac_key", b"hmac_key", "material", b"material", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BundledVersion: _TypeAlias = BundledVersion  # noqa: Y015
+
+@_typing.final
+class GetWrappingKeyRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """keys/{key_id}, the key that is to be imported."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetWrappingKeyRequest: _TypeAlias = GetWrappingKeyRequest  # noqa: Y015
+
+@_typing.final
+class GetWrappingKeyResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    public_key: _builtins.bytes
+    """An ML-KEM-768 encapsulation key, 1,184 bytes."""
+    @_builtins.property
+    def header(self) -> _common_pb2.ResponseHeader: ...
+    def __init__(
+        self,
+        *,
+        header: _common_pb2.ResponseHeader | None = ...,
+        public_key: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "public_key", b"public_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetWrappingKeyResponse: _TypeAlias = GetWrappingKeyResponse  # noqa: Y015
+
+@_typing.final
+class ImportKeyRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    KEY_ID_FIELD_NUMBER: _builtins.int
+    WRAPPED_BUNDLE_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    key_id: _builtins.str
+    wrapped_bundle: _builtins.bytes
+    """A KeyBundle, wrapped with MLKEM768_AES_KWP for the purpose keys/{key_id}."""
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        key_id: _builtins.str = ...,
+        wrapped_bundle: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key_id", b"key_id", "request_id", b"request_id", "wrapped_bundle", b"wrapped_bundle"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImportKeyRequest: _TypeAlias = ImportKeyRequest  # noqa: Y015
+
+@_typing.final
+class ImportKeyResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    ALREADY_IMPORTED_FIELD_NUMBER: _builtins.int
+    REPLAYED_FIELD_NUMBER: _builtins.int
+    already_imported: _builtins.bool
+    """The key had all these versions, and nothing changed."""
+    replayed: _builtins.bool
+    @_builtins.property
+    def header(self) -> _common_pb2.ResponseHeader: ...
+    @_builtins.property
+    def key(self) -> Global___Key: ...
+    def __init__(
+        self,
+        *,
+        header: _common_pb2.ResponseHeader | None = ...,
+        key: Global___Key | None = ...,
+        already_imported: _builtins.bool = ...,
+        replayed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["already_imported", b"already_imported", "header", b"header", "key", b"key", "replayed", b"replayed"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImportKeyResponse: _TypeAlias = ImportKeyResponse  # noqa: Y015
+
+@_typing.final
 class ExportVersionRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1897,11 +2154,19 @@ class ExportVersionRequest(_message.Message):
     METHOD_FIELD_NUMBER: _builtins.int
     PUBLIC_KEY_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    CLOUD_FIELD_NUMBER: _builtins.int
+    PREFERRED_METHOD_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}/versions/{n}"""
     method: Global___WrappingMethod.ValueType
     public_key: _builtins.bytes
     """Encoded as in ImportParameters. RSA keys must have 3072 to 8192 bits."""
+    cloud: Global___Cloud.ValueType
+    """Wraps for this cloud's import, with an RSA key of at least 2048 bits. Leave `method`
+    unspecified then, so that older nodes refuse the request.
+    """
+    preferred_method: Global___WrappingMethod.ValueType
+    """With `cloud`: the method to use if the cloud accepts it for this key."""
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -1911,10 +2176,12 @@ class ExportVersionRequest(_message.Message):
         method: Global___WrappingMethod.ValueType = ...,
         public_key: _builtins.bytes = ...,
         consistency: _common_pb2.Consistency | None = ...,
+        cloud: Global___Cloud.ValueType = ...,
+        preferred_method: Global___WrappingMethod.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "method", b"method", "name", b"name", "public_key", b"public_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cloud", b"cloud", "consistency", b"consistency", "method", b"method", "name", b"name", "preferred_method", b"preferred_method", "public_key", b"public_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1928,12 +2195,15 @@ class ExportVersionResponse(_message.Message):
     WRAPPED_MATERIAL_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     GRADE_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
     wrapped_material: _builtins.bytes
     """The wrapped material, in the form that ImportVersion accepts; private keys are
     PKCS #8 in DER.
     """
     version: _builtins.int
     grade: _common_pb2.Grade.ValueType
+    method: Global___WrappingMethod.ValueType
+    """Unspecified for Azure, which takes RSA_OAEP_SHA256_AES_KWP with SHA-1 instead."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
     def __init__(
@@ -1943,10 +2213,11 @@ class ExportVersionResponse(_message.Message):
         wrapped_material: _builtins.bytes = ...,
         version: _builtins.int = ...,
         grade: _common_pb2.Grade.ValueType = ...,
+        method: Global___WrappingMethod.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "header", b"header", "version", b"version", "wrapped_material", b"wrapped_material"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "header", b"header", "method", b"method", "version", b"version", "wrapped_material", b"wrapped_material"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

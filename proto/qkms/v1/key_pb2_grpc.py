@@ -114,6 +114,16 @@ class KeyServiceStub:
                 request_serializer=qkms_dot_v1_dot_key__pb2.ImportVersionRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_key__pb2.ImportVersionResponse.FromString,
                 _registered_method=True)
+        self.GetWrappingKey = channel.unary_unary(
+                '/qkms.v1.KeyService/GetWrappingKey',
+                request_serializer=qkms_dot_v1_dot_key__pb2.GetWrappingKeyRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_key__pb2.GetWrappingKeyResponse.FromString,
+                _registered_method=True)
+        self.ImportKey = channel.unary_unary(
+                '/qkms.v1.KeyService/ImportKey',
+                request_serializer=qkms_dot_v1_dot_key__pb2.ImportKeyRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_key__pb2.ImportKeyResponse.FromString,
+                _registered_method=True)
         self.ExportVersion = channel.unary_unary(
                 '/qkms.v1.KeyService/ExportVersion',
                 request_serializer=qkms_dot_v1_dot_key__pb2.ExportVersionRequest.SerializeToString,
@@ -358,6 +368,32 @@ class KeyServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetWrappingKey(self, request, context):
+        """Returns the cluster's public key for ImportKey, which the first call creates.
+
+        Action: `keys.import`.
+        Idempotency: read; the key is the same at every node.
+        Consistency: LINEARIZABLE.
+        Errors: ROOT_NOT_READY.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ImportKey(self, request, context):
+        """Creates a key with all its versions, of grade IMPORTED, and makes the last one primary.
+        If the key exists with the same versions, it gets only the later ones, and keeps its settings.
+
+        Action: `keys.import` and `keys.create`; if the key exists, also `keys.activate` or `keys.rotate`.
+        Idempotency: `request_id`; also by its content.
+        Consistency: a committed write.
+        Errors: KEY_EXISTS, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW,
+        RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ExportVersion(self, request, context):
         """Returns the material of a version of an exportable key, wrapped to the caller's
         public key.
@@ -366,7 +402,8 @@ class KeyServiceServicer:
         Idempotency: read; wrapped again each time.
         Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
         Errors: KEY_NOT_FOUND, KEY_DISABLED, VERSION_NOT_FOUND, NOT_EXPORTABLE, WRAPPING_REJECTED, VERSION_STAGED,
-        VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ROOT_NOT_READY.
+        VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ALGORITHM_UNSUITABLE,
+        ROOT_NOT_READY.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -518,6 +555,16 @@ def add_KeyServiceServicer_to_server(servicer, server):
                     servicer.ImportVersion,
                     request_deserializer=qkms_dot_v1_dot_key__pb2.ImportVersionRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_key__pb2.ImportVersionResponse.SerializeToString,
+            ),
+            'GetWrappingKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetWrappingKey,
+                    request_deserializer=qkms_dot_v1_dot_key__pb2.GetWrappingKeyRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_key__pb2.GetWrappingKeyResponse.SerializeToString,
+            ),
+            'ImportKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.ImportKey,
+                    request_deserializer=qkms_dot_v1_dot_key__pb2.ImportKeyRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_key__pb2.ImportKeyResponse.SerializeToString,
             ),
             'ExportVersion': grpc.unary_unary_rpc_method_handler(
                     servicer.ExportVersion,
@@ -982,6 +1029,60 @@ class KeyService:
             '/qkms.v1.KeyService/ImportVersion',
             qkms_dot_v1_dot_key__pb2.ImportVersionRequest.SerializeToString,
             qkms_dot_v1_dot_key__pb2.ImportVersionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetWrappingKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.KeyService/GetWrappingKey',
+            qkms_dot_v1_dot_key__pb2.GetWrappingKeyRequest.SerializeToString,
+            qkms_dot_v1_dot_key__pb2.GetWrappingKeyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ImportKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.KeyService/ImportKey',
+            qkms_dot_v1_dot_key__pb2.ImportKeyRequest.SerializeToString,
+            qkms_dot_v1_dot_key__pb2.ImportKeyResponse.FromString,
             options,
             channel_credentials,
             insecure,

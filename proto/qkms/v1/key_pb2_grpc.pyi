@@ -185,6 +185,24 @@ class KeyServiceStub:
     Errors: KEY_NOT_FOUND, IMPORT_NOT_FOUND, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING,
       GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
     """
+    GetWrappingKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.GetWrappingKeyRequest, _key_pb2.GetWrappingKeyResponse]
+    """Returns the cluster's public key for ImportKey, which the first call creates.
+
+    Action: `keys.import`.
+    Idempotency: read; the key is the same at every node.
+    Consistency: LINEARIZABLE.
+    Errors: ROOT_NOT_READY.
+    """
+    ImportKey: _grpc.UnaryUnaryMultiCallable[_key_pb2.ImportKeyRequest, _key_pb2.ImportKeyResponse]
+    """Creates a key with all its versions, of grade IMPORTED, and makes the last one primary.
+    If the key exists with the same versions, it gets only the later ones, and keeps its settings.
+
+    Action: `keys.import` and `keys.create`; if the key exists, also `keys.activate` or `keys.rotate`.
+    Idempotency: `request_id`; also by its content.
+    Consistency: a committed write.
+    Errors: KEY_EXISTS, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW,
+      RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+    """
     ExportVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.ExportVersionRequest, _key_pb2.ExportVersionResponse]
     """Returns the material of a version of an exportable key, wrapped to the caller's
     public key.
@@ -193,7 +211,8 @@ class KeyServiceStub:
     Idempotency: read; wrapped again each time.
     Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
     Errors: KEY_NOT_FOUND, KEY_DISABLED, VERSION_NOT_FOUND, NOT_EXPORTABLE, WRAPPING_REJECTED, VERSION_STAGED,
-      VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ROOT_NOT_READY.
+      VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
     """
     DisableVersion: _grpc.UnaryUnaryMultiCallable[_key_pb2.DisableVersionRequest, _key_pb2.DisableVersionResponse]
     """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
@@ -388,6 +407,24 @@ class KeyServiceAsyncStub(KeyServiceStub):
     Errors: KEY_NOT_FOUND, IMPORT_NOT_FOUND, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING,
       GRADE_TOO_LOW, RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
     """
+    GetWrappingKey: _aio.UnaryUnaryMultiCallable[_key_pb2.GetWrappingKeyRequest, _key_pb2.GetWrappingKeyResponse]  # type: ignore[assignment]
+    """Returns the cluster's public key for ImportKey, which the first call creates.
+
+    Action: `keys.import`.
+    Idempotency: read; the key is the same at every node.
+    Consistency: LINEARIZABLE.
+    Errors: ROOT_NOT_READY.
+    """
+    ImportKey: _aio.UnaryUnaryMultiCallable[_key_pb2.ImportKeyRequest, _key_pb2.ImportKeyResponse]  # type: ignore[assignment]
+    """Creates a key with all its versions, of grade IMPORTED, and makes the last one primary.
+    If the key exists with the same versions, it gets only the later ones, and keeps its settings.
+
+    Action: `keys.import` and `keys.create`; if the key exists, also `keys.activate` or `keys.rotate`.
+    Idempotency: `request_id`; also by its content.
+    Consistency: a committed write.
+    Errors: KEY_EXISTS, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW,
+      RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+    """
     ExportVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.ExportVersionRequest, _key_pb2.ExportVersionResponse]  # type: ignore[assignment]
     """Returns the material of a version of an exportable key, wrapped to the caller's
     public key.
@@ -396,7 +433,8 @@ class KeyServiceAsyncStub(KeyServiceStub):
     Idempotency: read; wrapped again each time.
     Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
     Errors: KEY_NOT_FOUND, KEY_DISABLED, VERSION_NOT_FOUND, NOT_EXPORTABLE, WRAPPING_REJECTED, VERSION_STAGED,
-      VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ROOT_NOT_READY.
+      VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ALGORITHM_UNSUITABLE,
+      ROOT_NOT_READY.
     """
     DisableVersion: _aio.UnaryUnaryMultiCallable[_key_pb2.DisableVersionRequest, _key_pb2.DisableVersionResponse]  # type: ignore[assignment]
     """Suspends a version: it neither encrypts nor decrypts until it is enabled again.
@@ -686,6 +724,36 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
+    def GetWrappingKey(
+        self,
+        request: _key_pb2.GetWrappingKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_key_pb2.GetWrappingKeyResponse, _abc.Awaitable[_key_pb2.GetWrappingKeyResponse]]:
+        """Returns the cluster's public key for ImportKey, which the first call creates.
+
+        Action: `keys.import`.
+        Idempotency: read; the key is the same at every node.
+        Consistency: LINEARIZABLE.
+        Errors: ROOT_NOT_READY.
+        """
+
+    @_abc_1.abstractmethod
+    def ImportKey(
+        self,
+        request: _key_pb2.ImportKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_key_pb2.ImportKeyResponse, _abc.Awaitable[_key_pb2.ImportKeyResponse]]:
+        """Creates a key with all its versions, of grade IMPORTED, and makes the last one primary.
+        If the key exists with the same versions, it gets only the later ones, and keeps its settings.
+
+        Action: `keys.import` and `keys.create`; if the key exists, also `keys.activate` or `keys.rotate`.
+        Idempotency: `request_id`; also by its content.
+        Consistency: a committed write.
+        Errors: KEY_EXISTS, WRAPPING_REJECTED, MATERIAL_REJECTED, KEY_DISABLED, ROTATION_PENDING, GRADE_TOO_LOW,
+          RELAYS_REFUSED, QBER_TOO_HIGH, QUOTA_EXCEEDED, ROOT_NOT_READY.
+        """
+
+    @_abc_1.abstractmethod
     def ExportVersion(
         self,
         request: _key_pb2.ExportVersionRequest,
@@ -698,7 +766,8 @@ class KeyServiceServicer(metaclass=_abc_1.ABCMeta):
         Idempotency: read; wrapped again each time.
         Consistency: the caller's choice, within the key's max_staleness; default LINEARIZABLE.
         Errors: KEY_NOT_FOUND, KEY_DISABLED, VERSION_NOT_FOUND, NOT_EXPORTABLE, WRAPPING_REJECTED, VERSION_STAGED,
-          VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ROOT_NOT_READY.
+          VERSION_DISABLED, VERSION_COMPROMISED, VERSION_DESTROYED, VERSION_TOO_OLD, ALGORITHM_UNSUITABLE,
+          ROOT_NOT_READY.
         """
 
     @_abc_1.abstractmethod

@@ -1,14 +1,18 @@
 """The methods of KeyService that import and export wrapped key material."""
 
+from qkms.crypto.clouds import Cloud
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields, key_fields, messages
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.handlers.keys import convert_version
 from qkms_node.api.operations import Handlers, read, write
-from qkms_node.service.keys.import_export import ImportExport
+from qkms_node.errors import InvalidField
+from qkms_node.service.keys.import_export import ImportExport, Recipient
 from qkms_node.service.keys.lifecycle import Keys
 from qkms_node.service.ledger.freshness import LINEARIZABLE
+
+_CLOUDS = {pb.Cloud.Value(f"CLOUD_{cloud.name}"): cloud for cloud in Cloud}
 
 
 class ImportExportHandlers(Handlers):
@@ -53,13 +57,26 @@ class ImportExportHandlers(Handlers):
     async def ExportVersion(self, caller: Caller, request: pb.ExportVersionRequest) -> pb.ExportVersionResponse:
         wanted = fields.parse_consistency(request.consistency, request.HasField("consistency")) or LINEARIZABLE
         key_id, number = fields.version_name("name", request.name)
-        method = key_fields.method(request.method)
-        wrapped, version = await self._import_export.export(
-            caller.principal, key_id, number, method, request.public_key, wanted
+        wrapped, method, version = await self._import_export.export(
+            caller.principal, key_id, number, _read_recipient(request), wanted
         )
         return pb.ExportVersionResponse(
             header=self._headers.make(wanted),
             wrapped_material=wrapped,
             version=version.version,
             grade=int(version.grade),  # type: ignore[arg-type]
+            method=int(method or 0),  # type: ignore[arg-type]
         )
+
+
+def _read_recipient(request: pb.ExportVersionRequest) -> Recipient:
+    if not request.cloud:
+        if request.preferred_method:
+            raise InvalidField("preferred_method", "needs cloud; without it, set method")
+        return Recipient(request.public_key, key_fields.method(request.method))
+    if request.cloud not in _CLOUDS:
+        raise InvalidField("cloud", f"is unknown; use one of {', '.join(pb.Cloud.keys()[1:])}")
+    if request.method:
+        raise InvalidField("cloud", "cannot be combined with method; set preferred_method instead")
+    preferred = key_fields.method(request.preferred_method) if request.preferred_method else None
+    return Recipient(request.public_key, preferred, _CLOUDS[request.cloud])

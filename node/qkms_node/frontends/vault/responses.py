@@ -58,14 +58,19 @@ def respond(result: Envelope, warnings: Sequence[str] = ()) -> Response:
     return encode_json((result.data or {}) | envelope if result.is_flat else envelope, result.status)
 
 
+class ServerError(QkmsError):
+    """A refusal that clients expect with status 500, because Vault sends it so."""
+
+
 def status_of(error: QkmsError) -> int:
     """The HTTP status for an error."""
-    return STATUS.get(status_code(error), 400)
+    return 500 if isinstance(error, ServerError) else STATUS.get(status_code(error), 400)
 
 
 def encode_refusal(error: QkmsError, *, is_read: bool = False) -> Response:
     """The response to a request that failed. As in Vault, a missing key is 404 only for a read."""
-    status = 404 if is_read and error.code in ("KEY_NOT_FOUND", "KEY_DELETED") else status_of(error)
+    is_missing = error.code in ("KEY_NOT_FOUND", "KEY_DELETED") and not isinstance(error, ServerError)
+    status = 404 if is_read and is_missing else status_of(error)
     wait = {} if error.retry_after_s is None else {"Retry-After": str(max(1, round(error.retry_after_s)))}
     return encode_errors(status, f"{error.message} ({error.code})", headers=wait)
 

@@ -42,6 +42,8 @@ def build_detail(command: c.AnyCommand) -> dict[str, Any] | None:
             fields = {"version": command.new.version}
         case c.ImportKey():
             fields = {"version": command.versions[-1].version}
+            if command.when_present is c.WhenPresent.REPLACE:
+                fields["grace_ms"] = command.grace_ms
         case c.ChangeObject():
             fields = {"restrictions": command.record.restrictions, "is_note": bool(command.request.forget)}
         case c.ReportBackup():

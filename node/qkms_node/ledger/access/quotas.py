@@ -6,12 +6,12 @@ patterns match its initiator. A repeated command that adds nothing passes; its
 own rule reports the retry.
 """
 
+from qkms.key_ids import tenant_of
 from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.ledger.access.records import TenantRecord
-from qkms_node.ledger.commands import AnyCommand, CreateKey, ImportKey, OpenSession
+from qkms_node.ledger.commands import AnyCommand, CreateKey, ImportKey, OpenSession, WhenPresent
 from qkms_node.ledger.keys.importing import list_missing
 from qkms_node.ledger.state import Refusal, State
-from qkms_node.ledger.store.counted import tenant_of
 
 
 def check_quota(state: State, command: AnyCommand) -> None:
@@ -31,7 +31,10 @@ def check_quota(state: State, command: AnyCommand) -> None:
     owner = state.tenants.get(tenant_of(key_id)) if adds else None
     if owner is None or (isinstance(command, CreateKey) and state.is_taken(key_id)):
         return
-    if key_id not in state.keys:
+    # A key that is replaced still counts until it is erased.
+    if key_id not in state.keys or (
+        isinstance(command, ImportKey) and command.when_present is WhenPresent.REPLACE
+    ):
         _check(owner, "keys", state.keys.counts["tenant"][owner.tenant_id], owner.max_keys)
     if versions:
         _check(owner, "versions", state.versions.counts["tenant"][owner.tenant_id], owner.max_versions, versions)

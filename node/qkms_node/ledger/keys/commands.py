@@ -181,7 +181,7 @@ class ImportVersion(Mutation, frozen=True, tag="import_version"):
 
 
 class ImportedVersion(msgspec.Struct, frozen=True, array_like=True):
-    """A NewVersion from elsewhere, in a compact form. `create_ms` 0: now."""
+    """A NewVersion from elsewhere, in a compact form. `create_ms` 0: now. `chain`: certificates in PEM."""
 
     version: int
     wrapped: bytes
@@ -189,6 +189,7 @@ class ImportedVersion(msgspec.Struct, frozen=True, array_like=True):
     public_key: bytes = b""
     create_ms: int = 0
     origin: Origin | None = None
+    chain: str = ""
 
 
 class WhenPresent(IntEnum):
@@ -199,6 +200,8 @@ class WhenPresent(IntEnum):
     """If the key has the same material under the same numbers, adds the later versions; otherwise refuses."""
     APPEND = 3
     """Requires the key, and adds the versions after its own. Needs `numbered_here`."""
+    REPLACE = 4
+    """Discards the key, which is erased after `grace_ms`."""
 
 
 class ImportKey(Mutation, frozen=True, tag="import_key"):
@@ -219,6 +222,7 @@ class ImportKey(Mutation, frozen=True, tag="import_key"):
     min_encrypt: int = 0
     wrapping_key_id: str = ""
     authorized_as_new: bool = False
+    grace_ms: int = 0
 
     @property
     def key_id(self) -> str:

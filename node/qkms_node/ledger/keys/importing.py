@@ -15,11 +15,14 @@ from qkms_node.ledger.commands import CreateKey, ImportedVersion, ImportKey, Out
 from qkms_node.ledger.keys.conditions import (
     PROPOSAL_STALE,
     public,
+    require_context_fits,
     require_enabled,
     require_grade,
+    require_leases_fit,
     require_none_staged,
     usable_root,
 )
+from qkms_node.ledger.keys.discarding import discard, require_discardable
 from qkms_node.ledger.keys.numbers import list_run_starts, next_number
 from qkms_node.ledger.keys.records import KeyRecord, StagingRecord, TransitRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.rules import create_key, make_primary
@@ -31,17 +34,7 @@ from qkms_node.ledger.state import Refusal, State
 @applies(ImportKey)
 def import_key(state: State, command: ImportKey) -> Outcome:
     """Creates the key unless it exists, adds the versions that it lacks, and makes the last one primary."""
-    key = state.keys.get(command.key_id)
-    if command.when_present is WhenPresent.APPEND:
-        key = state.key(command.key_id)
-    elif command.when_present is WhenPresent.REFUSE:
-        key = None
-    elif key is not None and command.authorized_as_new:
-        raise Refusal(PROPOSAL_STALE, f"keys/{key.key_id} was created meanwhile")
-    elif key is not None and (conflict := _find_conflict(state, key, command)):
-        name = f"keys/{key.key_id}"
-        raise Refusal("KEY_EXISTS", f"{name} exists already, and {conflict}; choose another key_id", name=name)
-    missing = list_missing(state, command)
+    key, missing = _find_target(state, command), list_missing(state, command)
     if key is not None:
         if not missing:
             primary = public(state.versions[key.key_id, key.primary])
@@ -52,11 +45,16 @@ def import_key(state: State, command: ImportKey) -> Outcome:
         raise Refusal(PROPOSAL_STALE, f"the next version of keys/{command.key_id} is {expected}")
     records = _build_records(state, command, key or command.key, missing)
     if key is None:
+        if command.when_present is WhenPresent.REPLACE and command.key_id in state.keys:
+            discard(state, state.keys[command.key_id], command.grace_ms)
         create_key(state, command.key)
         key = replace(state.keys[command.key_id], min_decrypt=command.min_decrypt, min_encrypt=command.min_encrypt)
     for record in records:
         state.versions[key.key_id, record.version] = record
         state.unconfirmed[key.key_id, record.version] = state.revision + 1
+    for new in missing:
+        if new.chain:
+            state.chains[key.key_id, new.version] = new.chain
     numbers = [key.version_count, *(record.version for record in records)]
     starts = {number for before, number in pairwise(numbers) if number != before + 1} - {*list_run_starts(state)}
     run_starts = (*(key.run_starts or ()), *sorted(starts)) or UNSET
@@ -72,15 +70,33 @@ def list_missing(state: State, command: ImportKey) -> list[ImportedVersion]:
     return [version for version in command.versions if version.version > highest]
 
 
+def _find_target(state: State, command: ImportKey) -> KeyRecord | None:
+    """The key to add the versions to; None if it is to be created. Refuses if the existing key does not fit."""
+    mode, name, creation = command.when_present, f"keys/{command.key_id}", command.key
+    key = state.key(command.key_id) if mode is WhenPresent.APPEND else state.keys.get(command.key_id)
+    if key is None or mode is WhenPresent.REFUSE:
+        return None
+    if command.authorized_as_new:
+        raise Refusal(PROPOSAL_STALE, f"{name} was created meanwhile")
+    if mode is WhenPresent.REPLACE:
+        require_discardable(key)
+        # Once the old key is discarded, creating the new one must not be refused.
+        require_context_fits(creation.key_id, creation.algorithm, creation.required_context)
+        require_leases_fit(creation.key_id, creation.algorithm, creation.allow_leases)
+        return None
+    if conflict := _find_conflict(state, key, command):
+        raise Refusal("KEY_EXISTS", f"{name} exists already, and {conflict}; choose another key_id", name=name)
+    return key
+
+
 def _find_conflict(state: State, key: KeyRecord, command: ImportKey) -> str:
     """Why the key is not an earlier or later state of the imported one; empty if it is."""
     ours, theirs = key.transit or TransitRecord(), command.key.transit or TransitRecord()
-    if (key.algorithm, ours.derived, ours.convergent) != (
-        command.key.algorithm,
-        theirs.derived,
-        theirs.convergent,
-    ):
+    derives_alike = (ours.derived, ours.convergent) == (theirs.derived, theirs.convergent)
+    if key.algorithm != command.key.algorithm or not derives_alike:
         return "is of another type"
+    if command.when_present is WhenPresent.APPEND:
+        return ""
     shared = 0
     for given in (version for version in command.versions if version.version <= key.version_count):
         known = state.versions.get((key.key_id, given.version))

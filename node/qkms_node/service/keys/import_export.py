@@ -2,12 +2,14 @@
 
 import secrets
 import uuid
+from dataclasses import dataclass
 
-from qkms.crypto.wrapping import RSA_BITS, Method, WrappingPrivateKey, WrappingRejected, wrap
+from qkms.crypto import clouds
+from qkms.crypto.wrapping import RSA_BITS, Method, WrappingPrivateKey, WrappingRejected, load_rsa_public, wrap
 from qkms.errors import InvalidInput
 from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.keys.algorithms import ALGORITHMS
+from qkms_node.keys.algorithms import ALGORITHMS, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.importing import (
     ImportBinding,
@@ -34,6 +36,15 @@ WRAP_MS = 1.0
 UNWRAP_MS = 6.0
 
 _NO_VERSION = NewVersion(0, 0, b"", b"")
+
+
+@dataclass(frozen=True)
+class Recipient:
+    """Whom an export is wrapped for. With `cloud`, the method is only a preference, and may be None."""
+
+    public: bytes
+    method: Method | None
+    cloud: clouds.Cloud | None = None
 
 
 class ImportExport:
@@ -86,9 +97,9 @@ class ImportExport:
         return await self._materials.submit(propose)
 
     async def export(
-        self, principal: str, key_id: str, number: int, method: Method, public: bytes, wanted: Consistency
-    ) -> tuple[bytes, VersionRecord]:
-        """Returns the material of a version of an exportable key, wrapped to `public`. Raises QkmsError."""
+        self, principal: str, key_id: str, number: int, recipient: Recipient, wanted: Consistency
+    ) -> tuple[bytes, Method | None, VersionRecord]:
+        """Returns the wrapped material of a version of an exportable key, and the method. Raises QkmsError."""
         await authorize_twice(
             lambda: self._guard.require(principal, "keys.export", key_id),
             lambda: self._versions.fresh(key_id, wanted),
@@ -102,8 +113,8 @@ class ImportExport:
         purpose = f"keys/{key_id}/versions/{version.version}"
         with self._materials.open(key, version, root) as material:
             try:
-                wrapped = await self._work.run(
-                    principal, WRAP_MS, _wrap_material, material, key.algorithm, method, public, purpose
+                wrapped, method = await self._work.run(
+                    principal, WRAP_MS, _wrap_material, material, key.algorithm, recipient, purpose
                 )
             except (WrappingRejected, InvalidInput) as error:
                 raise InvalidField("public_key", str(error), code="WRAPPING_REJECTED") from error
@@ -111,7 +122,7 @@ class ImportExport:
         self._guard.still(principal, "keys.export", key_id)
         with self._store.view() as state:
             version_for(state, key_id, version.version, Use.PROCESS)
-        return wrapped, version
+        return wrapped, method, version
 
     async def _unwrap_import(self, principal: str, key_id: str, import_id: str, wrapped: bytes) -> NewVersion:
         with self._store.view() as state:
@@ -150,8 +161,28 @@ def _generation_ms(method: Method) -> float:
     return ALGORITHMS[f"RSA_{bits}_OAEP_SHA256" if bits else "ML_KEM_768"].cost_ms("draw")
 
 
-def _wrap_material(material: VersionSecret, algorithm: str, method: Method, public: bytes, purpose: str) -> bytes:
-    return wrap(method, public, encode_material(algorithm, material), purpose)
+def _wrap_material(
+    material: VersionSecret, algorithm: str, recipient: Recipient, purpose: str
+) -> tuple[bytes, Method | None]:
+    encoded, method, cloud = encode_material(algorithm, material), recipient.method, recipient.cloud
+    if cloud is None:
+        assert method is not None
+        return wrap(method, recipient.public, encoded, purpose), method
+    try:
+        clouds.check_importable(cloud, algorithm, len(encoded))
+    except InvalidInput as error:
+        operations = ", ".join(ALGORITHMS[algorithm].operations)
+        raise QkmsError(
+            "ALGORITHM_UNSUITABLE",
+            f"{purpose}: {error}",
+            algorithm=algorithm,
+            operation=f"export for {cloud.value}",
+            operations=operations,
+        ) from None
+    key = load_rsa_public(recipient.public, clouds.MIN_RSA_BITS)
+    accepted = clouds.list_methods(cloud, key, len(encoded), is_private_key=algorithm in WITH_PUBLIC_KEY)
+    method = method if method in accepted else next(iter(accepted), None)
+    return clouds.wrap_by(method, key, encoded), method
 
 
 def _binding(known: WrappingRecord) -> ImportBinding:

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import ALGORITHMS
-from qkms_node.keys.errors import MaterialRejected
+from qkms_node.keys.certificate_requests import read_chain
+from qkms_node.keys.errors import InputRefused, MaterialRejected
 from qkms_node.keys.importing import decode_material
 from qkms_node.keys.origin import Format, Origin, wrap_hmac_key
 from qkms_node.keys.secret import VersionSecret
@@ -26,9 +27,12 @@ from qkms_node.ledger.commands import (
 )
 from qkms_node.ledger.history.rules import MAX_BY_CLOCK
 from qkms_node.ledger.keys.numbers import next_number
+from qkms_node.ledger.keys.records import KeyRecord
+from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.voters import Voters
+from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.work.queue import WorkQueue
 
@@ -37,7 +41,7 @@ MAX_VERSIONS = 3_700
 MAX_MATERIAL_BYTES = 256 * 1024
 """Of all versions together: about 100 of RSA-4096."""
 MAX_COMMAND_BYTES = 760 * 1024
-_PER_TURN = 16
+PER_TURN = 16
 """Versions to handle before other calls get the event loop."""
 
 
@@ -47,6 +51,7 @@ class ForeignVersion:
 
     `number` 0: the key's next one; then it must be the only version. `create_ms` 0: now.
     `bound_key_id`: of a native version, the id of the key that it was made for, if that is another one.
+    `chain`: certificates in PEM, the version's own first.
     """
 
     material: bytes = field(repr=False)
@@ -55,6 +60,7 @@ class ForeignVersion:
     hmac_key: bytes = field(default=b"", repr=False)
     bound_key_id: str = ""
     create_ms: int = 0
+    chain: str = ""
 
 
 class KeyImports:
@@ -65,6 +71,7 @@ class KeyImports:
         guard: Guard,
         voters: Voters,
         store: LedgerStore,
+        freshness: Freshness,
         materials: Materials,
         factory: VersionFactory,
         work: WorkQueue,
@@ -72,19 +79,36 @@ class KeyImports:
         self._guard = guard
         self._voters = voters
         self._store = store
+        self._freshness = freshness
         self._materials = materials
         self._factory = factory
         self._work = work
 
     def authorize(self, principal: str, key_id: str, when_present: WhenPresent = WhenPresent.REFUSE) -> None:
-        """Requires the permissions of the separate steps: create, import, and for an existing key activate."""
+        """Requires the permissions of the separate steps: create, import, and activate or delete."""
         with self._store.view() as state:
             exists = key_id in state.keys
         if when_present is not WhenPresent.APPEND:
             self._guard.require(principal, "keys.create", key_id)
         self._guard.require(principal, "keys.import", key_id)
-        if when_present is WhenPresent.APPEND or (exists and when_present is not WhenPresent.REFUSE):
+        if when_present is WhenPresent.APPEND or (exists and when_present is WhenPresent.MERGE):
             self._guard.require(principal, "keys.activate", key_id, implied_by="keys.rotate")
+        if exists and when_present is WhenPresent.REPLACE:
+            self._guard.require(principal, "keys.delete", key_id)
+            self._guard.require(principal, "keys.destroy", key_id)
+
+    def authorize_any(self, principal: str) -> None:
+        """Requires that the principal may import some key, before a large request is parsed."""
+        self._guard.require(principal, "keys.import")
+
+    async def find_imported(self, principal: str, key_id: str) -> KeyRecord:
+        """Returns a key that Vault's `import` has created, for a principal that may import into it."""
+        await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.import", key_id)
+        with self._store.view() as state:
+            key = state.key(key_id)
+        if not (key.transit and key.transit.imported):
+            raise InvalidField("name", "import_version can only be used with an imported key; rotate this one")
+        return key
 
     async def import_key(
         self,
@@ -95,11 +119,13 @@ class KeyImports:
         min_decrypt: int = 0,
         min_encrypt: int = 0,
         wrapping_key_id: str = "",
+        grace_ms: int = 0,
     ) -> Outcome:
         """Creates a key with these versions, the last one primary; see ImportKey."""
         principal, key_id = key.request.principal, key.key_id
         self.authorize(principal, key_id, when_present)
-        _check_limits(versions, max(min_decrypt, min_encrypt))
+        check_size(versions)
+        _check_numbers(versions, max(min_decrypt, min_encrypt))
         numbered_here = not versions[0].number
         draft = ImportKey(
             key.request, key, 0, (), (), when_present, numbered_here, min_decrypt, min_encrypt, wrapping_key_id
@@ -113,12 +139,12 @@ class KeyImports:
                 self.authorize(principal, key_id, when_present)
                 with self._store.view() as state:
                     is_new = key_id not in state.keys and when_present is not WhenPresent.APPEND
-                return replace(command, authorized_as_new=is_new)
+                return replace(command, authorized_as_new=is_new, grace_ms=grace_ms)
 
             return await self._materials.submit(propose)
 
     async def _decode(self, key: CreateKey, version: ForeignVersion) -> VersionSecret:
-        if version.number % _PER_TURN == _PER_TURN - 1:
+        if version.number % PER_TURN == PER_TURN - 1:
             await asyncio.sleep(0)
         principal, cost_ms = key.request.principal, ALGORITHMS[key.algorithm].cost_ms("import")
         try:
@@ -139,12 +165,13 @@ class KeyImports:
         for count, (version, material) in enumerate(zip(versions, decoded, strict=True), start=1):
             new = self._factory.wrap(material, key.key_id, version.number or following, key.algorithm)
             origin = _build_origin(key.key_id, version, material)
+            chain = version.chain and _check_chain(version, new.public_key)
             wrapped.append(
                 ImportedVersion(
-                    new.version, new.wrapped, new.check_value, new.public_key, version.create_ms, origin
+                    new.version, new.wrapped, new.check_value, new.public_key, version.create_ms, origin, chain
                 )
             )
-            if count % _PER_TURN == 0:
+            if count % PER_TURN == 0:
                 await asyncio.sleep(0)
         command = replace(draft, epoch=epoch, versions=tuple(wrapped), voters=self._voters.list_asked())
         if len(encode_command(command)) > MAX_COMMAND_BYTES:
@@ -152,11 +179,15 @@ class KeyImports:
         return command
 
 
-def _check_limits(versions: Sequence[ForeignVersion], minimum: int) -> None:
+def check_size(versions: Sequence[ForeignVersion]) -> None:
+    """Raises InvalidField if one import cannot take all these versions."""
     if len(versions) > MAX_VERSIONS:
         raise _too_many(f"there are {len(versions)}, and the limit is {MAX_VERSIONS}")
     if sum(len(version.material) for version in versions) > MAX_MATERIAL_BYTES:
         raise _too_many(f"they have more than {MAX_MATERIAL_BYTES // 1024} KiB of key material")
+
+
+def _check_numbers(versions: Sequence[ForeignVersion], minimum: int) -> None:
     numbers = [version.number for version in versions]
     ascending = all(before < after for before, after in pairwise([0, *numbers, MAX_BY_CLOCK + 1]))
     if not numbers or (numbers != [0] and not ascending):
@@ -167,6 +198,16 @@ def _check_limits(versions: Sequence[ForeignVersion], minimum: int) -> None:
 
 def _too_many(why: str) -> InvalidField:
     return InvalidField("versions", f"are too many: {why}; rewrap the oldest data, then trim the key")
+
+
+def _check_chain(version: ForeignVersion, public_key: bytes) -> str:
+    try:
+        certified, chain = read_chain(version.chain)
+    except InputRefused as error:
+        raise InvalidField(f"version {version.number}", str(error)) from None
+    if certified != public_key:
+        raise InvalidField(f"version {version.number}", "has a certificate chain for another key")
+    return chain
 
 
 def _build_origin(key_id: str, version: ForeignVersion, material: VersionSecret) -> Origin | None:

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 
 from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.ledger.keys.internal import INTERNAL
 from qkms_node.ledger.records import EventRecord, EventType
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.listing import KeyFilter, scan
@@ -204,6 +205,6 @@ class Watch:
         if event.type is EventType.MEMBER_CHANGED:
             return not key_id and self._guard.allows(principal, "cluster.status")
         name = event.name.removeprefix("keys/")
-        if key_id and name != key_id:
+        if (key_id and name != key_id) or name.startswith(INTERNAL):
             return False
         return self._guard.allows(principal, "keys.watch", name, creator=event.creator or "")

@@ -9,12 +9,13 @@ from qkms.crypto.wrapping import Method
 from qkms_client.cli import options
 from qkms_client.cli.commands.keys.material import check_material, import_material, read_material
 from qkms_client.cli.commands.keys.tables import show_versions
+from qkms_client.cli.commands.keys.vault_backup import import_backup
 from qkms_client.cli.data import read_data
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.output_files import STREAM, Outputs
 from qkms_client.cli.secrets import SecretCommand, passphrase_file
-from qkms_client.formats.cloud_imports import Cloud, list_methods, wrap_for
+from qkms_client.formats.cloud_imports import Cloud, CloudExport
 from qkms_client.formats.key_material import Format
 from qkms_client.types.names import key_name
 
@@ -82,6 +83,18 @@ def import_parameters(settings: Settings, key: str, method: str, public_out: str
 @click.option("--parameters", metavar="NAME", help="Import parameters that the input is already wrapped with.")
 @_method
 @passphrase_file
+@click.option(
+    "--vault-backup",
+    type=options.FileName(),
+    metavar="FILE",
+    help='Create the key with all versions of what `vault read transit/backup/NAME` printed; "-" for stdin.',
+)
+@click.option(
+    "--exportable", is_flag=True, help="With --vault-backup: allow exports and Vault's backups here too."
+)
+@click.option(
+    "--allow-rotation", is_flag=True, help="With --vault-backup: also if Vault imported the key without that."
+)
 @options.request_id
 @options.common
 def import_(
@@ -93,6 +106,9 @@ def import_(
     parameters: str | None,
     method: str,
     passphrase_file: str | None,
+    vault_backup: str | None,
+    exportable: bool,
+    allow_rotation: bool,
     request_id: UUID | None,
 ) -> None:
     """Import key material as a staged version of grade IMPORTED.
@@ -102,6 +118,9 @@ def import_(
     for its passphrase or reads it from --passphrase-file. Hex and base64 are decoded only with --format.
     --request-id needs --parameters.
 
+    With --vault-backup, the key is created, and what Vault has encrypted or signed with it stays usable. Run
+    the command again to add versions that Vault has made since.
+
     \b
     Examples:
       qkms keys create signing --algorithm ECDSA_P256_SHA256 --no-version
@@ -110,6 +129,12 @@ def import_(
       qkms keys create partner --algorithm HMAC_SHA256 --no-version
       openssl rand -hex 32 | qkms keys import partner --format hex
     """
+    if vault_backup is not None:
+        _refuse_with_backup("source", "encoded", "format", "parameters", "method", "passphrase_file", "request_id")
+        import_backup(settings, key, vault_backup, exportable=exportable, allow_rotation=allow_rotation)
+        return
+    if exportable or allow_rotation:
+        raise click.UsageError("--exportable and --allow-rotation need --vault-backup")
     if request_id is not None and parameters is None:
         raise click.UsageError("--request-id needs --parameters: wrapping again makes a different request")
     if passphrase_file is not None and parameters is not None:
@@ -170,10 +195,10 @@ def export(
     The key must be exportable. The wrapped content is what import accepts: the bytes of a symmetric key, or a
     private key as PKCS #8 in DER. --json also prints details: on stdout with --out, else on stderr.
 
-    With --for, the default method depends on the cloud. aws: rsa-oaep-sha256 for symmetric keys, else
-    rsa-oaep-sha256-aes-kwp. gcp: rsa-oaep-sha256-aes-kwp. Both also accept rsa-oaep-sha256 for a key that fits
-    into one RSA block. azure has a single method of its own. If the cloud does not accept your --method, the
-    command warns and uses the default.
+    With --for, the node wraps the key, unless the cloud cannot import its algorithm. The default method depends
+    on the cloud. aws: rsa-oaep-sha256 for AES and HMAC keys, else rsa-oaep-sha256-aes-kwp. gcp:
+    rsa-oaep-sha256-aes-kwp. Both also accept rsa-oaep-sha256 for a key that fits into one RSA block. azure has a
+    single method of its own. If the cloud does not accept your --method, the command warns and uses the default.
 
     \b
     Examples:
@@ -195,8 +220,18 @@ def export(
             wrapped = client.export_wrapped(key, version, method=METHODS[method], public_key=recipient)
         else:
             used = cloud[0]
-            material = client.export_version(key, version).material
-            wrapped = _wrap_for_cloud(Cloud(cloud[0]), recipient, material, kid, method)
+            chosen = METHODS[method] if _is_method_given() else None
+            exported = client.export_for_cloud(
+                key,
+                version,
+                cloud=Cloud(used),
+                wrapping_key=recipient,
+                kid=kid,
+                method=chosen,
+                may_wrap_locally=True,
+            )
+            _warn_of_export(exported, used, chosen)
+            wrapped = exported.content
         out.write(wrapped)
         if settings.json:
             details = {"key": key, "version": version, "method": used, "size": len(wrapped)}
@@ -207,15 +242,20 @@ def _is_method_given() -> bool:
     return click.get_current_context().get_parameter_source("method") is ParameterSource.COMMANDLINE
 
 
-def _wrap_for_cloud(cloud: Cloud, wrapping_key: bytes, material: bytes, kid: str, method: str) -> bytes:
-    """Uses --method if it was given and the cloud accepts it, else the cloud's default."""
-    chosen = METHODS[method] if _is_method_given() else None
-    accepted = list_methods(cloud, wrapping_key, material)
-    if chosen is not None and chosen not in accepted:
-        default = next((name for name in METHODS if (METHODS[name],) == accepted[:1]), "its own method")
-        warn(f"--method {method} is not used: {cloud.value} does not accept it for this key; using {default}")
-        chosen = None
-    return wrap_for(cloud, wrapping_key, material, kid, chosen)
+def _refuse_with_backup(*names: str) -> None:
+    context = click.get_current_context()
+    for option in context.command.params:
+        if option.name in names and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"{option.opts[0]} cannot be combined with --vault-backup; omit it")
+
+
+def _warn_of_export(exported: CloudExport, cloud: str, chosen: Method | None) -> None:
+    names = {method: name for name, method in METHODS.items()}
+    if chosen is not None and chosen is not exported.method:
+        used = names[exported.method] if exported.method else "its own method"
+        warn(f"--method {names[chosen]} is not used: {cloud} does not accept it for this key; using {used}")
+    if exported.wrapped_locally:
+        warn("the node is too old to wrap for a cloud, so this command had the key in clear; upgrade the cluster")
 
 
 IMPORT_EXPORT = (import_parameters, import_, export)

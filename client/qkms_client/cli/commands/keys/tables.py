@@ -4,7 +4,7 @@ import click
 
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, print_lines, table
-from qkms_client.types import Key, KeyEvent, KeyVersion, VersionState
+from qkms_client.types import Key, KeyEvent, KeyVersion, VersionFormat, VersionState
 
 
 def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> None:
@@ -85,14 +85,14 @@ def format_qber(qber: float) -> str | None:
 
 
 def _note(version: KeyVersion) -> str:
-    """Details beyond the state: how many nodes have unwrapped a staged version, why one was aborted."""
+    """How many nodes have unwrapped a staged version, why one was aborted, or a format other than native."""
     staging = version.staging
     if staging is not None and version.state is VersionState.PRE_ACTIVATION:
         confirmed = f"confirmed by {len(staging.confirmed)} of {len(staging.voters)}"
         return f"{confirmed}, validated" if staging.validate_time is not None else confirmed
     if staging is not None and staging.rejected:
         return "; ".join(f"{node}: {why}" for node, why in staging.rejected.items())
-    return version.reason
+    return version.reason or ("Vault's format" if version.format is VersionFormat.VAULT else "")
 
 
 def show_event(settings: Settings, event: KeyEvent) -> None:

@@ -114,7 +114,11 @@ class KeyReplay:
         if key_id not in self._traces:
             self._traces[key_id] = _Trace(state.keys[key_id], next_number(state, key_id) - 1)
         trace, detail = self._traces[key_id], record.read_detail(_Detail)
-        if record.method in _ADDS_VERSION:
+        if record.method == "import_key" and detail is not None and detail.grace_ms is not None:
+            # Only an import that replaces the key has a grace period.
+            trace.time_ms = self._created[key_id] = record.time_ms
+            self._discard(key_id, detail.grace_ms)
+        elif record.method in _ADDS_VERSION:
             self._add_lost_version(trace, record, detail or _Detail())
         elif record.method not in _OF_VERSIONS:
             self._change_key(trace, record, detail)

@@ -1,0 +1,40 @@
+"""`qkms keys import --vault-backup`: moves a key of Vault's transit engine into the cluster."""
+
+import click
+
+from qkms.errors import InvalidInput
+from qkms_client.cli.commands.keys.tables import show_keys
+from qkms_client.cli.effects import effects
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import print_json, warn
+from qkms_client.cli.secrets import read_secret_file
+from qkms_client.flows.vault_import import read_bundle
+
+
+def import_backup(settings: Settings, key: str, source: str, *, exportable: bool, allow_rotation: bool) -> None:
+    """Imports the backup in the file `source`, and says what to do next."""
+    backup = read_secret_file(source, "backup")
+    try:
+        read_bundle(backup)
+    except InvalidInput as error:
+        raise click.UsageError(f"the input {error}") from None
+    effects().retry_advice = "run the same command again; it will not import twice"
+    with settings.client() as client:
+        done = client.import_vault_backup(key, backup, exportable=exportable, allow_rotation=allow_rotation)
+    key_id, first, last = done.key.key_id, done.versions[0], done.versions[-1]
+    if exportable != done.key.exportable:
+        warn(f"{key_id} existed already, and stays {'' if done.key.exportable else 'not '}exportable")
+    if settings.json:
+        print_json(done)
+        return
+    show_keys(settings, [done.key])
+    versions = f"version {last}" if first == last else f"versions {first} to {last}"
+    click.echo(f"{key_id} has {versions} of the backup{'; nothing changed' * done.already_imported}.", err=True)
+    if done.key.rotation_period:
+        warn(f"{key_id} rotates automatically; turn that off in Vault, or both will use the same version numbers")
+    if not done.may_rotate:
+        warn(
+            "the key was imported into Vault without allow_rotation; without --allow-rotation it is never rotated"
+        )
+    elif done.key.primary_version == last:
+        click.echo(f"Once nothing uses Vault's key, add a native version: qkms keys rotate {key_id}", err=True)

@@ -1,0 +1,217 @@
+"""Keys move between a real Vault server and a node, as docs/integrations/vault-migration.md describes."""
+
+import asyncio
+import os
+import re
+import subprocess
+import sys
+import textwrap
+from base64 import b64decode
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import httpx
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_public_key
+
+from differential.run import vault_server
+from frontend_node import frontend_node
+from other_programs import program
+from qkms_client import VersionFormat
+from qkms_dev.cluster.waits import patient
+from vault_backups import text
+
+pytestmark = pytest.mark.slow
+PAGE = Path(__file__).resolve().parents[2] / "docs/integrations/vault-migration.md"
+DATA = text(b"4111 1111 1111 1111")
+CIPHERS = ("aes128-gcm96", "aes256-gcm96", "chacha20-poly1305")
+SIGNERS = ("ed25519", "ecdsa-p256", "ecdsa-p384", "ecdsa-p521", "rsa-2048", "rsa-3072", "rsa-4096")
+KEYS = {
+    **{kind: {"type": kind} for kind in (*CIPHERS, *SIGNERS)},
+    **{f"{kind}-derived": {"type": kind, "derived": True} for kind in (*CIPHERS, "ed25519")},
+    **{f"{kind}-convergent": {"type": kind, "derived": True, "convergent_encryption": True} for kind in CIPHERS},
+    "hmac": {"type": "hmac", "key_size": 100},
+}
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with vault_server(tmp_path_factory.mktemp("vault")) as options:
+        yield options
+
+
+@pytest.fixture
+async def vault(server):
+    """Sends a request to Vault's transit engine, like `FrontendNode.transit`."""
+    async with httpx.AsyncClient(**server) as client:
+
+        async def ask(path, method="POST", **body):
+            response = await client.request(method, f"transit/{path}", json=body)
+            assert response.is_success, response.text
+            return response.json()["data"] if response.content else None
+
+        yield ask
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with frontend_node(tmp_path) as started:
+        yield started
+
+
+async def protect(ask, name, settings):
+    """Everything that the key's latest version can make, as the requests that check it."""
+    kind, context = settings["type"], {"context": DATA} if settings.get("derived") else {}
+    made = [("verify", {"input": DATA, "hmac": (await ask(f"hmac/{name}", input=DATA))["hmac"]})]
+    if kind in SIGNERS:
+        signature = (await ask(f"sign/{name}", input=DATA, **context))["signature"]
+        made.append(("verify", {"input": DATA, "signature": signature, **context}))
+    if kind in CIPHERS or kind.startswith("rsa"):
+        ciphertext = (await ask(f"encrypt/{name}", plaintext=DATA, **context))["ciphertext"]
+        made.append(("decrypt", {"ciphertext": ciphertext, **context}))
+    return made
+
+
+async def check(ask, name, made):
+    for verb, body in made:
+        assert await ask(f"{verb}/{name}", **body) in ({"valid": True}, {"plaintext": DATA}), (name, body)
+
+
+async def move_key(vault, node, name, settings):
+    await vault(f"keys/{name}", exportable=True, allow_plaintext_backup=True, **settings)
+    made = await protect(vault, name, settings)
+    await vault(f"keys/{name}/rotate")
+    made += await protect(vault, name, settings)
+    await node.admin.import_vault_backup(name, (await vault(f"backup/{name}", "GET"))["backup"], exportable=True)
+    await check(node.transit, name, made)
+    here = await protect(node.transit, name, settings)
+    await check(vault, name, here)
+    if settings.get("convergent_encryption"):
+        assert here[-1] == made[-1]
+
+    await vault(f"restore/{name}-back", **await node.transit(f"backup/{name}", method="GET"))
+    await check(vault, f"{name}-back", made)
+
+    assert (await node.admin.rotate_key(name)).version.format is VersionFormat.NATIVE
+    for verb, body in list(made):
+        if verb == "decrypt":
+            rewrapped = (await node.transit(f"rewrap/{name}", **body))["ciphertext"]
+            assert rewrapped.startswith("vault:v3:")
+            made.append((verb, body | {"ciphertext": rewrapped}))
+    made += await protect(node.transit, name, settings)
+    await check(node.transit, name, made)
+
+    backup = await node.transit(f"backup/{name}", method="GET")
+    assert (await node.vault(f"transit/restore/{name}-copy", **backup)).status_code == 204
+    await check(node.transit, f"{name}-copy", made)
+    if settings["type"] in CIPHERS:
+        with pytest.raises(AssertionError, match="cannot unmarshal"):
+            await vault(f"restore/{name}-rotated", **backup)
+    else:
+        await vault(f"restore/{name}-rotated", **backup)
+        await check(vault, f"{name}-rotated", made)
+
+
+async def test_every_key_type_moves_in_and_back(vault, node):
+    for name, settings in KEYS.items():
+        await move_key(vault, node, name, settings)
+
+
+async def test_trimmed_key_keeps_its_settings_in_both_directions(vault, node):
+    await vault("keys/old", exportable=True, allow_plaintext_backup=True, auto_rotate_period="720h")
+    await vault("keys/old/rotate")
+    archived = await protect(vault, "old", {"type": "aes256-gcm96"})
+    for _ in range(2):
+        await vault("keys/old/rotate")
+    await vault("keys/old/config", min_decryption_version=3, min_encryption_version=4, deletion_allowed=True)
+    await vault("keys/old/trim", min_available_version=2)
+    shown = await vault("keys/old", "GET")
+    await node.vault("transit/restore", **await vault("backup/old", "GET"))
+    await vault("restore/old", force=True, **await node.transit("backup/old", method="GET"))
+    for ask in (node.transit, vault):
+        again = await ask("keys/old", method="GET")
+        assert {name: again.get(name) for name in shown if not name.endswith("_info")}.items() <= shown.items()
+        await ask("keys/old/config", min_decryption_version=2)
+        await check(ask, "old", archived)
+
+
+async def test_certificate_chain_moves_in_both_directions(vault, node):
+    await vault("keys/certified", type="ecdsa-p256", exportable=True, allow_plaintext_backup=True)
+    public = load_pem_public_key((await vault("keys/certified", "GET"))["keys"]["1"]["public_key"].encode())
+    name, now = x509.Name.from_rfc4514_string("CN=releases"), datetime.now(UTC)
+    builder = x509.CertificateBuilder(name, name, public, 1, now, now + timedelta(days=1))
+    builder = builder.add_extension(x509.BasicConstraints(False, None), critical=True)
+    pem = builder.sign(ec.generate_private_key(ec.SECP256R1()), SHA256()).public_bytes(Encoding.PEM).decode()
+    await vault("keys/certified/set-certificate", certificate_chain=pem)
+    await node.vault("transit/restore", **await vault("backup/certified", "GET"))
+    await vault("restore", force=True, **await node.transit("backup/certified", method="GET"))
+    for ask in (node.transit, vault):
+        assert (await ask("keys/certified", method="GET"))["keys"]["1"]["certificate_chain"] == pem.strip()
+
+
+async def test_byok_export_and_import_in_both_directions(vault, node):
+    async def at_node(path, method="POST", **body):
+        response = await node.vault(f"transit/{path}", method, **body)
+        assert response.is_success, response.text
+        return response.json()["data"] if response.content else None
+
+    for source, target, way in ((vault, at_node, "in"), (at_node, vault, "out")):
+        await source(f"keys/to-{way}/import", type="rsa-4096", **await target("wrapping_key", "GET"))
+        for kind in ("aes128-gcm96", "hmac", "ed25519", "ecdsa-p521", "rsa-2048"):
+            name = f"{kind}-{way}"
+            await source(
+                f"keys/{name}", type=kind, exportable=True, **({"key_size": 48} if kind == "hmac" else {})
+            )
+            wrapped = (await source(f"byok-export/to-{way}/{name}?hash=SHA384", "GET"))["keys"]["1"]
+            await target(
+                f"keys/{name}/import", type=kind, ciphertext=wrapped, hash_function="SHA384", exportable=True
+            )
+            export = {"aes128-gcm96": "encryption-key", "hmac": "hmac-key"}.get(kind, "signing-key")
+            assert await source(f"export/{export}/{name}", "GET") == await target(f"export/{export}/{name}", "GET")
+
+
+async def test_commands_of_the_page(server, vault, node, tmp_path):
+    profile = node.node.profile()
+    (tmp_path / "profile.toml").write_text(
+        f'ca = "{profile.ca}"\ncertificate = "{profile.certificate}"\nprivate_key = "{profile.private_key}"\n'
+        f'timeout_s = {patient(15)}\n[endpoints]\nnode-1 = "{node.node.address}"\n'
+    )
+    await vault("keys/orders")
+    ciphertext = (await vault("encrypt/orders", plaintext=DATA))["ciphertext"]
+    await vault("keys/orders/rotate")
+    (tmp_path / "other-wrapping-key.pem").write_text((await vault("wrapping_key", "GET"))["public_key"])
+    common = {
+        "PATH": os.pathsep.join(
+            (str(Path(sys.executable).parent), str(Path(program("vault")).parent), os.environ["PATH"])
+        ),
+        "HOME": str(tmp_path),
+        "CHECKPOINT_DISABLE": "1",
+        "QKMS_PROFILE": "profile.toml",
+        "ciphertext": ciphertext,
+    }
+    of_vault = {"VAULT_ADDR": server["base_url"].removesuffix("/v1/"), "VAULT_TOKEN": "root"}
+    of_node = {"VAULT_ADDR": node.url("vault", ""), "VAULT_TOKEN": node.token, "VAULT_CACERT": str(profile.ca)}
+
+    async def run(script, target):
+        options = {"cwd": tmp_path, "env": common | target, "capture_output": True, "text": True}
+        done = await asyncio.to_thread(subprocess.run, ["bash", "-eo", "pipefail", "-c", script], **options)
+        assert done.returncode == 0, (script, done.stderr)
+        return done.stdout + done.stderr
+
+    allow, move, *others = map(textwrap.dedent, re.findall(r"```bash\n(.*?) *```", PAGE.read_text(), re.DOTALL))
+    await run(allow, of_vault)
+    assert (await run(move, of_vault)).count("Vault's format") == 2
+    for form in ("-format=json", "-format=yaml", "-field=backup"):
+        again = move.splitlines()[0].replace("vault read", f"vault read {form}")
+        assert "nothing changed" in await run(again, of_vault)
+    _, rewrap, _, export = [await run(script, of_node) for script in others]
+    rewrapped = re.match(r"vault:v3:[A-Za-z0-9+/]+=*", rewrap)[0].removesuffix("Key")
+    assert await node.transit("decrypt/orders", ciphertext=rewrapped) == {"plaintext": DATA}
+    assert len(b64decode(rewrapped[9:])) == len(b64decode(ciphertext[9:])) + 49
+    await vault("keys/partner/import", ciphertext=re.search(r'"1": "(.*)"', export)[1])
+    await check(vault, "partner", (await protect(node.transit, "partner", {"type": "aes256-gcm96"}))[1:])
+    await run("vault transit import-version transit/keys/partner $(openssl rand -base64 32)", of_node)
+    assert (await node.admin.get_key("partner")).primary_version == 2

@@ -1,0 +1,165 @@
+"""Moving keys in and out of one node. tests/integration/test_vault_migration.py has a real Vault beside it."""
+
+from base64 import b64decode
+from datetime import UTC, datetime
+from uuid import uuid4
+
+import grpc.aio
+import pytest
+from cryptography.hazmat.primitives.serialization import load_pem_public_key
+
+from frontend_node import frontend_node
+from local_node import ALICE, BOB
+from qkms.crypto.wrapping import OAEP_HASHES, Method, wrap, wrap_rsa_aes
+from qkms.v1 import key_pb2, key_pb2_grpc
+from qkms.vault_backup import decode_backup
+from qkms_client import Grade, VersionFormat, errors
+from qkms_node.config.sections import Rule
+from qkms_node.service.keys.key_imports import MAX_VERSIONS
+from vault_backups import encrypt, make_backup, secret, text
+
+DATA = text(b"data")
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with frontend_node(tmp_path) as started:
+        yield started
+
+
+async def post(node, path, status=204, **body):
+    response = await node.vault(f"transit/{path}", **body)
+    assert response.status_code == status, response.text
+    return response.text
+
+
+async def decrypt(node, name, ciphertext, **fields):
+    return b64decode((await node.transit(f"decrypt/{name}", ciphertext=ciphertext, **fields))["plaintext"])
+
+
+async def test_moved_key_keeps_numbers_and_times_and_is_not_exportable(node):
+    done = await node.admin.import_vault_backup("orders", make_backup(latest=5, first=3, min_decryption_version=4))
+    assert (done.versions, done.already_imported) == ((3, 4, 5), False)
+    assert (done.key.exportable, done.key.deletion_protection, done.key.min_decrypt_version) == (False, True, 4)
+    await node.admin.rotate_key("orders")
+    *moved, native = [version for version in await node.admin.list_versions("orders")]
+    created = datetime(2020, 2, 3, 3, 5, 6, 123_000, UTC)
+    assert [(v.version, v.grade, v.format, v.create_time) for v in moved] == [
+        (number, Grade.IMPORTED, VersionFormat.VAULT, created) for number in (3, 4, 5)
+    ]
+    assert (native.version, native.format) == (6, VersionFormat.NATIVE)
+    assert await decrypt(node, "orders", encrypt(4, b"old")) == b"old"
+    await post(node, "decrypt/orders", 400, ciphertext=encrypt(3, b"too old"))
+
+
+async def test_repeated_move_adds_only_later_versions(node):
+    first = await node.admin.import_vault_backup("orders", make_backup(2))
+    again = await node.admin.import_vault_backup("orders", make_backup(2))
+    assert (again.already_imported, again.key.revision) == (True, first.key.revision)
+    assert (await node.admin.import_vault_backup("orders", make_backup(3))).key.primary_version == 3
+    await node.admin.rotate_key("orders")
+    assert (await node.admin.import_vault_backup("orders", make_backup(3))).already_imported
+    for other in (make_backup(4), make_backup(2, source="other")):
+        with pytest.raises(errors.KeyExists, match="is another one"):
+            await node.admin.import_vault_backup("orders", other)
+
+
+async def test_ten_years_of_daily_rotation(node):
+    await node.admin.import_vault_backup("orders", make_backup(MAX_VERSIONS), exportable=True)
+    assert await decrypt(node, "orders", encrypt(1234, b"old")) == b"old"
+    backup = await node.transit("backup/orders", method="GET")
+    assert len(decode_backup(backup["backup"]).versions) == MAX_VERSIONS
+    assert "the limit is 3700" in await post(node, "restore/more", 400, backup=make_backup(MAX_VERSIONS + 1))
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"material": bytes(32)},
+        {"version": 1},
+        {"version": 2**32 - 1},
+        {"format": key_pb2.VERSION_FORMAT_NATIVE},
+        {"hmac_key": bytes(513)},
+        {"certificate_chain": "no certificate"},
+    ],
+)
+async def test_one_bad_version_imports_nothing(node, change):
+    stub, bundle = key_pb2_grpc.KeyServiceStub(node.rpc), decode_backup(make_backup())
+    bundle.versions[-1].MergeFrom(key_pb2.BundledVersion(**change))
+    public = (await stub.GetWrappingKey(key_pb2.GetWrappingKeyRequest(name="keys/orders"))).public_key
+    wrapped = wrap(Method.MLKEM768_AES_KWP, public, bundle.SerializeToString(), "keys/orders")
+    for key_id, reason in (("orders", "version"), ("other", "another key or purpose")):
+        with pytest.raises(grpc.aio.AioRpcError, match=reason) as refused:
+            await stub.ImportKey(
+                key_pb2.ImportKeyRequest(request_id=str(uuid4()), key_id=key_id, wrapped_bundle=wrapped)
+            )
+        assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
+    assert [key async for key in node.admin.list_keys()] == []
+
+
+@pytest.mark.parametrize("settings", [{}, {"derived": True, "convergent_encryption": True}])
+async def test_native_backup_restores_under_other_names(node, settings):
+    await node.transit("keys/first", exportable=True, allow_plaintext_backup=True, **settings)
+    context = {"context": DATA} if settings else {}
+    ciphertext = (await node.transit("encrypt/first", plaintext=DATA, **context))["ciphertext"]
+    hmac = await node.transit("hmac/first", input=DATA)
+    for source, name in (("first", "second"), ("second", "third")):
+        response = (await node.vault(f"transit/backup/{source}", "GET")).json()
+        assert "only qkms can restore" in response["warnings"][0]
+        await post(node, f"restore/{name}", **response["data"])
+        assert await decrypt(node, name, ciphertext, **context) == b"data"
+        assert await node.transit(f"hmac/{name}", input=DATA) == hmac
+        again = (await node.transit(f"encrypt/{name}", plaintext=DATA, **context))["ciphertext"]
+        assert (again == ciphertext) is bool(settings)
+
+
+async def test_backup_needs_both_settings_and_omits_disabled_versions(node):
+    await node.transit("keys/closed", exportable=True)
+    assert "plaintext backup is disallowed" in await post(node, "backup/closed", 500, method="GET")
+    await post(node, "restore", backup=make_backup(3))
+    await node.admin.disable_version("orders", 2)
+    response = (await node.vault("transit/backup/orders", "GET")).json()
+    assert response["warnings"][0].endswith("versions: 2")
+    await post(node, "restore/copy", **response["data"])
+    assert [version.version for version in await node.admin.list_versions("copy")] == [1, 3]
+    await node.admin.disable_key("orders")
+    assert "KEY_DISABLED" in await post(node, "backup/orders", 400, method="GET")
+
+
+async def test_force_replaces_a_key_unless_an_operator_protects_it(node):
+    await post(node, "restore", backup=make_backup(3, source="other"))
+    await node.transit("encrypt/orders", plaintext=DATA)  # so that the old material is cached
+    assert "already exists" in await post(node, "restore", 500, backup=make_backup(3))
+    await post(node, "restore", backup=make_backup(3), force=True)
+    assert await decrypt(node, "orders", encrypt(3, b"new")) == b"new"
+    await node.admin.update_key("orders", deletion_protection=True)
+    await node.admin.create_key("native")
+    for name in ("orders", "native"):
+        assert "DELETION_PROTECTED" in await post(node, f"restore/{name}", 400, backup=make_backup(1), force=True)
+    assert await decrypt(node, "orders", encrypt(3, b"new")) == b"new"
+
+
+async def test_name_in_a_backup_evades_no_rule(tmp_path):
+    rules = (
+        Rule(principals=(ALICE.uri,), actions=("*",)),
+        Rule(principals=(BOB.uri,), actions=("keys.create", "keys.import"), keys=("orders", "team:*")),
+    )
+    async with frontend_node(tmp_path, rules) as node:
+        await post(node, "restore", 403, backup=make_backup(name="other"))
+        await post(node, "restore", 400, backup=make_backup(name="team:other"))
+        await post(node, "restore", backup=make_backup())
+        assert "keys.delete" in await post(node, "restore", 403, backup=make_backup(), force=True)
+
+
+async def test_import_with_every_hash_and_without_rotation(node):
+    public = load_pem_public_key((await node.transit("wrapping_key", method="GET"))["public_key"].encode())
+    assert public.key_size == 4096
+    for number, (name, digest) in enumerate(OAEP_HASHES.items(), start=1):
+        path = "keys/own/import" + "_version" * (number > 1)
+        ciphertext = text(wrap_rsa_aes(public, secret(number), digest))
+        await post(node, path, 400, ciphertext=ciphertext, hash_function="SHA1" if number > 1 else "SHA256")
+        await post(node, path, ciphertext=ciphertext, hash_function=name.lower())
+        assert await decrypt(node, "own", encrypt(number, b"same")) == b"same"
+    assert "does not allow rotation" in await post(node, "keys/own/rotate", 400)
+    assert [key.key_id async for key in node.admin.list_keys()] == ["own"]
+    await post(node, "keys/@wrapping-key-rsa", 400, method="GET")
