@@ -44,8 +44,9 @@ ALLOWED_BY_DEFAULT = frozenset({"auth.login", "auth.renew", "certificates.renew"
 """Actions on the caller's own credentials, and finding the nodes. A rate limit applies only if its rule names them
 without a wildcard."""
 
-FILTERED = ("keys.list", "keys.watch")
-"""Listings that show each caller only the keys it may list or watch."""
+FILTERED = ("keys.list", "keys.watch", "keys.import")
+"""Actions whose first step names no key, and is open to whoever may do them to some key: listings show each
+caller only its keys, and an import checks its key later."""
 
 MAX_INDEXES = 256
 """Indexes per principal, by action and effect."""

@@ -42,7 +42,7 @@ async def test_moved_key_keeps_numbers_and_times_and_is_not_exportable(node):
     assert (done.versions, done.already_imported) == ((3, 4, 5), False)
     assert (done.key.exportable, done.key.deletion_protection, done.key.min_decrypt_version) == (False, True, 4)
     await node.admin.rotate_key("orders")
-    *moved, native = [version for version in await node.admin.list_versions("orders")]
+    *moved, native = await node.admin.list_versions("orders")
     created = datetime(2020, 2, 3, 3, 5, 6, 123_000, UTC)
     assert [(v.version, v.grade, v.format, v.create_time) for v in moved] == [
         (number, Grade.IMPORTED, VersionFormat.VAULT, created) for number in (3, 4, 5)
