@@ -149,7 +149,7 @@ async def configure_cache(call: VaultRequest) -> Envelope:
 
 
 async def reload(call: VaultRequest) -> Envelope:
-    """Terraform asks for this after it sets the cache size. All settings apply at once, so nothing is left to do."""
+    """Terraform asks for this after it sets the cache size. All settings apply at once, so it does nothing."""
     if bool(call.body.get("mounts")) == bool(fields.text(call.body, "plugin")):
         raise InvalidField("plugin", "or mounts is required, but not both")
     return Envelope({"reload_id": str(uuid.uuid4())})

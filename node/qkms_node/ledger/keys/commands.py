@@ -11,13 +11,17 @@ from qkms_node.ledger.kmip.records import KmipRecord
 
 
 class NewVersion(msgspec.Struct, frozen=True):
-    """Key material that the proposer generated and wrapped, with its public half in clear."""
+    """Key material that the proposer generated and wrapped, with its public half in clear.
+
+    `algorithm`: the one that it was made for, if its key can be deleted and created again meanwhile.
+    """
 
     version: int
     epoch: int
     wrapped: bytes
     check_value: bytes
     public_key: bytes = b""
+    algorithm: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class CreateKey(Mutation, frozen=True, tag="create_key"):

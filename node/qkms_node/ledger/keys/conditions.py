@@ -24,7 +24,7 @@ def new_version(
     """Returns the ACTIVE record of new material. Refuses with PROPOSAL_STALE if the state has changed since."""
     if new.version != expected:
         raise Refusal(PROPOSAL_STALE, f"the next version of {name} is {expected}, not {new.version}")
-    if getattr(new, "algorithm", "") and state.key(name.removeprefix("keys/")).algorithm != new.algorithm:
+    if new.algorithm and state.key(name.removeprefix("keys/")).algorithm != new.algorithm:
         raise Refusal(PROPOSAL_STALE, f"{name} was created again, with another algorithm")
     root = usable_root(state, new.epoch)
     require_grade(name, root.grade, required_grade)

@@ -66,7 +66,7 @@ class Materials:
 
     def _mark(self, new: NewVersion, algorithm: str) -> NewVersion:
         with self._store.view() as state:
-            return replace(new) if cluster_version(state) >= INTEGRATIONS else new
+            return replace(new, algorithm=algorithm) if cluster_version(state) >= INTEGRATIONS else new
 
     def _next_number(self, key_id: str) -> int:
         with self._store.view() as state:
