@@ -37,12 +37,12 @@ class Kmip:
     def __init__(self, node, port, sdk):
         self.node, self.port, self.sdk = node, port, sdk
 
-    async def send(self, *operations, version=(1, 4), option=None, caller=ALICE):
-        """Returns the batch items of the response."""
+    async def send(self, *operations, version=(1, 4), option=None, caller=ALICE, header=()):
+        """Returns the batch items of the response. `header`: further fields of the request's."""
         tags = (Tag.PROTOCOL_VERSION_MAJOR, Tag.PROTOCOL_VERSION_MINOR)
         numbers = [Item(tag, Type.INTEGER, number) for tag, number in zip(tags, version, strict=True)]
         chosen = Item(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, option) if option else None
-        header = structure(Tag.REQUEST_HEADER, [structure(Tag.PROTOCOL_VERSION, numbers), chosen])
+        header = structure(Tag.REQUEST_HEADER, [structure(Tag.PROTOCOL_VERSION, numbers), *header, chosen])
         items = [
             structure(
                 Tag.BATCH_ITEM,

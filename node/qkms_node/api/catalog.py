@@ -23,7 +23,7 @@ from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.import_export import ImportExportHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
-from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.kmip_crypto import KmipCryptoHandlers
 from qkms_node.api.handlers.kmip_objects import ObjectHandlers
 from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
@@ -98,7 +98,7 @@ class Api:
     transit_encryption: TransitEncryptionHandlers
     transit_transfer: TransitTransferHandlers
     mounts: MountHandlers
-    kmip: KmipHandlers
+    kmip_crypto: KmipCryptoHandlers
     objects: ObjectHandlers
     logins: LoginHandlers
     xks: XksHandlers

@@ -12,7 +12,7 @@ from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.import_export import ImportExportHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
-from qkms_node.api.handlers.kmip import KmipHandlers
+from qkms_node.api.handlers.kmip_crypto import KmipCryptoHandlers
 from qkms_node.api.handlers.kmip_objects import ObjectHandlers
 from qkms_node.api.handlers.links import LinkHandlers
 from qkms_node.api.handlers.logins import LoginHandlers
@@ -51,6 +51,7 @@ from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.service.cluster.status import Diagnostics, StatusReporter
 from qkms_node.service.crypto.certificate_requests import CertificateRequests
+from qkms_node.service.crypto.direct import DirectCrypto
 from qkms_node.service.crypto.encryption import Encryption
 from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.kem import Encapsulation
@@ -179,7 +180,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
             key_imports, key_exports, wrapping_keys, base.work, config.limits
         ),
         mounts=MountHandlers(Mounts(guard, store, proposer, freshness, deletion)),
-        kmip=KmipHandlers(keys, exportable),
+        kmip_crypto=KmipCryptoHandlers(keys, DirectCrypto(*uses)),
         objects=ObjectHandlers(objects, ObjectMaterial(*uses), keys, key_handlers, import_handlers, config.limits),
         logins=LoginHandlers(tokens, gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),

@@ -3,6 +3,7 @@
 A key is never used for both derivation and MACs: HKDF-Expand is an HMAC under the same key, so a
 caller who can request MACs of chosen data could compute derived keys. Only the key of the check value
 is derived from every kind of material, so the input whose MAC would reveal it is refused, with every hash.
+KMIP is the exception: its usage masks may give an AES key both purposes, so it refuses every derivation's input.
 """
 
 from hmac import compare_digest
@@ -10,16 +11,26 @@ from hmac import compare_digest
 from cryptography.hazmat.primitives.hashes import HashAlgorithm
 from cryptography.hazmat.primitives.hmac import HMAC
 
-from qkms.crypto.hkdf import Octets
+from qkms.crypto.hkdf import HASH_BYTES, Octets
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.hashes import HASHES
 from qkms_node.keys.scheme import MacScheme, RandomBytes
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import CHECK_KEY_INPUT
 
+_LABEL = b"qkms/"
+_LABEL_OFFSETS = (2, HASH_BYTES + 2)
+"""Where HKDF-Expand puts the label, after its length: in the first block, and in later ones."""
+
+
+def refuse_derivation(data: bytes) -> None:
+    """Raises InputRefused for data whose HMAC under a version's material could be a derived key."""
+    if any(data.startswith(_LABEL, offset) for offset in _LABEL_OFFSETS):
+        raise InputRefused("data", "is reserved for deriving keys; send other data")
+
 
 def compute_hmac(key: Octets, data: bytes, hash_name: str) -> bytes:
-    """The HMAC with one of HASHES, under a key from which nothing is derived."""
+    """The HMAC with one of HASHES. If anything is derived from `key`, call `refuse_derivation` first."""
     state = HMAC(key, HASHES[hash_name])
     state.update(data)
     return state.finalize()

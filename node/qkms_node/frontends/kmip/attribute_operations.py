@@ -12,7 +12,8 @@ from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, Setter
 from qkms_node.frontends.kmip.attributes import Id, format_id
 from qkms_node.frontends.kmip.description import describe, list_instances
 from qkms_node.frontends.kmip.fields import Failure
-from qkms_node.frontends.kmip.names import RAW, SHA_256, Operation, Reason, State, Tag, Version
+from qkms_node.frontends.kmip.key_formats import digest_input
+from qkms_node.frontends.kmip.names import SHA_256, Operation, Reason, State, Tag, Version
 from qkms_node.frontends.kmip.objects import require_undestroyed
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.states import compute_own_state
@@ -168,7 +169,7 @@ async def _describe(request: Request, one: ManagedObject, *, with_digest: bool) 
 
 def _encode_for_digest(shape: Shape, formats: list[int], exported: bytes) -> bytes:
     """Returns the bytes to hash, and adds their Key Format Type to `formats`."""
-    key_format, encoded = shape.key_format or RAW, exported
+    key_format, encoded = digest_input(shape, exported)
     formats.append(key_format)
     return encoded
 

@@ -1,4 +1,4 @@
-"""Create, Register and ReKey."""
+"""Create and ReKey."""
 
 import time
 
@@ -8,7 +8,6 @@ from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.enumerations import Algorithm, ObjectType
 from qkms_node.frontends.kmip.fields import Failure
-from qkms_node.frontends.kmip.key_blocks import read_key_block
 from qkms_node.frontends.kmip.names import Operation, Reason, Tag
 from qkms_node.frontends.kmip.objects import require_undestroyed
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
@@ -45,22 +44,6 @@ async def create(request: Request) -> Payload:
     shape = Shape(algorithm=int(algorithm), bits=read_value(items, Tag.CRYPTOGRAPHIC_LENGTH, usual))
     uid = await request.objects.create(request.caller, _choose_algorithm(shape), build_record(shape, items))
     return [Item(Tag.OBJECT_TYPE, Type.ENUMERATION, ObjectType.SYMMETRIC_KEY), build_uid(uid)]
-
-
-@serve(Operation.REGISTER, Tag.OBJECT_TYPE, *_ATTRIBUTES, Tag.SYMMETRIC_KEY, refused=_STORAGE)
-async def register(request: Request) -> Payload:
-    """Imports an AES key."""
-    key = request.payload.get(Tag.SYMMETRIC_KEY)
-    if key is None or (item := key.get(Tag.KEY_BLOCK)) is None:
-        raise InvalidField("Key Block", "is missing")
-    block = await read_key_block(request, ObjectType.SYMMETRIC_KEY, item)
-    shape = Shape(algorithm=int(block.algorithm or Algorithm.AES), bits=8 * len(block.material))
-    record = build_record(shape, attributes.parse(request.payload))
-    return [
-        build_uid(
-            await request.objects.create(request.caller, _choose_algorithm(shape), record, "", block.material)
-        )
-    ]
 
 
 @serve(Operation.REKEY, Tag.UNIQUE_IDENTIFIER, Tag.OFFSET, *_ATTRIBUTES, refused=_STORAGE)
@@ -108,4 +91,4 @@ def _inherit(old: Restrictions, offset_s: int | None) -> Restrictions:
     return replace(new, **dates | {"activate_s": activate_s})
 
 
-OPERATIONS = (create, register, rekey)
+OPERATIONS = (create, rekey)

@@ -1,46 +1,66 @@
 """Encrypt and Decrypt."""
 
-from qkms_node.api.handlers.kmip import Data
-from qkms_node.errors import InvalidField
-from qkms_node.frontends.kmip.names import GCM, Operation, Tag
+from functools import partial
+
+from qkms_node.api.handlers.kmip_crypto import Message
+from qkms_node.frontends.kmip.enumerations import Operation
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
+from qkms_node.frontends.kmip.parameters import PARAMETERS, choose_cipher
+from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
+from qkms_node.keys.aes_modes import Aes
+from qkms_node.keys.rsa import Oaep
 
-_DATA = (
-    Tag.DATA,
-    Tag.AUTHENTICATED_ENCRYPTION_ADDITIONAL_DATA,
-    Tag.IV_COUNTER_NONCE,
-    Tag.AUTHENTICATED_ENCRYPTION_TAG,
+STREAMING = dict.fromkeys(
+    (Tag.CORRELATION_VALUE, Tag.INIT_INDICATOR, Tag.FINAL_INDICATOR),
+    "is not supported: send all data in one request, of up to 1 MiB",
 )
+_BYTES = (Tag.DATA, Tag.IV_COUNTER_NONCE, Tag.AUTHENTICATED_ENCRYPTION_ADDITIONAL_DATA)
+_FIELDS = (Tag.UNIQUE_IDENTIFIER, Tag.CRYPTOGRAPHIC_PARAMETERS, *_BYTES)
 
 
-@serve(Operation.ENCRYPT, Tag.UNIQUE_IDENTIFIER, Tag.CRYPTOGRAPHIC_PARAMETERS, *_DATA[:-1])
+@serve(
+    Operation.ENCRYPT,
+    *_FIELDS,
+    refused=STREAMING,
+    notes={
+        Tag.IV_COUNTER_NONCE: "needs `crypto.decrypt` as well, like ECB",
+        Tag.DATA: "before KMIP 1.4, which has a field for it, the tag of GCM follows the ciphertext",
+    },
+)
 async def encrypt(request: Request) -> Payload:
-    """Encrypts with AES-GCM."""
-    objects = request.objects
-    encrypted = await objects.call(request.caller, objects.api.kmip.encrypt, _read_data(request))
+    """Encrypts with AES or RSA-OAEP."""
+    objects, message = request.objects, _read_message(request, decrypts=False)
+    made = await objects.call(request.caller, objects.api.kmip_crypto.encrypt, message)
+    await objects.count_usage(request.caller, request.uid, "crypto.encrypt", len(message.data))
+    data, tag = (made.data, made.tag) if request.version >= (1, 4) else (made.data + made.tag, b"")
     return [
         build_uid(request.uid),
-        Item(Tag.DATA, Type.BYTES, encrypted.data),
-        Item(Tag.IV_COUNTER_NONCE, Type.BYTES, encrypted.nonce),
-        Item(Tag.AUTHENTICATED_ENCRYPTION_TAG, Type.BYTES, encrypted.tag),
+        Item(Tag.DATA, Type.BYTES, data),
+        Item(Tag.IV_COUNTER_NONCE, Type.BYTES, made.iv) if made.iv else None,
+        Item(Tag.AUTHENTICATED_ENCRYPTION_TAG, Type.BYTES, tag) if tag else None,
     ]
 
 
-@serve(Operation.DECRYPT, Tag.UNIQUE_IDENTIFIER, Tag.CRYPTOGRAPHIC_PARAMETERS, *_DATA)
+@serve(
+    Operation.DECRYPT,
+    *_FIELDS,
+    Tag.AUTHENTICATED_ENCRYPTION_TAG,
+    refused=STREAMING,
+    notes={Tag.AUTHENTICATED_ENCRYPTION_TAG: "without it, GCM takes the tag from the end of Data"},
+)
 async def decrypt(request: Request) -> Payload:
-    """Decrypts with AES-GCM."""
-    objects = request.objects
-    plaintext = await objects.call(request.caller, objects.api.kmip.decrypt, _read_data(request))
+    """The inverse of `encrypt`."""
+    objects, message = request.objects, _read_message(request, decrypts=True)
+    plaintext = await objects.call(request.caller, objects.api.kmip_crypto.decrypt, message)
     return [build_uid(request.uid), Item(Tag.DATA, Type.BYTES, plaintext)]
 
 
-def _read_data(request: Request) -> Data:
-    parameters = request.payload.get(Tag.CRYPTOGRAPHIC_PARAMETERS)
-    if parameters is not None and parameters.read(Tag.BLOCK_CIPHER_MODE, Type.ENUMERATION, GCM) != GCM:
-        raise InvalidField("block cipher mode", "must be GCM")
-    return Data(f"keys/{request.uid}", *(request.payload.read(tag, Type.BYTES, b"") for tag in _DATA))
+def _read_message(request: Request, *, decrypts: bool) -> Message[Aes | Oaep]:
+    payload = request.payload
+    data, _, _, tag = (payload.read(one, Type.BYTES, b"") for one in (*_BYTES, Tag.AUTHENTICATED_ENCRYPTION_TAG))
+    return Message(f"keys/{request.uid}", partial(choose_cipher, payload, decrypts), data, tag)
 
 
 OPERATIONS = (encrypt, decrypt)
-STRUCTURES = ()
+STRUCTURES = (PARAMETERS,)

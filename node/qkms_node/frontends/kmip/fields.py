@@ -3,19 +3,22 @@
 from collections.abc import Mapping
 from enum import IntEnum
 
-from qkms_node.errors import InvalidField
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.declarations import Declaration
 from qkms_node.frontends.kmip.names import Reason, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 
-_CAPITALS = frozenset({"CRT", "ID", "IV", "MAC", "NIST", "PGP", "PKCS12", "RNG", "URI"})
+_CAPITALS = frozenset(
+    {"AES", "ANSI", "CBC", "CRT", "ECB", "GCM", "HMAC", "ID", "IV", "MAC", "NIST", "OAEP", "PGP", "PKCS", "PKCS5"}
+    | {"PKCS12", "PSS", "RNG", "RSA", "SHA", "SHA3", "URI"}
+)
 
 
-class Failure(Exception):
+class Failure(QkmsError):
     """Fails an operation with a Result Reason that no error code of the core maps to."""
 
     def __init__(self, reason: Reason, message: str) -> None:
-        super().__init__(message)
+        super().__init__("INVALID_FIELD", message)
         self.reason = reason
 
 

@@ -1,58 +1,176 @@
-"""Key blocks in requests and responses, and Get."""
+"""Register and Get: the operations that carry an object's material."""
 
-from dataclasses import dataclass
+import time
 
 from qkms_node.errors import InvalidField
-from qkms_node.frontends.kmip.names import AES, RAW, SYMMETRIC_KEY_OBJECT, Operation, Tag
+from qkms_node.frontends.kmip import attributes, key_formats, wrapping
+from qkms_node.frontends.kmip.description import describe
+from qkms_node.frontends.kmip.enumerations import ObjectType, Operation, Reason
+from qkms_node.frontends.kmip.fields import Failure, check_fields, declare, format_name, format_tag
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
+from qkms_node.frontends.kmip.tags import Tag
+from qkms_node.frontends.kmip.templates import build_record, read_value
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
+from qkms_node.ledger.kmip.records import Shape
+
+OBJECT_TYPES = (
+    *(ObjectType.SYMMETRIC_KEY, ObjectType.PUBLIC_KEY, ObjectType.PRIVATE_KEY),
+    *(ObjectType.SECRET_DATA, ObjectType.OPAQUE_OBJECT),
+)
+_TAGS: dict[int, Tag] = {kind: Tag[kind.name] for kind in OBJECT_TYPES}
+_OBJECTS = {
+    **{tag: declare(format_tag(tag), Tag.KEY_BLOCK) for tag in _TAGS.values()},
+    Tag.SECRET_DATA: declare("Secret Data", Tag.SECRET_DATA_TYPE, Tag.KEY_BLOCK),
+    Tag.OPAQUE_OBJECT: declare("Opaque Object", Tag.OPAQUE_DATA_TYPE, Tag.OPAQUE_DATA_VALUE),
+}
+_NO_COMPRESSION = {Tag.KEY_COMPRESSION_TYPE: "is not supported: it applies to elliptic curves only"}
+_KEY_BLOCK = declare(
+    "Key Block",
+    *(Tag.KEY_FORMAT_TYPE, Tag.KEY_VALUE, Tag.CRYPTOGRAPHIC_ALGORITHM, Tag.CRYPTOGRAPHIC_LENGTH),
+    Tag.KEY_WRAPPING_DATA,
+    refused=_NO_COMPRESSION,
+    notes={
+        Tag.KEY_FORMAT_TYPE: "Raw, Opaque, Transparent Symmetric Key; for RSA, PKCS #1, PKCS #8 and X.509",
+        Tag.KEY_VALUE: "up to 4,095 bytes of material",
+    },
+)
+_KEY_VALUE = declare("Key Value", Tag.KEY_MATERIAL, Tag.ATTRIBUTE, Tag.ATTRIBUTES)
+_UNSUPPORTED = (Tag.CERTIFICATE, Tag.CERTIFICATE_REQUEST, Tag.PGP_KEY, Tag.SPLIT_KEY, Tag.TEMPLATE)
+_NOT_WRAPPED = 1
 
 
-@dataclass(frozen=True, repr=False)
-class KeyBlock:
-    """Material in clear, as `keys.importing` reads it, and what its block says about it; 0 if it does not."""
+@serve(
+    Operation.REGISTER,
+    *(Tag.OBJECT_TYPE, Tag.TEMPLATE_ATTRIBUTE, Tag.ATTRIBUTES, *_TAGS.values()),
+    refused={
+        **dict.fromkeys(_UNSUPPORTED, "is not supported: register it as Secret Data or an Opaque Object"),
+        Tag.PROTECTION_STORAGE_MASKS: "is not supported: all objects are stored in the same way",
+    },
+)
+async def register(request: Request) -> Payload:
+    """Imports an object."""
+    payload, items = request.payload, list(attributes.parse(request.payload))
+    object_type = payload.read(Tag.OBJECT_TYPE, Type.ENUMERATION)
+    if object_type not in _TAGS:
+        raise InvalidField("Object Type", f"must be one of {', '.join(map(format_name, OBJECT_TYPES))}")
+    given = [one for one in payload.members() if one.tag in _OBJECTS]
+    if [one.tag for one in given] != [_TAGS[object_type]]:
+        raise InvalidField(format_tag(_TAGS[object_type]), "must be the one object of the request")
+    check_fields(_OBJECTS[_TAGS[object_type]], given[0])
+    if object_type == ObjectType.OPAQUE_OBJECT:
+        data_type = _require(given[0], Tag.OPAQUE_DATA_TYPE, Type.ENUMERATION).value
+        shape, algorithm = Shape(object_type, data_type=data_type), key_formats.STORED
+        material = _require(given[0], Tag.OPAQUE_DATA_VALUE, Type.BYTES).value
+    else:
+        block = _require(given[0], Tag.KEY_BLOCK, Type.STRUCTURE)
+        value = await _read_key_value(request, block)
+        items += attributes.parse(value)
+        claimed = _read_shape(object_type, given[0], block, items)
+        shape, algorithm, material = key_formats.parse_material(claimed, _require(value, Tag.KEY_MATERIAL))
+    record = build_record(shape, items)
+    return [build_uid(await request.objects.create(request.caller, algorithm, record, material=material))]
 
-    material: bytes
-    algorithm: int
-    length: int
-    key_format: int
-    attributes: tuple[Item, ...] = ()
-    """Those in the Key Value."""
 
-
-async def read_key_block(request: Request, object_type: int, block: Item) -> KeyBlock:
-    """Reads the Key Block of Register."""
-    value = block.get(Tag.KEY_VALUE)
-    if block.get(Tag.KEY_WRAPPING_DATA):
-        raise InvalidField("Key Wrapping Data", "is not supported: register the key in clear")
-    if value is None or block.read(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION) != RAW:
-        raise InvalidField("Key Block", "must hold a key in the format Raw")
-    return KeyBlock(
-        value.read(Tag.KEY_MATERIAL, Type.BYTES, b""),
-        block.read(Tag.CRYPTOGRAPHIC_ALGORITHM, Type.ENUMERATION, 0),
-        block.read(Tag.CRYPTOGRAPHIC_LENGTH, Type.INTEGER, 0),
-        RAW,
-    )
-
-
-@serve(Operation.GET, Tag.UNIQUE_IDENTIFIER, Tag.KEY_FORMAT_TYPE)
+@serve(
+    Operation.GET,
+    *(Tag.UNIQUE_IDENTIFIER, Tag.KEY_FORMAT_TYPE, Tag.KEY_WRAP_TYPE, Tag.KEY_WRAPPING_SPECIFICATION),
+    refused=_NO_COMPRESSION,
+    notes={
+        Tag.KEY_FORMAT_TYPE: "by default as registered; Raw or PKCS #1 for a key that the cluster has created",
+        Tag.KEY_WRAP_TYPE: "Not Wrapped",
+    },
+)
 async def get(request: Request) -> Payload:
     """Returns an object with its material."""
-    if request.payload.read(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, RAW) != RAW:
-        raise InvalidField("Key Format Type", "must be Raw")
-    material = await request.objects.material(request.caller, request.uid)
-    block = structure(
+    objects, payload, uid = request.objects, request.payload, request.uid
+    asked = payload.read(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, 0)
+    specification = payload.get(Tag.KEY_WRAPPING_SPECIFICATION)
+    how = specification and wrapping.parse_wrapping(wrapping.SPECIFICATION, specification)
+    if payload.read(Tag.KEY_WRAP_TYPE, Type.ENUMERATION) not in ((None,) if how else (None, _NOT_WRAPPED)):
+        problem = "can only be Not Wrapped, without a Key Wrapping Specification: Register keeps no wrapped form"
+        raise Failure(Reason.KEY_WRAP_TYPE_NOT_SUPPORTED, f"Key Wrap Type: {problem}")
+    exported = await objects.material(request.caller, uid, wrapped=how is not None)
+    shape = objects.peek(uid).shape
+    if shape.object_type == ObjectType.OPAQUE_OBJECT:
+        if asked or how:
+            raise InvalidField("Opaque Object", "has no Key Block, and so neither a format nor a wrapped form")
+        members = [
+            Item(Tag.OPAQUE_DATA_TYPE, Type.ENUMERATION, shape.data_type),
+            Item(Tag.OPAQUE_DATA_VALUE, Type.BYTES, exported),
+        ]
+    else:
+        key_format = key_formats.choose_format(shape, asked)
+        material = key_formats.build_material(key_formats.encode_material(shape, exported, key_format), key_format)
+        value = structure(Tag.KEY_VALUE, [material, *await _list_enclosed_attributes(request, specification)])
+        if how:
+            value = await wrapping.wrap(request, how, value)
+        members = [_build_key_block(shape, key_format, value, how.data if how else None)]
+        if shape.object_type == ObjectType.SECRET_DATA:
+            members.insert(0, Item(Tag.SECRET_DATA_TYPE, Type.ENUMERATION, shape.data_type))
+    await objects.mark_served(request.caller, uid)
+    kind = Item(Tag.OBJECT_TYPE, Type.ENUMERATION, shape.object_type)
+    return [kind, build_uid(uid), structure(_TAGS[shape.object_type], members)]
+
+
+def _require(container: Item, tag: Tag, kind: Type | None = None) -> Item:
+    if (item := container.get(tag)) is None:
+        raise InvalidField(format_tag(tag), "is missing")
+    container.read(tag, kind or item.kind)
+    return item
+
+
+async def _read_key_value(request: Request, block: Item) -> Item:
+    check_fields(_KEY_BLOCK, block)
+    value = _require(block, Tag.KEY_VALUE)
+    if data := block.get(Tag.KEY_WRAPPING_DATA):
+        value = await wrapping.unwrap(request, wrapping.parse_wrapping(wrapping.DATA, data), value)
+    check_fields(_KEY_VALUE, value)
+    return value
+
+
+def _read_shape(object_type: int, given: Item, block: Item, items: list[Item]) -> Shape:
+    """What the request claims. The attributes stand in for fields that the block lacks."""
+    algorithm, bits = (
+        block.read(tag, kind) or read_value(items, tag, 0)
+        for tag, kind in (
+            (Tag.CRYPTOGRAPHIC_ALGORITHM, Type.ENUMERATION),
+            (Tag.CRYPTOGRAPHIC_LENGTH, Type.INTEGER),
+        )
+    )
+    is_secret = object_type == ObjectType.SECRET_DATA
+    data_type = _require(given, Tag.SECRET_DATA_TYPE, Type.ENUMERATION).value if is_secret else 0
+    return Shape(
+        object_type, algorithm, bits, _require(block, Tag.KEY_FORMAT_TYPE, Type.ENUMERATION).value, data_type
+    )
+
+
+async def _list_enclosed_attributes(request: Request, specification: Item | None) -> list[Item]:
+    """The attributes that are to be wrapped with the key."""
+    if specification is None or not specification.get(Tag.ATTRIBUTE_NAME):
+        return []
+    found = describe(await request.objects.find(request.caller, request.uid), time.time())
+    asked = attributes.parse_references(specification)
+    if missing := [key for key in asked if key not in found]:
+        message = f"the object has no attribute {attributes.format_id(missing[0])} that could be wrapped with it"
+        raise Failure(Reason.ATTRIBUTE_NOT_FOUND, message)
+    return attributes.build_fields({key: found[key] for key in asked}, request.version)
+
+
+def _build_key_block(shape: Shape, key_format: int, value: Item, data: Item | None) -> Item:
+    return structure(
         Tag.KEY_BLOCK,
         [
-            Item(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, RAW),
-            structure(Tag.KEY_VALUE, [Item(Tag.KEY_MATERIAL, Type.BYTES, material)]),
-            Item(Tag.CRYPTOGRAPHIC_ALGORITHM, Type.ENUMERATION, AES),
-            Item(Tag.CRYPTOGRAPHIC_LENGTH, Type.INTEGER, 8 * len(material)),
+            Item(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, key_format),
+            value,
+            Item(Tag.CRYPTOGRAPHIC_ALGORITHM, Type.ENUMERATION, shape.algorithm) if shape.algorithm else None,
+            Item(Tag.CRYPTOGRAPHIC_LENGTH, Type.INTEGER, shape.bits) if shape.bits else None,
+            data,
         ],
     )
-    kind = Item(Tag.OBJECT_TYPE, Type.ENUMERATION, SYMMETRIC_KEY_OBJECT)
-    return [kind, build_uid(request.uid), structure(Tag.SYMMETRIC_KEY, [block])]
 
 
-OPERATIONS = (get,)
-STRUCTURES = ()
+OPERATIONS = (register, get)
+STRUCTURES = (
+    *(*_OBJECTS.values(), _KEY_BLOCK, _KEY_VALUE, key_formats.TRANSPARENT),
+    *(wrapping.SPECIFICATION, wrapping.DATA, wrapping.KEY_INFORMATION),
+)

@@ -56,7 +56,7 @@ class Objects:
         elif material is None:
             await self._labelled.create(caller, uid, labels, record.replaces if record.names else "")
         else:
-            await self._labelled.register(caller, uid, labels, material, partial(self._erase, caller, uid))
+            await self._labelled.register(caller, uid, labels, material, partial(self.erase, caller, uid))
         return uid
 
     async def find(self, caller: Caller, uid: str) -> ManagedObject:
@@ -69,9 +69,7 @@ class Objects:
 
     async def material(self, caller: Caller, uid: str, *, wrapped: bool = False) -> bytes:
         """Exports the material. `wrapped`: it will not leave the node in clear."""
-        material = await self.call(caller, self._objects.get, Lookup(self._objects.name_version(uid), wrapped))
-        await self.mark_served(caller, uid)
-        return material
+        return await self.call(caller, self._objects.get, Lookup(self._objects.name_version(uid), wrapped))
 
     async def mark_served(self, caller: Caller, uid: str) -> None:
         """Notes that an object is no longer Fresh."""
@@ -145,11 +143,12 @@ class Objects:
         require_undestroyed(one)
         if compute_own_state(one, time.time()) is State.ACTIVE:
             raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is active; revoke it first")
-        await self._erase(caller, uid)
+        await self.erase(caller, uid)
         if self._has_record(one):
             await self._note(caller, uid, "keys.destroy", destroy_s=int(time.time()))
 
-    async def _erase(self, caller: Caller, uid: str) -> None:
+    async def erase(self, caller: Caller, uid: str) -> None:
+        """Like `destroy`, in any state."""
         version = self._objects.name_version(uid)
         await self._end_use(caller, self.api.keys.DisableVersion, version)
         request = pb.DestroyVersionRequest(request_id=new_id(), name=version)

@@ -14,6 +14,7 @@ _BY_CODE = {
     "VERSION_DESTROYED": Reason.ITEM_NOT_FOUND,
     "NOT_EXPORTABLE": Reason.NOT_EXTRACTABLE,
     "INVALID_FIELD": Reason.INVALID_FIELD,
+    "MATERIAL_REJECTED": Reason.INVALID_FIELD,
     "ALGORITHM_UNSUITABLE": Reason.INVALID_OBJECT_TYPE,
     "CIPHERTEXT_REJECTED": Reason.CRYPTOGRAPHIC_FAILURE,
     "ILLEGAL_TRANSITION": Reason.WRONG_KEY_LIFECYCLE_STATE,
@@ -26,6 +27,7 @@ _BY_CODE = {
 }
 _BY_ATTRIBUTE = {
     "Cryptographic Usage Mask": Reason.INCOMPATIBLE_CRYPTOGRAPHIC_USAGE_MASK,
+    "IV/Counter/Nonce": Reason.MISSING_INITIALIZATION_VECTOR,
     "Sensitive": Reason.SENSITIVE,
     "Usage Limits": Reason.USAGE_LIMIT_EXCEEDED,
 }
@@ -48,7 +50,7 @@ _BEFORE_VERSION_2 = {
 
 def explain(error: Malformed | Failure | QkmsError, version: Version) -> tuple[Reason, str]:
     """Returns a reason that this version defines, and the Result Message."""
-    if isinstance(error, QkmsError):
+    if isinstance(error, QkmsError) and not isinstance(error, Failure):
         reason = _BY_CODE.get(error.code, Reason.GENERAL_FAILURE)
         reason = _BY_ATTRIBUTE.get(error.metadata.get("attribute", ""), reason)
         message = f"{error.message} ({error.code})"

@@ -11,20 +11,18 @@ from qkms_node.frontends.kmip import (
     creation,
     encryption,
     key_blocks,
+    key_pairs,
     lifecycle,
     locate,
+    signing,
 )
 from qkms_node.frontends.kmip.description import UNSPECIFIED_RNG
-from qkms_node.frontends.kmip.enumerations import ObjectType, QueryFunction
+from qkms_node.frontends.kmip.enumerations import QueryFunction
 from qkms_node.frontends.kmip.names import Operation, Tag, Version
 from qkms_node.frontends.kmip.operations import Payload, Request, Served, serve
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 
 VERSIONS = ((2, 1), (2, 0), (1, 4), (1, 3), (1, 2), (1, 1), (1, 0))
-OBJECT_TYPES = (
-    *(ObjectType.SYMMETRIC_KEY, ObjectType.PUBLIC_KEY, ObjectType.PRIVATE_KEY),
-    *(ObjectType.SECRET_DATA, ObjectType.OPAQUE_OBJECT),
-)
 PROFILES = {(1, 3): (0x5E, 0x6C, 0x72), (1, 4): (0x82, 0x90, 0x96)}
 """Those whose mandatory test cases all pass: Symmetric Key Lifecycle, Opaque Managed Object Store, and Storage
 Array with Self-Encrypting Drives."""
@@ -61,7 +59,7 @@ async def query(request: Request) -> Payload:
     batches = [Item(tag, Type.BOOLEAN, has) for tag, has in _BATCHES.items() if request.version >= (1, 4)]
     answers = {
         QueryFunction.OPERATIONS: _enumerate(Tag.OPERATION, filter(partial(_is_defined, request.version), SERVED)),
-        QueryFunction.OBJECTS: _enumerate(Tag.OBJECT_TYPE, OBJECT_TYPES),
+        QueryFunction.OBJECTS: _enumerate(Tag.OBJECT_TYPE, key_blocks.OBJECT_TYPES),
         QueryFunction.SERVER_INFORMATION: [
             Item(Tag.VENDOR_IDENTIFICATION, Type.TEXT, _VENDOR),
             structure(Tag.SERVER_INFORMATION, []),
@@ -103,7 +101,9 @@ _ALL = (
     query,
     discover_versions,
     *key_blocks.OPERATIONS,
+    *key_pairs.OPERATIONS,
     *encryption.OPERATIONS,
+    *signing.OPERATIONS,
 )
 SERVED: dict[int, Served] = {one.number: one for one in sorted(_ALL, key=lambda one: one.number)}
 STRUCTURES: tuple[Declaration, ...] = (

@@ -7,6 +7,7 @@ from qkms_node.errors import QkmsError
 from qkms_node.keys.algorithms import ALGORITHMS
 from qkms_node.keys.importing import encode_material
 from qkms_node.service.crypto.admission import KeyUseCases
+from qkms_node.service.crypto.direct import AES
 from qkms_node.service.keys.import_export import require_exportable
 from qkms_node.service.ledger.freshness import LINEARIZABLE
 
@@ -22,7 +23,8 @@ class ObjectMaterial(KeyUseCases):
     def get(self, principal: str, uid: str, number: int, *, wrapped: bool) -> bytes:
         """Returns the material in its external encoding. `wrapped`: it will not leave the node in clear."""
         selection, _ = self._admit(principal, "keys.export", uid, number, LINEARIZABLE)
-        used = self._versions.to_process(selection, ALGORITHMS, "get wrapped" if wrapped else "get")
+        family = ALGORITHMS if selection.key and selection.key.kmip else AES  # without a record, it passes for AES
+        used = self._versions.to_process(selection, family, "get wrapped" if wrapped else "get")
         require_exportable(used.key)
         return bytes(encode_material(used.key.algorithm, used.material))
 

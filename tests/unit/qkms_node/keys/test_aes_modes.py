@@ -88,6 +88,7 @@ def test_wrong_ciphertexts_are_rejected(how, size):
         (Aes(Mode.CBC), 15, "data"),
         (Aes(Mode.ECB, iv=IV), 16, "IV"),
         (Aes(Mode.KEY_WRAP), 8, "data"),
+        (Aes(Mode.KEY_WRAP), 8_200, "data"),
         (Aes(Mode.KEY_WRAP), 20, "data"),
         (Aes(Mode.KEY_WRAP_WITH_PADDING), 0, "data"),
     ],

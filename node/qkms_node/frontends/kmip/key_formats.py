@@ -1,0 +1,124 @@
+"""Converts between the Key Material of KMIP and what the cluster imports and exports. Pure.
+
+| object | formats | algorithm of its key |
+|---|---|---|
+| AES-128, -192, -256 | Raw, Transparent Symmetric Key | AES_n_GCM |
+| HMAC-SHA256, HMAC-SHA512 | the same | HMAC_SHA256, HMAC_SHA512 |
+| other symmetric keys | the same | SECRET_DATA |
+| symmetric key that only its client understands | Opaque | SECRET_DATA |
+| secret data | Raw, Opaque | SECRET_DATA |
+| RSA private key | PKCS #1, PKCS #8 | RSA_n |
+| RSA public key | PKCS #1, X.509 | SECRET_DATA, with the SubjectPublicKeyInfo |
+"""
+
+from msgspec.structs import replace
+
+from qkms_node.errors import InvalidField
+from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, ObjectType, Reason
+from qkms_node.frontends.kmip.fields import Failure, check_fields, declare, format_name
+from qkms_node.frontends.kmip.tags import Tag
+from qkms_node.frontends.kmip.ttlv import Item, Type, structure
+from qkms_node.keys import rsa_formats
+from qkms_node.keys.errors import MaterialRejected
+from qkms_node.keys.forms import HmacSecret
+from qkms_node.ledger.kmip.records import Shape
+
+STORED = "SECRET_DATA"
+TRANSPARENT = declare("Key Material of a Transparent Symmetric Key", Tag.KEY)
+_FORMATS: dict[int, tuple[KeyFormat, ...]] = {
+    ObjectType.SYMMETRIC_KEY: (KeyFormat.RAW, KeyFormat.TRANSPARENT_SYMMETRIC_KEY, KeyFormat.OPAQUE),
+    ObjectType.SECRET_DATA: (KeyFormat.RAW, KeyFormat.OPAQUE),
+    ObjectType.PRIVATE_KEY: (KeyFormat.PKCS_1, KeyFormat.PKCS_8),
+    ObjectType.PUBLIC_KEY: (KeyFormat.PKCS_1, KeyFormat.X_509),
+}
+_HMACS: dict[int, str] = {Algorithm.HMAC_SHA256: "HMAC_SHA256", Algorithm.HMAC_SHA512: "HMAC_SHA512"}
+_ASYMMETRIC = {
+    Algorithm[name] for name in ("RSA", "DSA", "ECDSA", "DH", "ECDH", "ECMQV", "EC", "ED25519", "ED448")
+}
+_WITH_PARITY = (Algorithm.DES, Algorithm.TRIPLE_DES)
+
+
+def parse_material(claimed: Shape, item: Item) -> tuple[Shape, str, bytes]:
+    """Returns the complete shape, the algorithm of the key, and the material to import."""
+    _require_format(claimed.key_format, _FORMATS[claimed.object_type])
+    data = _read_bytes(claimed.key_format, item)
+    if claimed.object_type in (ObjectType.PRIVATE_KEY, ObjectType.PUBLIC_KEY):
+        try:
+            return _parse_rsa(claimed, data)
+        except MaterialRejected as error:
+            raise InvalidField("Key Material", str(error)) from None
+    if claimed.object_type == ObjectType.SECRET_DATA or claimed.key_format == KeyFormat.OPAQUE:
+        return claimed, STORED, data
+    shape = replace(claimed, algorithm=int(claimed.algorithm or Algorithm.AES), bits=claimed.bits or 8 * len(data))
+    if shape.algorithm in _ASYMMETRIC:
+        raise InvalidField("Cryptographic Algorithm", "must be that of a symmetric key")
+    if shape.bits != 8 * len(data) and not (shape.algorithm in _WITH_PARITY and shape.bits == 7 * len(data)):
+        raise InvalidField("Cryptographic Length", f"is {shape.bits}, but the key has {8 * len(data)} bits")
+    if shape.algorithm != Algorithm.AES:
+        return shape, _HMACS.get(shape.algorithm, STORED) if len(data) in HmacSecret.SIZES else STORED, data
+    if shape.bits not in (128, 192, 256, 512):
+        raise InvalidField("Key Material", f"has {shape.bits} bits; AES has 128, 192 or 256, and 512 for XTS")
+    return shape, STORED if shape.bits == 512 else f"AES_{shape.bits}_GCM", data
+
+
+def choose_format(shape: Shape, asked: int) -> int:
+    """Returns the format for Get: by default, the one in which the object was registered."""
+    formats = _FORMATS[shape.object_type]
+    if shape.object_type == ObjectType.SYMMETRIC_KEY:
+        formats = formats[-1:] if shape.key_format == KeyFormat.OPAQUE else formats[:-1]
+    _require_format(asked or shape.key_format, formats)
+    return asked or shape.key_format
+
+
+def encode_material(shape: Shape, exported: bytes, key_format: int) -> bytes:
+    """Returns the bytes of exported material in a format."""
+    if key_format == KeyFormat.PKCS_1 and shape.object_type == ObjectType.PRIVATE_KEY:
+        return rsa_formats.convert_private_to_pkcs1(exported)
+    if key_format == KeyFormat.PKCS_1:
+        return rsa_formats.convert_public_to_pkcs1(exported)
+    is_padded = shape.object_type == ObjectType.SYMMETRIC_KEY and shape.algorithm in _HMACS
+    return exported[: shape.bits // 8] if is_padded and key_format != KeyFormat.OPAQUE else exported
+
+
+def build_material(data: bytes, key_format: int) -> Item:
+    """Builds the Key Material from the result of `encode_material`."""
+    if key_format == KeyFormat.TRANSPARENT_SYMMETRIC_KEY:
+        return structure(Tag.KEY_MATERIAL, [Item(Tag.KEY, Type.BYTES, data)])
+    return Item(Tag.KEY_MATERIAL, Type.BYTES, data)
+
+
+def digest_input(shape: Shape, exported: bytes) -> tuple[int, bytes]:
+    """Returns the format and the bytes that the Digest is computed of."""
+    key_format = KeyFormat.RAW if shape.key_format == KeyFormat.TRANSPARENT_SYMMETRIC_KEY else shape.key_format
+    return key_format, encode_material(shape, exported, key_format)
+
+
+def _require_format(key_format: int, formats: tuple[KeyFormat, ...]) -> None:
+    if key_format not in formats:
+        names = " or ".join(map(format_name, formats))
+        raise Failure(Reason.KEY_FORMAT_TYPE_NOT_SUPPORTED, f"Key Format Type: must be {names} for this object")
+
+
+def _read_bytes(key_format: int, item: Item) -> bytes:
+    if key_format == KeyFormat.TRANSPARENT_SYMMETRIC_KEY:
+        check_fields(TRANSPARENT, item)
+        return bytes(item.read(Tag.KEY, Type.BYTES, b""))
+    if item.kind is not Type.BYTES:
+        raise InvalidField("Key Material", "must be a byte string in this Key Format Type")
+    return bytes(item.value)
+
+
+def _parse_rsa(claimed: Shape, data: bytes) -> tuple[Shape, str, bytes]:
+    if claimed.algorithm not in (0, Algorithm.RSA):
+        raise InvalidField("Cryptographic Algorithm", "must be RSA for a private or public key")
+    if claimed.object_type == ObjectType.PRIVATE_KEY:
+        material = rsa_formats.convert_private_to_pkcs8(data) if claimed.key_format == KeyFormat.PKCS_1 else data
+        bits = rsa_formats.measure_private(material)
+        algorithm = f"RSA_{bits}"
+    else:
+        (material, bits), algorithm = rsa_formats.read_public(data), STORED
+        if encode_material(claimed, material, claimed.key_format) != data:
+            raise InvalidField("Key Material", "does not have the Key Format Type of its Key Block")
+    if claimed.bits not in (0, bits):
+        raise InvalidField("Cryptographic Length", f"is {claimed.bits}, but the modulus has {bits} bits")
+    return replace(claimed, algorithm=int(Algorithm.RSA), bits=bits), algorithm, material

@@ -1,0 +1,67 @@
+"""Create Key Pair. Each key of a pair is an object with its own state and attributes, and links to the other."""
+
+from contextlib import suppress
+
+from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.frontends.kmip import attributes
+from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, LinkType, ObjectType, Operation
+from qkms_node.frontends.kmip.key_formats import STORED
+from qkms_node.frontends.kmip.operations import Payload, Request, serve
+from qkms_node.frontends.kmip.tags import Tag
+from qkms_node.frontends.kmip.templates import build_record, read_value
+from qkms_node.frontends.kmip.ttlv import Item, Type
+from qkms_node.keys.rsa_formats import BITS
+from qkms_node.ledger.kmip.records import KmipRecord, Shape
+
+_COMMON = (Tag.COMMON_TEMPLATE_ATTRIBUTE, Tag.COMMON_ATTRIBUTES)
+_PRIVATE = (Tag.PRIVATE_KEY_TEMPLATE_ATTRIBUTE, Tag.PRIVATE_KEY_ATTRIBUTES)
+_PUBLIC = (Tag.PUBLIC_KEY_TEMPLATE_ATTRIBUTE, Tag.PUBLIC_KEY_ATTRIBUTES)
+_MASKS = (
+    Tag.COMMON_PROTECTION_STORAGE_MASKS,
+    Tag.PRIVATE_PROTECTION_STORAGE_MASKS,
+    Tag.PUBLIC_PROTECTION_STORAGE_MASKS,
+)
+
+
+@serve(
+    Operation.CREATE_KEY_PAIR,
+    *(*_COMMON, *_PRIVATE, *_PUBLIC),
+    refused=dict.fromkeys(_MASKS, "is not supported: all objects are stored in the same way"),
+    notes=dict.fromkeys(_COMMON, "RSA with 2048, 3072 or 4096 bits"),
+)
+async def create_key_pair(request: Request) -> Payload:
+    """Creates the private key, and registers its public key. If that fails, destroys the private key."""
+    objects, caller = request.objects, request.caller
+    private_uid, public_uid = objects.choose_uid(caller), objects.choose_uid(caller)
+    private_link = attributes.build_link(LinkType.PRIVATE_KEY, private_uid)
+    public_link = attributes.build_link(LinkType.PUBLIC_KEY, public_uid)
+    private = _build_half(request.payload, ObjectType.PRIVATE_KEY, _PRIVATE, public_link)
+    public = _build_half(request.payload, ObjectType.PUBLIC_KEY, _PUBLIC, private_link)
+    if private.shape.bits != public.shape.bits:
+        raise InvalidField("Cryptographic Length", "must be the same for both keys")
+    await objects.create(caller, f"RSA_{private.shape.bits}", private, private_uid)
+    try:
+        version = (await objects.find(caller, private_uid)).version
+        assert version is not None
+        await objects.create(caller, STORED, public, public_uid, version.public_key)
+    except QkmsError:
+        with suppress(QkmsError):  # the caller may lack the permission
+            await objects.erase(caller, private_uid)
+        raise
+    return [
+        Item(Tag.PRIVATE_KEY_UNIQUE_IDENTIFIER, Type.TEXT, private_uid),
+        Item(Tag.PUBLIC_KEY_UNIQUE_IDENTIFIER, Type.TEXT, public_uid),
+    ]
+
+
+def _build_half(payload: Item, object_type: ObjectType, own: tuple[Tag, ...], link: Item) -> KmipRecord:
+    containers = [container for tag in (*_COMMON, *own) for container in payload.all(tag)]
+    items = [item for container in containers for item in attributes.parse_container(container)]
+    if read_value(items, Tag.CRYPTOGRAPHIC_ALGORITHM, 0) != Algorithm.RSA:
+        raise InvalidField("Cryptographic Algorithm", "must be RSA")
+    if (bits := read_value(items, Tag.CRYPTOGRAPHIC_LENGTH, 0)) not in BITS:
+        raise InvalidField("Cryptographic Length", f"must be one of {', '.join(map(str, BITS))}")
+    return build_record(Shape(*map(int, (object_type, Algorithm.RSA, bits, KeyFormat.PKCS_1))), [*items, link])
+
+
+OPERATIONS = (create_key_pair,)
