@@ -14,7 +14,7 @@ async def test_sealed_and_lost_nodes_are_not_reported_as_active(sim):
     async def read_statuses():
         await asyncio.sleep(5)
         statuses = xks.health.handler(None, None)
-        return [statuses[name].name for name in (me, sealed, other)]
+        return [statuses[name] for name in (me, sealed, other)]
 
     assert await read_statuses() == ["ACTIVE", "ACTIVE", "ACTIVE"]
     await sim.operator.seal(sealed)

@@ -10,7 +10,6 @@ from directed import simulated, wait_for_root
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_chaos.simulation.cluster.sites import Sites
 from qkms_client import Grade, errors
-from qkms_node.service.cluster.fleet import Status
 
 THREE = Sites.parse("a:1 b:2 w:3!", links="a-b")
 FIVE = Sites.parse("a:1,2 b:3,4 w:5!", links="a-b")
@@ -42,7 +41,7 @@ async def test_a_witness_is_healthy_and_sends_callers_on(sim):
         assert "node-3" in {anchor.node_id for anchor in state.anchors.values()}
     assert [check for check, ok in witness.node.base.metrics.health.items() if not ok] == ["read", "write"]
     xks = sim.hosts["node-1"].node._listeners.api.xks
-    assert xks.health.handler(None, None) == {"node-1": Status.ACTIVE, "node-2": Status.ACTIVE}
+    assert xks.health.handler(None, None) == {"node-1": "ACTIVE", "node-2": "ACTIVE"}
     assert not witness.node._listeners.api.xks.is_serving()
     assert [read_metric(host, "qkms_witness") for host in sim.members] == [0, 0, 1]
     assert read_metric(witness, "qkms_site", site="w") == 1

@@ -46,7 +46,6 @@ from qkms_node.service.audit.use_cases import Audit
 from qkms_node.service.certificates.administrator import AdministratorRecovery
 from qkms_node.service.certificates.use_cases import Revocations
 from qkms_node.service.cluster.endpoints import Endpoints
-from qkms_node.service.cluster.fleet import Fleet
 from qkms_node.service.cluster.roster import Roster
 from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.service.cluster.status import Diagnostics, StatusReporter
@@ -60,6 +59,7 @@ from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
 from qkms_node.service.crypto.transit_encryption import TransitEncryption
 from qkms_node.service.crypto.xks import MessageKeys
+from qkms_node.service.fleet import Fleet
 from qkms_node.service.keys.deletion import Deletion
 from qkms_node.service.keys.import_export import ImportExport
 from qkms_node.service.keys.key_exports import KeyExports

@@ -11,9 +11,9 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import QkmsError
-from qkms_node.service.cluster.fleet import Fleet, Status
 from qkms_node.service.crypto import xks as cipher
 from qkms_node.service.crypto.xks import MessageKeys
+from qkms_node.service.fleet import Fleet
 
 CONTEXT = {"purpose": "aws-xks"}
 
@@ -102,9 +102,9 @@ class XksHandlers(Handlers):
             ) from None
 
     @read(name="xks/health", urgent=True)
-    def health(self, caller: Caller, request: None) -> dict[str, Status]:
+    def health(self, caller: Caller, request: None) -> dict[str, str]:
         """Returns the status of each node, unless this one cannot serve keys."""
-        return self._fleet.list_statuses()
+        return {node: status.name for node, status in self._fleet.list_statuses().items()}
 
     def is_serving(self) -> bool:
         """Whether `health` would succeed; for load balancers, which have no credential."""

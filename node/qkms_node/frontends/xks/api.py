@@ -23,7 +23,6 @@ from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.frontends.xks.ping import PING_PATH, Ping
 from qkms_node.frontends.xks.requests import XksError
 from qkms_node.frontends.xks.signature import NO_MATCH, SignatureRefused, Signed, read_claim, verify
-from qkms_node.service.cluster.fleet import Status
 
 VENDOR = "qkms"
 MAX_FLEET = 10
@@ -170,7 +169,7 @@ class XksApi:
                 raise XksError(400, "ValidationException", f"requestMetadata.{field} is empty or too long")
         return [callers[field] for field in checked]
 
-    def _encode_health(self, statuses: dict[str, Status]) -> dict[str, Any]:
+    def _encode_health(self, statuses: dict[str, str]) -> dict[str, Any]:
         model = f"qkms {self._version}"
         return {
             "xksProxyFleetSize": len(statuses),
@@ -178,7 +177,7 @@ class XksApi:
             "xksProxyModel": model,
             "ekmVendor": VENDOR,
             "ekmFleetDetails": [
-                {"id": name, "model": model, "healthStatus": status.name}
+                {"id": name, "model": model, "healthStatus": status}
                 for name, status in list(statuses.items())[:MAX_FLEET]
             ],
         }
