@@ -131,6 +131,7 @@ class AccessToken:
 
     `ttl`: the maximum that a renewal grants; zero if a node of 0.1.0 responded. `max_expire_time`: no renewal goes
     beyond it; None for a periodic token. `ca`: SHA-256 of the CA certificate with which a login token ends.
+    `parent`: the name of the token that created it through Vault's API, and with which it ends.
     """
 
     name: str
@@ -144,6 +145,7 @@ class AccessToken:
     ttl: timedelta = timedelta(0)
     max_expire_time: datetime | None = None
     ca: str = ""
+    parent: str = ""
 
 
 @dataclass(frozen=True)

@@ -28,7 +28,8 @@ from qkms_node.frontends.kmip.server import KmipConnection
 from qkms_node.frontends.listener import Listener
 from qkms_node.frontends.metrics.endpoint import Endpoint
 from qkms_node.frontends.sae.api import SaeFrontend
-from qkms_node.frontends.vault.api import NodeStatus, VaultApi
+from qkms_node.frontends.vault.api import VaultApi
+from qkms_node.frontends.vault.system import NodeStatus
 from qkms_node.frontends.xks.api import XksApi
 from qkms_node.frontends.xks.credentials import Credentials
 from qkms_node.frontends.xks.ping import Ping
@@ -121,7 +122,7 @@ class Listeners:
     def _build_http_frontend(self, name: str) -> Frontend:
         api, metrics, xks = self.api, self._base.metrics, self._base.config.integrations.xks
         if name == "vault":
-            return VaultApi(api, partial(self._read_vault_status, version("qkms")))
+            return VaultApi(api, self._read_vault_status)
         if name == "xks" and xks is not None:
             return XksApi(api, Credentials(xks.credentials_file), xks.prefix, version("qkms"), xks.check_callers)
         if name == "xks_ping":
@@ -131,11 +132,12 @@ class Listeners:
         assert api.sae is not None
         return SaeFrontend(name, api.pipeline, api.sae, metrics)
 
-    def _read_vault_status(self, release: str) -> NodeStatus:
+    def _read_vault_status(self) -> NodeStatus:
         base = self._base
         with base.store.view() as state:
             ready = base.holds_root(state)
-        return NodeStatus(base.config.cluster.id, release, base.roots.sealed, ready)
+        has_quorum = base.freshness.within(max(base.freshness.bound_s, 5))  # a bound may be 0
+        return NodeStatus(base.config.cluster.id, base.roots.sealed, ready, has_quorum)
 
     def _ledger_s(self) -> float:
         with self._base.store.view() as state:

@@ -385,6 +385,7 @@ class AccessToken(_message.Message):
     TTL_FIELD_NUMBER: _builtins.int
     MAX_EXPIRE_TIME_FIELD_NUMBER: _builtins.int
     CA_FIELD_NUMBER: _builtins.int
+    PARENT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """tokens/{token_id}; the id is the first half of the token's SHA-256, in hexadecimal."""
     principal: _builtins.str
@@ -396,6 +397,8 @@ class AccessToken(_message.Message):
     """For a token that its principal created: SHA-256, in hexadecimal, of the CA certificate behind the client
     certificate. The token is accepted only while that CA is trusted.
     """
+    parent: _builtins.str
+    """For a token that another has created through Vault's API: the name of that one, with which it ends."""
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -422,10 +425,11 @@ class AccessToken(_message.Message):
         ttl: _duration_pb2.Duration | None = ...,
         max_expire_time: _timestamp_pb2.Timestamp | None = ...,
         ca: _builtins.str = ...,
+        parent: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "expire_time", b"expire_time", "max_expire_time", b"max_expire_time", "ttl", b"ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca", b"ca", "create_time", b"create_time", "expire_time", b"expire_time", "issuer", b"issuer", "max_expire_time", b"max_expire_time", "name", b"name", "principal", b"principal", "revision", b"revision", "ttl", b"ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca", b"ca", "create_time", b"create_time", "expire_time", b"expire_time", "issuer", b"issuer", "max_expire_time", b"max_expire_time", "name", b"name", "parent", b"parent", "principal", b"principal", "revision", b"revision", "ttl", b"ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

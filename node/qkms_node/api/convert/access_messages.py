@@ -60,6 +60,7 @@ token = MessageOf(
     name=lambda record: f"tokens/{record.token_id}",
     ttl=lambda record: timedelta(milliseconds=record.ttl_ms),
     ca=lambda record: record.ca or "",
+    parent=lambda record: record.parent and f"tokens/{record.parent}",
 )
 
 

@@ -1,21 +1,46 @@
-"""Authentication by token, and the forms of the token methods in which callers act on their own token."""
+"""Authentication by token, and the forms of the token methods that Vault's API has."""
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from qkms.v1 import policy_pb2 as pb
+from msgspec import UNSET, UnsetType, structs
+
 from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
-from qkms_node.api.convert import access_messages as messages
-from qkms_node.api.handlers.tokens import MIN_TTL_MS
+from qkms_node.api.handlers.tokens import MAX_LIFETIME_MS, MAX_TTL_MS, MIN_TTL_MS
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.access.records import TokenOptions, TokenRecord
 from qkms_node.service.access.tokens import Tokens, generate_token, hash_token, token_id
+from qkms_node.service.ledger.freshness import LINEARIZABLE
 from qkms_node.service.restore.gate import RestoreGate
 
 LOGIN_TTL_MS = 3_600_000
+MAX_ACCESSORS = 10_000
+
+_MS = timedelta(milliseconds=1)
+
+
+@dataclass(frozen=True)
+class NewToken:
+    """A token for the caller. Unless it is an `orphan`, it is a child of the token that the caller has shown."""
+
+    options: TokenOptions
+    ttl: timedelta | None = None
+    max_ttl: timedelta | None = None
+    orphan: bool = False
+
+
+@dataclass(frozen=True, repr=False)
+class Target:
+    """A token, by its secret or its id. Without both, the one that the caller has shown."""
+
+    secret: str = ""
+    accessor: str = ""
+    increment: timedelta | None = None
+    """For a renewal; None: the token's TTL."""
 
 
 class LoginHandlers(Handlers):
@@ -47,41 +72,70 @@ class LoginHandlers(Handlers):
         )
 
     @write("auth.login", name="PolicyService/CreateToken")
-    async def log_in(self, caller: Caller, _: None) -> tuple[pb.AccessToken, str]:
+    async def log_in(self, caller: Caller, wanted: NewToken | None) -> tuple[TokenRecord, str]:
         """Returns a new token for the caller, and its secret."""
         secret = generate_token()
         command = c.CreateToken(_new_request(caller), token_id(hash_token(secret)), caller.principal, LOGIN_TTL_MS)
+        if wanted is not None:
+            command = structs.replace(
+                command,
+                ttl_ms=_limit(wanted.ttl, MAX_TTL_MS) or LOGIN_TTL_MS,
+                max_ttl_ms=_limit(wanted.max_ttl, MAX_LIFETIME_MS),
+                options=structs.replace(wanted.options, parent="" if wanted.orphan else _shown(caller)),
+            )
         outcome = await self._tokens.create(
             command, caller.credential, caller.expires_s, caller.issuer, caller.certificate_id
         )
-        return messages.token(outcome.token), secret
+        assert outcome.token is not None
+        return outcome.token, secret
 
     @read(name="PolicyService/LookUpToken")
-    def look_up(self, caller: Caller, _: None) -> pb.AccessToken:
-        """Returns the caller's token."""
-        return messages.token(self._tokens.get(_own_token_id(caller)))
+    async def look_up(self, caller: Caller, target: Target) -> TokenRecord:
+        """Returns a token."""
+        return self._tokens.describe(caller.principal, *await self._resolve(caller, target))
 
-    @write("auth.renew", name="PolicyService/RenewToken")
-    async def renew(self, caller: Caller, increment: timedelta | None) -> pb.AccessToken:
-        """Renews the caller's token, by default for its TTL."""
-        own, ttl_ms = _own_token_id(caller), increment // timedelta(milliseconds=1) if increment else 0
-        if increment and ttl_ms < MIN_TTL_MS:
+    @write("auth.renew", "tokens.create", name="PolicyService/RenewToken")
+    async def renew(self, caller: Caller, target: Target) -> TokenRecord:
+        """Renews a token."""
+        ttl_ms = target.increment // _MS if target.increment else 0
+        if target.increment and ttl_ms < MIN_TTL_MS:
             raise InvalidField("increment", "must be at least a second")
-        outcome = await self._tokens.renew(c.RenewToken(_new_request(caller), own, ttl_ms))
-        return messages.token(outcome.token)
+        name, holder = await self._resolve(caller, target)
+        outcome = await self._tokens.renew(c.RenewToken(_new_request(caller), name, ttl_ms), holder)
+        assert outcome.token is not None
+        return outcome.token
 
     @write("tokens.revoke", name="PolicyService/RevokeToken", urgent=True)
-    async def revoke(self, caller: Caller, _: None) -> None:
-        """Revokes the caller's token."""
-        await self._tokens.revoke(c.RevokeToken(_new_request(caller), _own_token_id(caller)))
+    async def revoke(self, caller: Caller, target: Target) -> None:
+        """Revokes a token and its descendants."""
+        name, holder = await self._resolve(caller, target)
+        await self._tokens.revoke(c.RevokeToken(_new_request(caller), name), holder)
+
+    @read("tokens.list", name="PolicyService/ListTokens")
+    async def list_accessors(self, caller: Caller, _: None) -> list[str]:
+        """Returns the ids of up to MAX_ACCESSORS + 1 tokens."""
+        tokens = await self._tokens.page(caller.principal, "", MAX_ACCESSORS + 1, LINEARIZABLE)
+        return [token.token_id for token in tokens]
+
+    async def _resolve(self, caller: Caller, target: Target) -> tuple[str, str]:
+        """The id of the target, and that of the token whose secret the caller has shown."""
+        name = token_id(hash_token(target.secret)) if target.secret else target.accessor or _shown(caller)
+        if not name:
+            raise QkmsError("PERMISSION_DENIED", "this request has no valid token")
+        if (call := trail.get()) is not None:
+            call.resource = f"tokens/{name}"
+        if name != _shown(caller):
+            await self._tokens.require_live(name)
+        return name, name if target.secret else _shown(caller)
 
 
-def _own_token_id(caller: Caller) -> str:
-    if not caller.credential.startswith("tokens/"):
-        raise QkmsError("PERMISSION_DENIED", "this request has no valid token")
-    if (call := trail.get()) is not None:
-        call.resource = caller.credential
-    return caller.credential.removeprefix("tokens/")
+def _shown(caller: Caller) -> str:
+    """The id of the token that the caller has authenticated with; empty for a certificate."""
+    return caller.credential.removeprefix("tokens/") if caller.credential.startswith("tokens/") else ""
+
+
+def _limit(duration: timedelta | None, maximum_ms: int) -> int | UnsetType:
+    return max(MIN_TTL_MS, min(duration // _MS, maximum_ms)) if duration else UNSET
 
 
 def _new_request(caller: Caller) -> c.Request:

@@ -1,8 +1,6 @@
 """The paths of Vault's API, each with its method. Everything else is answered as if it were not mounted."""
 
-import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -13,6 +11,7 @@ from qkms_node.errors import InvalidField, QkmsError, Unidentified
 from qkms_node.frontends.http import HttpError, Request, Response
 from qkms_node.frontends.vault import (
     auth,
+    capabilities,
     certificates,
     deletion,
     encryption,
@@ -23,14 +22,14 @@ from qkms_node.frontends.vault import (
     mounts,
     responses,
     signing,
+    system,
+    tokens,
 )
 from qkms_node.frontends.vault.router import Router
 from qkms_node.frontends.vault.routes import WRITE, VaultRequest
 
 MAX_VALUES = 32_768
 """JSON values in a request. Each takes twenty times the memory of its text."""
-
-_PUBLIC = ("sys/health", "sys/seal-status", "sys/leader")
 
 ROUTES = (
     *encryption.ROUTES,
@@ -41,24 +40,17 @@ ROUTES = (
     *exports.ROUTES,
     *certificates.ROUTES,
     *mounts.ROUTES,
-    *auth.ROUTES,
+    *tokens.ROUTES,
+    *system.ROUTES,
+    *capabilities.ROUTES,
 )
 DECLARATIONS = (
     *(route.declared for route in ROUTES),
     *(each.declared for each in encryption.ITEMS + signing.ITEMS),
     mounts.CONFIG,
+    system.HEALTH,
 )
 _ROUTER = Router(ROUTES)
-
-
-@dataclass(frozen=True)
-class NodeStatus:
-    """The status that this node reports without authentication."""
-
-    cluster_id: str
-    version: str
-    sealed: bool
-    ready: bool
 
 
 class VaultApi:
@@ -66,14 +58,16 @@ class VaultApi:
 
     max_body = 4 << 20
 
-    def __init__(self, api: Api, read_status: Callable[[], NodeStatus]) -> None:
+    def __init__(self, api: Api, read_status: Callable[[], system.NodeStatus]) -> None:
         self._api = api
         self._read_status = read_status
 
     async def authenticate(self, request: Request) -> Caller:
         """See http.Frontend."""
         path = request.path.removeprefix("/v1/").rstrip("/")
-        return Caller("vault") if path in _PUBLIC else await auth.authenticate(self._api, request, path)
+        if path in system.PUBLIC:
+            return Caller("vault")
+        return await auth.authenticate(self._api, request, path)
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
         """See http.Frontend."""
@@ -94,9 +88,8 @@ class VaultApi:
                 raise InvalidField("X-Vault-Namespace", "is not supported: give each team a mount instead")
             if request.headers.get("x-vault-wrap-ttl"):
                 raise InvalidField("X-Vault-Wrap-TTL", "is not supported: responses are not wrapped")
-            public = self._serve_public(request, path)
-            if public is not None:
-                return public
+            if path in system.PUBLIC:
+                return system.serve_public(path, request, self._read_status())
             if not caller.principal:
                 refusal = Unidentified(caller.problem)
                 raise await self._api.pipeline.refuse(caller, "PolicyService/Authenticate", refusal)
@@ -117,17 +110,6 @@ class VaultApi:
                 return responses.respond(await route.serve(call), call.warnings)
         return responses.encode_errors(405, f"unsupported operation: {method} {path[:300]}")
 
-    def _serve_public(self, request: Request, path: str) -> Response | None:
-        """What needs no authentication."""
-        if path == "sys/health":
-            return _health(self._read_status(), request)
-        if path == "sys/seal-status":
-            return responses.encode_json(_seal_status(self._read_status()))
-        if path == "sys/leader":
-            # Every node serves every request, so clients need not look for another.
-            return responses.encode_json({"ha_enabled": False, "is_self": True, "leader_address": ""})
-        return None
-
 
 def _read_fields(request: Request) -> dict[str, Any]:
     """As in Vault, writes have their fields in the body, and other requests in the query."""
@@ -145,37 +127,3 @@ def _body(content: bytes) -> dict[str, Any]:
         return msgspec.json.decode(content, type=dict[str, Any] | None) or {}  # `vault write -force` sends null
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         raise InvalidField("body", "is not a JSON object") from None
-
-
-def _health(node: NodeStatus, request: Request) -> Response:
-    status = 503 if node.sealed or not node.ready else 200
-    status = int(code) if status == 503 and (code := request.query.get("sealedcode", "")).isdecimal() else status
-    content = {
-        "initialized": node.ready or node.sealed,
-        "sealed": node.sealed,
-        "standby": False,
-        "performance_standby": False,
-        "server_time_utc": int(time.time()),
-        "version": node.version,
-        "cluster_name": node.cluster_id,
-        "cluster_id": node.cluster_id,
-    }
-    return responses.encode_json(content, status if 200 <= status < 600 else 503)
-
-
-def _seal_status(node: NodeStatus) -> dict[str, Any]:
-    return {
-        "type": "qkms",
-        "initialized": True,
-        "sealed": node.sealed,
-        "t": 0,
-        "n": 0,
-        "progress": 0,
-        "nonce": "",
-        "version": node.version,
-        "migration": False,
-        "cluster_name": node.cluster_id,
-        "cluster_id": node.cluster_id,
-        "recovery_seal": False,
-        "storage_type": "raft",
-    }

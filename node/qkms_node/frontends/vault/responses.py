@@ -72,7 +72,8 @@ def encode_refusal(error: QkmsError, *, is_read: bool = False) -> Response:
     is_missing = error.code in ("KEY_NOT_FOUND", "KEY_DELETED") and not isinstance(error, ServerError)
     status = 404 if is_read and is_missing else status_of(error)
     wait = {} if error.retry_after_s is None else {"Retry-After": str(max(1, round(error.retry_after_s)))}
-    return encode_errors(status, f"{error.message} ({error.code})", headers=wait)
+    denied = "permission denied: " if status == 403 else ""  # clients look for Vault's words
+    return encode_errors(status, f"{denied}{error.message} ({error.code})", headers=wait)
 
 
 def encode_errors(status: int, *messages: str, headers: Mapping[str, str] | None = None) -> Response:

@@ -2,7 +2,7 @@
 
 from msgspec import UNSET, UnsetType
 
-from qkms_node.ledger.access.records import AnchorRecord, RuleRecord
+from qkms_node.ledger.access.records import AnchorRecord, RuleRecord, TokenOptions
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.command import Command, Mutation
 
@@ -107,8 +107,8 @@ class RevokeGrant(Mutation, frozen=True, tag="revoke_grant"):
 class CreateToken(Mutation, frozen=True, tag="create_token"):
     """Adds an access token for `principal`, known by the first half of its SHA-256.
 
-    No renewal lets it live longer than `max_ttl_ms`, or beyond the time `not_after_ms`. `ca`, `certificate`: as
-    in TokenRecord.
+    No renewal lets it live longer than `max_ttl_ms`, or beyond the time `not_after_ms`. `ca`, `certificate`,
+    `options`: as in TokenRecord; a child takes the first two from its parent.
     """
 
     token_id: str
@@ -118,6 +118,7 @@ class CreateToken(Mutation, frozen=True, tag="create_token"):
     not_after_ms: int | UnsetType = UNSET
     ca: str | UnsetType = UNSET
     certificate: CertificateId | UnsetType = UNSET
+    options: TokenOptions | UnsetType = UNSET
 
 
 class RenewToken(Mutation, frozen=True, tag="renew_token"):

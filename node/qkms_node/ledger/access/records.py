@@ -79,12 +79,21 @@ class GrantRecord(Record, frozen=True):
     revision: int
 
 
+class TokenOptions(Record, frozen=True):
+    """The settings of a token from Vault's `auth/token/create`. It ends with the token whose id is `parent`."""
+
+    parent: str = ""
+    renewable: bool = True
+    display_name: str = ""
+    metadata: dict[str, str] = {}
+
+
 class TokenRecord(Record, frozen=True):
     """An access token, which stands for `principal`. `ttl_ms`: as first given; `issuer`: who created it.
 
     `max_expire_ms`: no renewal goes beyond it. `ca`: SHA-256, in hexadecimal, of the CA certificate that must
-    still be trusted. `certificate`: the one that its issuer called with. All three are omitted from the encoding
-    while unset: older nodes cannot read them.
+    still be trusted. `certificate`: the one that its issuer called with. These and `options` are omitted from the
+    encoding while unset: older nodes cannot read them.
     """
 
     token_id: str
@@ -97,6 +106,17 @@ class TokenRecord(Record, frozen=True):
     max_expire_ms: int | UnsetType = UNSET
     ca: str | UnsetType = UNSET
     certificate: CertificateId | UnsetType = UNSET
+    options: TokenOptions | UnsetType = UNSET
+
+    @property
+    def parent(self) -> str:
+        """The id of the token that created it; empty if a certificate did."""
+        return self.options.parent if self.options else ""
+
+    @property
+    def is_renewable(self) -> bool:
+        """Whether it can be renewed at all."""
+        return not self.options or self.options.renewable
 
     @property
     def is_login(self) -> bool:

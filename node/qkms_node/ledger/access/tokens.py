@@ -5,6 +5,9 @@ anything. Its first half is the token's id.
 
 From cluster version 6 on, logins and the tokens issued to a principal by others have separate limits, and a login
 at the limit evicts another login instead of being refused.
+
+From version 9 on, a token can create a child for the same principal. A child counts as a login, and is valid only
+while all its ancestors are.
 """
 
 from msgspec import UNSET
@@ -21,6 +24,7 @@ from qkms_node.ledger.state import Due, Refusal, State
 EXPIRE = "expire_access_token"
 MAX_TOKENS = 100_000
 MAX_TOKENS_OF_ONE = 1_000
+MAX_ANCESTORS = 4
 
 
 @applies(CreateToken)
@@ -42,12 +46,15 @@ def create_token(state: State, command: CreateToken) -> Outcome:
         max_expire_ms=min((end for end in ends if end), default=UNSET),
         ca=command.ca,
         certificate=command.certificate,
+        options=command.options,
     )
+    if token.parent:
+        token = _inherit(state, token)
     own = state.tokens.counts["principal"][token.principal]
     if cluster_version(state) < 6:
         _require_room(token, own, len(state.tokens))
     elif token.is_login:
-        _make_room(state, token.principal)
+        _make_room(state, token)
     else:
         _require_room(
             token, own - len(state.tokens.logins.get(token.principal, ())), state.tokens.counts["login"][False]
@@ -66,7 +73,7 @@ def renew_token(state: State, command: RenewToken) -> Outcome:
 def revoke_token(state: State, command: RevokeToken) -> Outcome:
     """Ends a token."""
     record = find_token(state, command.token_id)
-    del state.tokens[command.token_id]
+    _drop(state, record)
     return Outcome(state.revision + 1, changed=True, token=record)
 
 
@@ -91,7 +98,7 @@ def expire_due(state: State, token_id: str, due_ms: int) -> bool:
     token = state.tokens.get(token_id)
     if token is None or token.expire_ms > due_ms:
         return False
-    del state.tokens[token_id]
+    _drop(state, token)
     return True
 
 
@@ -99,10 +106,55 @@ def find_token(state: State, token_id: str) -> TokenRecord:
     """Returns the token, or refuses with TOKEN_NOT_FOUND."""
     record = state.tokens.get(token_id)
     # Many tokens that expire together are dropped over several commands.
-    if record is None or (record.expire_ms <= state.time_ms and cluster_version(state) >= 6):
+    if record is None or (not is_live(state, record, state.time_ms) and cluster_version(state) >= 6):
         name = f"tokens/{token_id}"
         raise Refusal("TOKEN_NOT_FOUND", f"there is no {name}; it has expired or was revoked", name=name)
     return record
+
+
+def list_lineage(state: State, token: TokenRecord) -> list[TokenRecord]:
+    """The token and its ancestors; empty if one of them is gone."""
+    lineage = [token]
+    while token.parent:
+        parent = state.tokens.get(token.parent)
+        # Callers choose the ids of tokens, so a later one may have taken that of the parent.
+        if parent is None or parent.principal != token.principal or parent.create_ms > token.create_ms:
+            return []
+        if len(lineage) > MAX_ANCESTORS:
+            return []
+        lineage.append(token := parent)
+    return lineage
+
+
+def is_live(state: State, token: TokenRecord, now_ms: int) -> bool:
+    """Whether neither the token nor one of its ancestors has ended."""
+    return min((each.expire_ms for each in list_lineage(state, token)), default=0) > now_ms
+
+
+def _inherit(state: State, child: TokenRecord) -> TokenRecord:
+    """Limits a new child to what its parent has."""
+    parent = find_token(state, child.parent)
+    if parent.principal != child.principal or not child.is_login:
+        raise Refusal("PERMISSION_DENIED", f"tokens/{child.parent} can create tokens only for its own principal")
+    if len(list_lineage(state, parent)) > MAX_ANCESTORS:
+        raise Refusal(
+            "INVALID_FIELD", f"a token has at most {MAX_ANCESTORS} ancestors; create this one with an earlier one"
+        )
+    return replace(
+        child,
+        max_expire_ms=min((end for end in (child.max_expire_ms, parent.max_expire_ms) if end), default=UNSET),
+        ca=parent.ca,
+        certificate=parent.certificate if parent.is_login else UNSET,
+    )
+
+
+def _drop(state: State, token: TokenRecord) -> None:
+    """Deletes a token and its descendants."""
+    del state.tokens[token.token_id]
+    if state.tokens.counts["parent"][token.token_id]:
+        logins = [state.tokens[name] for _, name in state.tokens.logins.get(token.principal, ())]
+        for name in [each.token_id for each in logins if not list_lineage(state, each)]:
+            del state.tokens[name]
 
 
 def _require_room(token: TokenRecord, own: int, total: int) -> None:
@@ -111,20 +163,26 @@ def _require_room(token: TokenRecord, own: int, total: int) -> None:
         raise Refusal("QUOTA_EXCEEDED", f"{holder} has {count} tokens; revoke some, or let them expire sooner")
 
 
-def _make_room(state: State, principal: str) -> None:
-    """At a limit, evicts the login that expires first: the principal's own, or one of whoever has the most."""
-    logins = state.tokens.logins
+def _make_room(state: State, new: TokenRecord) -> None:
+    """At a limit, evicts the login that expires first: the principal's own, or one of whoever has the most.
+
+    Spares the ancestors of the new token.
+    """
+    logins, principal = state.tokens.logins, new.principal
     if len(logins.get(principal, ())) < MAX_TOKENS_OF_ONE:
         if state.tokens.counts["login"][True] < MAX_TOKENS:
             return
         _, principal = state.tokens.by_logins[-1]
-    _, token_id = logins[principal][0]
-    del state.tokens[token_id]
-    record_eviction(state, token_id)
+    spared = {each.token_id for each in list_lineage(state, new)}
+    if token_id := next((name for _, name in logins[principal] if name not in spared), ""):
+        _drop(state, state.tokens[token_id])
+        record_eviction(state, token_id)
 
 
 def _store(state: State, record: TokenRecord, ttl_ms: int) -> Outcome:
-    record = replace(record, expire_ms=expiry_after(record, state.time_ms, ttl_ms), revision=state.revision + 1)
+    ends = [each.expire_ms for each in list_lineage(state, record)[1:]]
+    expire_ms = min([expiry_after(record, state.time_ms, ttl_ms), *ends])
+    record = replace(record, expire_ms=expire_ms, revision=state.revision + 1)
     state.tokens[record.token_id] = record
     if cluster_version(state) < 6:
         state.schedule(record.expire_ms, EXPIRE, record.token_id)

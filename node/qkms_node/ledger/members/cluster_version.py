@@ -116,6 +116,8 @@ def _needs_integrations(command: AnyCommand) -> bool:
             return True
         case UpdateKey() if command.changes.creator is not None:
             return True
+        case CreateToken():
+            return bool(command.options)
         case CreatePolicy() | UpdatePolicy():
             return any(rule.own_keys for rule in command.rules)
         case ImportKey():

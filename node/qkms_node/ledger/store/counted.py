@@ -149,7 +149,7 @@ class KeyTable(NameTable[KeyRecord]):
 
 
 class TokenTable(CountedTable[str, TokenRecord]):
-    """Counts access tokens by principal and kind, and orders them by expiry.
+    """Counts access tokens by principal, kind and parent, and orders them by expiry.
 
     `by_expiry`: (expire_ms, token_id) of all tokens, ascending. `logins`: the same for each principal's logins.
     `by_logins`: (number of logins, principal), ascending.
@@ -158,7 +158,11 @@ class TokenTable(CountedTable[str, TokenRecord]):
     __slots__ = ("by_expiry", "by_logins", "logins")
 
     def __init__(self) -> None:
-        super().__init__(principal=lambda _, token: token.principal, login=lambda _, token: token.is_login)
+        super().__init__(
+            principal=lambda _, token: token.principal,
+            login=lambda _, token: token.is_login,
+            parent=lambda _, token: token.parent or None,
+        )
         self.by_expiry: list[tuple[int, str]] = []
         self.logins: dict[str, list[tuple[int, str]]] = {}
         self.by_logins: list[tuple[int, str]] = []

@@ -151,6 +151,10 @@ class Access:
         await admit(self._guard, self._freshness, wanted, principal, "policies.explain")
         return self._guard.explain(call)
 
+    def select_allowed(self, principal: str, wanted: list[tuple[str, str]]) -> set[tuple[str, str]]:
+        """Returns those pairs of action and key_id that are allowed; a caller could find that out by trying."""
+        return {pair for pair in wanted if self._guard.allows(principal, *pair)}
+
 
 def _page(table: Mapping[str, T], after: str, limit: int) -> list[T]:
     return [table[name] for name in nsmallest(limit, (name for name in table if name > after))]

@@ -1,7 +1,8 @@
 """Access tokens: secrets that stand for a principal at listeners for protocols without client certificates.
 
-A token that a principal creates for itself is a login, and ends with the certificate that it came from. A command
-whose request has `forget` set comes from a protocol without request ids, so it is never retried.
+A token that a principal creates for itself is a login, and ends with the certificate or the token that it
+came from. A command whose request has `forget` set comes from a protocol without request ids, so it is never
+retried.
 """
 
 import asyncio
@@ -19,13 +20,14 @@ from msgspec.structs import replace
 from qkms.access_patterns import EXTERNAL
 from qkms_node.access.guard import Guard
 from qkms_node.audit.trail import trail
-from qkms_node.errors import QkmsError
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.access.records import TokenRecord
-from qkms_node.ledger.access.tokens import expiry_after, find_token
+from qkms_node.ledger.access.tokens import expiry_after, find_token, is_live, list_lineage
 from qkms_node.ledger.certificates.matching import find_revocation
 from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.commands import CreateToken, Outcome, RenewToken, RevokeToken
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
+from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
 from qkms_node.service.ledger.proposer import Proposer, make_request, require_accepted
@@ -54,6 +56,12 @@ def generate_token() -> str:
 def hash_token(token: str) -> bytes:
     """SHA-256 of a token, the only thing that the ledger keeps of it."""
     return hashlib.sha256(token.encode()).digest()
+
+
+def _is_own(state: State, token: TokenRecord, principal: str, holder: str) -> bool:
+    return token.principal == principal and (
+        holder in ("", token.token_id) or any(each.token_id == holder for each in list_lineage(state, token))
+    )
 
 
 class Tokens:
@@ -92,10 +100,12 @@ class Tokens:
             self._guard.require(principal, "auth.login")
         else:
             self._guard.require(principal, "tokens.create")
+        if command.options and command.options.parent and credential == f"tokens/{command.options.parent}":
+            return await self._proposer.execute(command)
         if credential:
             raise QkmsError(
                 "PERMISSION_DENIED",
-                f"{credential} cannot create tokens; use a client certificate",
+                f"{credential} can only create a child, which ends with it; use a client certificate",
                 principal=principal,
             )
         with self._store.view() as state:
@@ -113,15 +123,20 @@ class Tokens:
             if outcome.code != "QUOTA_EXCEEDED" or not await self._evict_login(principal):
                 return require_accepted(outcome)
 
-    async def renew(self, command: RenewToken) -> Outcome:
-        """Renews a token for at most the TTL that it was issued with. Raises QkmsError."""
-        token, is_own = await self._look_up(command)
+    async def renew(self, command: RenewToken, holder: str = "") -> Outcome:
+        """Renews a token for at most the TTL that it was issued with. Raises QkmsError.
+
+        `holder`: the id of the token that the caller has shown, if any. Only it and its descendants are its own.
+        """
+        token, is_own = await self._look_up(command, holder)
         if is_own:
             self._guard.require(command.request.principal, "auth.renew")
         else:
             self._guard.require(command.request.principal, "tokens.create")
         if token is None:  # the ledger refuses, or answers a retry from memory
             return await self._proposer.execute(self._adapt_to_version(replace(command, ttl_ms=0)))
+        if not token.is_renewable:
+            raise InvalidField(f"tokens/{token.token_id}", "is not renewable; create another token")
         command = replace(command, ttl_ms=min(command.ttl_ms or token.ttl_ms, token.ttl_ms))
         now_ms = self._now_ms()
         gain_ms = expiry_after(token, now_ms, command.ttl_ms) - token.expire_ms
@@ -133,9 +148,9 @@ class Tokens:
             return Outcome(self._store.revision, token=token)
         return await self._proposer.execute(self._adapt_to_version(command))
 
-    async def revoke(self, command: RevokeToken) -> Outcome:
-        """Revokes a token; its principal always may. Raises QkmsError."""
-        _, is_own = await self._look_up(command)
+    async def revoke(self, command: RevokeToken, holder: str = "") -> Outcome:
+        """Revokes a token and its descendants; its principal always may. See `renew` for `holder`."""
+        _, is_own = await self._look_up(command, holder)
         if is_own:
             self._guard.waive("tokens.revoke", "own token")
         else:
@@ -154,6 +169,20 @@ class Tokens:
         """Returns the token with this id, for the caller that has authenticated with it. Raises QkmsError."""
         with self._store.view() as state:
             return find_token(state, name)
+
+    async def require_live(self, name: str) -> None:
+        """Raises QkmsError TOKEN_NOT_FOUND if the token has ended. Ids are random, so anybody may ask."""
+        await self._freshness.ensure(LINEARIZABLE)
+        self.get(name)
+
+    def describe(self, principal: str, name: str, holder: str) -> TokenRecord:
+        """Returns a token of the caller, or any with `tokens.list`. `holder`: see `renew`. Raises QkmsError."""
+        with self._store.view() as state:
+            token = find_token(state, name)
+            is_own = _is_own(state, token, principal, holder)
+        if not is_own:
+            self._guard.require(principal, "tokens.list")
+        return token
 
     async def find_recent(self, token: str) -> TokenRecord | None:
         """Like `find_valid`, for a token that another node may have just created or renewed."""
@@ -178,8 +207,8 @@ class Tokens:
             # A revocation deletes its logins, but a restore may bring one back.
             if record and record.is_login and record.certificate and find_revocation(state, record.certificate):
                 return None
-        if record is None or record.expire_ms <= self._now_ms():
-            return None
+            if record is None or not is_live(state, record, self._now_ms()):
+                return None
         trusted = self._client_cas if record.principal.startswith(EXTERNAL) else self._cluster_cas
         return record if not record.ca or record.ca in trusted else None
 
@@ -192,14 +221,14 @@ class Tokens:
         finally:
             asyncio.get_running_loop().call_later(BARRIER_PAUSE_S, self._one_barrier.release)
 
-    async def _look_up(self, command: RenewToken | RevokeToken) -> tuple[TokenRecord | None, bool]:
+    async def _look_up(self, command: RenewToken | RevokeToken, holder: str) -> tuple[TokenRecord | None, bool]:
         """The token, and whether the caller may treat it as its own."""
         await self._freshness.ensure(LINEARIZABLE)
         with self._store.view() as state:
             token = state.tokens.get(command.token_id)
             if token is None:  # only the principal that made a request gets its remembered outcome
                 return None, command.request.request_id in state.requests
-        return token, token.principal == command.request.principal
+            return token, _is_own(state, token, command.request.principal, holder)
 
     def _is_version_5(self) -> bool:
         """Whether the cluster has tokens, but members that know neither their limits nor `Request.forget`."""

@@ -340,6 +340,8 @@ async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
         await row.send(node, subject)
     await node.xks("health")
     await node.vault("auth/token/lookup-self", by_token=True)
+    await node.vault("auth/token/accessors", "LIST")
+    await node.vault("sys/capabilities-self", paths="transit/keys")
     await node.vault("auth/token/revoke-self", by_token=True)
     assert not [operation.name for operation in list_operations(node) if operation not in reached]
 
