@@ -175,7 +175,8 @@ _NOTES = {
     "prehashed": "a digest is refused if it is empty, longer than 64 bytes for ECDSA, or not that of the named "
     "hash for RSA. For ML-DSA it is mu",
     "signature_algorithm": "only RSA uses it, as in Vault",
-    "salt_length": "only PSS uses it, as in Vault; empty means the default",
+    "salt_length": "only PSS uses it, as in Vault; empty means the default. Below cluster version 9, the salt of "
+    "a new signature is always as long as the hash",
     "marshaling_algorithm": "empty means the default",
 }
 _BATCH = {

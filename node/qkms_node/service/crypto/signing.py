@@ -6,6 +6,7 @@ version. Signing therefore returns the version that it used, and callers pass it
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import SIGNATURES, WITH_PUBLIC_KEY
@@ -16,6 +17,7 @@ from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.signing import Ed25519
 from qkms_node.keys.transit_signatures import TransitOptions, choose_to_sign, choose_to_verify, verify_any
 from qkms_node.ledger.keys.records import VersionRecord
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.keys.versions import Usable
 from qkms_node.service.ledger.freshness import Consistency
@@ -79,6 +81,8 @@ class Signing(KeyUseCases):
         """Returns the signature, the number of the version, and the raw public key if it is derived."""
         selection, _ = self._admit(principal, "crypto.sign", key_id, number, None)
         used = self._versions.to_protect_with(selection, SIGNATURES, "sign")
+        if asked.salt is not None and self._versions.read_cluster_version() < INTEGRATIONS:
+            asked = replace(asked, salt=None)  # older nodes would report any other salt as a forgery
         with _in_vaults_terms():
             manner = choose_to_sign(used.scheme, asked, vault_defaults=bool(used.key.transit))
             used.scheme.check(message, manner)

@@ -13,6 +13,7 @@ from frontend_node import frontend_node
 from qkms_client import errors
 from qkms_dev.cluster.waits import patient
 from qkms_node.keys.version import CHECK_KEY_INPUT
+from qkms_node.ledger.members.cluster_version import RECOVERY
 
 MESSAGE = b"attack at dawn"
 INPUT = b64encode(MESSAGE).decode()
@@ -131,3 +132,13 @@ async def test_derived_key_signs_only_with_a_context(node):
     assert (await node.vault("transit/sign/tenants", input=INPUT)).status_code == 400
     with pytest.raises(errors.InvalidField, match="for each context"):
         await node.admin.sign("tenants", MESSAGE)
+
+
+async def test_salt_stays_verifiable_by_older_nodes_during_an_upgrade(tmp_path, monkeypatch):
+    monkeypatch.setattr("qkms_node.service.cluster.versions.SUPPORTED", RECOVERY)
+    async with frontend_node(tmp_path) as node:
+        await node.admin.create_key("releases", algorithm="RSA_3072_PSS_SHA256", timeout=patient(60))
+        for salt in ("auto", 20):
+            signature = unwrap((await node.transit("sign/releases", input=INPUT, salt_length=salt))["signature"])
+            assert await node.admin.verify("releases", MESSAGE, signature, version=1)
+            assert await is_valid(node, "releases", signature, salt_length=salt)
