@@ -24,6 +24,7 @@ from qkms_node.frontends.vault import (
     signing,
     system,
     tokens,
+    transfer,
 )
 from qkms_node.frontends.vault.router import Router
 from qkms_node.frontends.vault.routes import WRITE, VaultRequest
@@ -38,6 +39,7 @@ ROUTES = (
     *keys.ROUTES,
     *deletion.ROUTES,
     *exports.ROUTES,
+    *transfer.ROUTES,
     *certificates.ROUTES,
     *mounts.ROUTES,
     *tokens.ROUTES,

@@ -42,9 +42,9 @@ def respond(result: Envelope, warnings: Sequence[str] = ()) -> Response:
     """The response to a request that succeeded, wholly or in part."""
     if result.status == 404 and result.data is None:
         return encode_errors(404)
+    if result.data is None and result.auth is None and not result.warnings:
+        return Response(204)  # as in Vault, also if the request had undefined fields
     warned = [*warnings, *(result.warnings or ())]
-    if result.data is None and result.auth is None and not warned:
-        return Response(204)
     envelope = {
         "request_id": str(uuid.uuid4()),
         "lease_id": "",

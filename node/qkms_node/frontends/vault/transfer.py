@@ -150,7 +150,8 @@ ROUTES = (
         WRITE,
         "MOUNT/restore[/{name}]",
         restore,
-        "backup force name",
+        "backup force",
+        refused={"name": "has no effect in the body; send the request to restore/NAME"},
         notes={"force": "deletes the existing key, so it needs `keys.delete` and `keys.destroy`"},
     ),
     Route(READ, "MOUNT/wrapping_key", read_wrapping_key),
@@ -163,6 +164,7 @@ ROUTES = (
         refused={"convergent_encryption": "cannot be used with imported keys"},
         notes={
             "public_key": "only RSA, and only as a destination of `byok-export`; the response warns of that",
+            "derived": "refused for types that cannot derive keys, which Vault accepts on import",
             "context": "has no effect, as in Vault",
         },
     ),
@@ -173,5 +175,11 @@ ROUTES = (
         "ciphertext hash_function",
         refused={"public_key": _NO_PUBLIC_VERSIONS, "version": _NO_PUBLIC_VERSIONS},
     ),
-    Route(READ, "MOUNT/byok-export/{destination}/{source}[/{version}]", export_wrapped, "hash version"),
+    Route(
+        READ,
+        "MOUNT/byok-export/{destination}/{source}[/{version}]",
+        export_wrapped,
+        "hash",
+        refused={"version": "has no effect in the query; add it to the path"},
+    ),
 )

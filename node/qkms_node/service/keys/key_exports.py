@@ -1,6 +1,7 @@
 """Use cases that export several versions of a key at once: Vault's backup, and its wrapped export."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
@@ -24,6 +25,7 @@ from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.import_export import WRAP_MS, require_exportable
 from qkms_node.service.keys.key_imports import PER_TURN, ForeignVersion, check_size
 from qkms_node.service.keys.key_material import Materials
+from qkms_node.service.kmip.restrictions import find_restrictions, require_permitted
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.work.queue import WorkQueue
@@ -110,7 +112,9 @@ class KeyExports:
     def _read_public_key(self, key_id: str) -> bytes:
         with self._store.view() as state:
             key, version = version_for(state, key_id, None, Use.PROTECT)
-            root = state.roots[version.epoch]
+            root, restrictions = state.roots[version.epoch], find_restrictions(state, key, version.version)
+        if restrictions is not None:
+            require_permitted(key, restrictions, "wrap", time.time(), protects=True)
         is_public_only = key.algorithm == PUBLIC_ONLY and key.transit and key.transit.imported
         if not is_public_only and key.algorithm not in PUBLIC_KEY_ENCRYPTION:
             raise InvalidField("destination", f"has algorithm {key.algorithm}; name an RSA key for encryption")
