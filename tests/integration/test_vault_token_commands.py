@@ -1,0 +1,41 @@
+"""Vault's own command line manages tokens and probes the server."""
+
+import asyncio
+import json
+from subprocess import PIPE
+
+from frontend_node import frontend_node
+from local_node import BOB
+from other_programs import program
+
+
+async def test_token_and_status_commands(tmp_path):
+    binary = program("vault")
+    async with frontend_node(tmp_path) as front:
+        settings = {
+            "HOME": str(tmp_path),
+            "VAULT_ADDR": front.url("vault", ""),
+            "VAULT_CACERT": str(front.node.authority.certificate_path),
+            "VAULT_FORMAT": "json",
+        }
+
+        async def run(line, token=front.token, code=0):
+            environment = settings | {"VAULT_TOKEN": token}
+            process = await asyncio.create_subprocess_exec(
+                binary, *line.split(), env=environment, stdout=PIPE, stderr=PIPE
+            )
+            output, problems = await process.communicate()
+            assert process.returncode == code, problems
+            return (problems if code else output).decode()
+
+        assert json.loads(await run("status"))["version"].startswith("2.0.1+qkms.")
+        assert json.loads(await run("operator members"))["Nodes"][0]["active_node"]
+        auth = json.loads(await run("token create -ttl=10m -policy=default -metadata=run=7"))["auth"]
+        child, accessor = auth["client_token"], auth["accessor"]
+        found = json.loads(await run(f"token lookup -accessor {accessor}"))["data"]
+        assert found["meta"] == {"run": "7", "principal": BOB.uri}
+        assert json.loads(await run(f"token renew -increment=5m {child}"))["auth"]["lease_duration"] <= 300
+        assert json.loads(await run("token capabilities transit/decrypt/orders", child)) == ["update"]
+        assert "can only create a child" in await run("token create -orphan", code=2)
+        await run(f"token revoke {child}")
+        assert "permission denied: invalid token" in await run("token lookup", child, code=2)
