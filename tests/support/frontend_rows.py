@@ -270,6 +270,26 @@ def _list_vault_rows():
     yield from key("POST transit/keys/KEY/config", "UpdateKey", "update", deletion_allowed=True)
     yield from key("GET transit/export/encryption-key/KEY/1", "ExportVersion", "export", PROCESS)
     yield from key("GET transit/export/hmac-key/KEY/1", "ExportVersion", "export", PROCESS)
+    yield from key("DELETE transit/keys/NEW/soft-delete", "DisableKey", "disable")
+    yield from key("POST transit/keys/NEW/soft-delete-restore", "EnableKey", "enable")
+    yield from key("LIST transit/deleted-keys", "ListKeys", "list")
+    yield from _vault("POST transit/keys/KEY/csr", "transit/csr", "crypto.sign", "signing", PROTECT)
+    for label, method, action, fields in (
+        ("POST transit/keys/KEY/set-certificate", "transit/set-certificate", "update", {}),
+        ("POST transit/keys/KEY/trim", "transit/trim", "destroy", {"min_available_version": 1}),
+        ("DELETE transit/keys/NEW", "transit/delete", "delete", {}),
+        ("POST transit/deleted-keys/KEY~1/recover", "transit/recover", "restore", {}),
+        ("DELETE transit/deleted-keys/KEY~1", "transit/purge", "destroy", {}),
+        ("GET transit/config/keys", "mounts/read", "get", {}),
+        ("POST transit/config/keys", "mounts/tune", "update", {}),
+        ("GET transit/cache-config", "mounts/read", "get", {}),
+        ("POST transit/cache-config", "mounts/tune", "update", {}),
+        ("GET sys/mounts", "mounts/list", "list", {}),
+        ("POST sys/mounts/NEW", "mounts/enable", "create", {"type": "transit"}),
+        ("DELETE sys/mounts/NEW", "mounts/disable", "delete", {}),
+    ):
+        yield from _vault(label, method, f"keys.{action}", body=lambda _, fields=fields: fields)
+    yield from _vault("GET sys/internal/ui/mounts/NEW", "mounts/find", "")
     [login, _] = _vault("POST auth/cert/login", "PolicyService/CreateToken", "auth.login")
     [_, renewal] = _vault("POST auth/token/renew-self", "PolicyService/RenewToken", "auth.renew")
     yield from (login, renewal)

@@ -57,8 +57,23 @@ def test_a_key_lives_as_in_vault(transit, new_key_id):
     with pytest.raises(exceptions.InvalidRequest):
         transit.decrypt_data(key, old)
     assert key in transit.list_keys()["data"]["keys"]
-    with pytest.raises(exceptions.InvalidRequest, match="qkms keys destroy"):
+    with pytest.raises(exceptions.InvalidRequest, match="deletion is not allowed"):
         transit.delete_key(key)
+
+
+def test_mounts_and_deletions_apply_at_every_node(faces, healthy, new_key_id):
+    settings, mount = faces["vault"], f"{new_key_id()}/prod"
+    first, second, third = (
+        hvac.Client(at, settings["token"], verify=settings["ca"]) for at in settings["addresses"][:3]
+    )
+    for _ in range(2):
+        first.sys.enable_secrets_engine("transit", mount)
+        assert second.secrets.transit.create_key("k", mount_point=mount)["data"]["latest_version"] == 1
+        assert third.secrets.transit.rotate_key("k", mount)["data"]["latest_version"] == 2
+        assert f"{mount}/" in third.sys.list_mounted_secrets_engines()
+        second.sys.disable_secrets_engine(mount)
+        with pytest.raises(exceptions.InvalidPath):
+            third.secrets.transit.read_key("k", mount)
 
 
 def test_items_of_a_batch_succeed_and_fail_alone(transit, new_key_id):
@@ -125,7 +140,7 @@ def test_a_token_comes_from_a_certificate_and_ends_when_it_is_revoked(faces, hea
 def test_refusals_have_vaults_form_and_are_audited(faces, vault, healthy):
     with pytest.raises(exceptions.InvalidPath):
         vault.secrets.transit.read_key("absent")
-    with pytest.raises(exceptions.InvalidPath, match="transit engine alone"):
+    with pytest.raises(exceptions.InvalidPath, match="only the transit engine"):
         vault.adapter.get("/v1/secret/data/x")
     with pytest.raises(exceptions.InvalidRequest, match="not supported"):
         hvac.Client(

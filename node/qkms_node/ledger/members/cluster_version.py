@@ -27,19 +27,26 @@ from qkms_node.ledger.commands import (
     BootstrapTopology,
     ChangeObject,
     ClientCommand,
+    ConfigureKey,
     CreateKey,
     CreatePolicy,
     CreateToken,
     DeactivateVersion,
     DeclareTopology,
+    DisableMount,
+    DiscardKey,
+    EnableMount,
     FinishRestore,
     ForgetEpochs,
     ImportKey,
+    ImportVersion,
     Outcome,
     PromoteMember,
+    PurgeKey,
     RaiseVersion,
     RecordCertificates,
     RecordDirectHop,
+    RecoverKey,
     RenewToken,
     ReplaceEnvelope,
     ReportAttachment,
@@ -48,9 +55,14 @@ from qkms_node.ledger.commands import (
     ReportSettings,
     RevokeCertificates,
     RevokeToken,
+    RotateKey,
+    SetCertificateChain,
     SettleVersion,
     StageRoot,
+    StageVersion,
     StartHistory,
+    TrimKey,
+    TuneMount,
     UnknownCommand,
     UpdateKey,
     UpdatePolicy,
@@ -120,6 +132,12 @@ def _needs_integrations(command: AnyCommand) -> bool:
             return bool(command.options)
         case CreatePolicy() | UpdatePolicy():
             return any(rule.own_keys for rule in command.rules)
+        case ConfigureKey() | TrimKey() | SetCertificateChain() | DiscardKey() | RecoverKey() | PurgeKey():
+            return True
+        case EnableMount() | TuneMount() | DisableMount():
+            return True
+        case RotateKey() | StageVersion() | ImportVersion():
+            return bool(command.new.algorithm)
         case ImportKey():
             return True
         case ChangeObject() | CreateKey(kmip=KmipRecord()):

@@ -22,7 +22,7 @@ def resource_of(path: str) -> str:
 def find_mount(state: State, path: str) -> MountRecord | None:
     """The record of a mount, or the defaults for one that exists without a record."""
     record = state.mounts.get(path)
-    if record is None and (path == DEFAULT_MOUNT or path in state.keys.counts.get("mount", ())):
+    if record is None and (path == DEFAULT_MOUNT or path in state.keys.counts["mount"]):
         return MountRecord(path, "", 0)
     return record
 

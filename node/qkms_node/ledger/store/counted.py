@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from qkms.key_ids import is_object_id, tenant_of
+from qkms.key_ids import is_key_id, is_object_id, split_key_id, tenant_of
 from qkms_node.ledger.access.records import GrantRecord, TokenRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.kmip.index import ObjectIndex
@@ -125,8 +125,13 @@ class NameTable(CountedTable[str, V]):
         self._new.append(stored)
 
 
+def _find_mount(key_id: str, _: KeyRecord) -> str | None:
+    """The mount that exists because of a key: not the default one, nor that of a discarded or an internal key."""
+    return split_key_id(key_id)[0] if ":" in key_id and is_key_id(key_id) else None
+
+
 class KeyTable(NameTable[KeyRecord]):
-    """Counts keys by tenant and by algorithm. Counts KMIP objects by creator, and indexes them in `objects`."""
+    """Counts keys by tenant, algorithm and mount. Counts KMIP objects by creator, and indexes them in `objects`."""
 
     __slots__ = ("objects",)
 
@@ -134,6 +139,7 @@ class KeyTable(NameTable[KeyRecord]):
         super().__init__(
             tenant=lambda key_id, _: tenant_of(key_id),
             algorithm=lambda _, key: key.algorithm,
+            mount=_find_mount,
             object_creator=lambda key_id, key: (key.creator or "") if is_object_id(key_id) else None,
         )
         self.objects = ObjectIndex()

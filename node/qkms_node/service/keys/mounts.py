@@ -58,7 +58,7 @@ class Mounts:
         """Returns the default mount, and those of the others that the principal may list."""
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.list")
         with self._store.view() as state:
-            paths = {DEFAULT_MOUNT, *state.mounts, *islice(state.keys.counts.get("mount", ()), MAX_MOUNTS)}
+            paths = {DEFAULT_MOUNT, *state.mounts, *islice(state.keys.counts["mount"], MAX_MOUNTS)}
             records = [require_mount(state, path) for path in sorted(paths)]
         return [
             record

@@ -95,6 +95,7 @@ class KeyReplay:
         self._state = state
         self._now_ms = now_ms
         self._traces: dict[str, _Trace] = {}
+        self._discarded: dict[str, _Trace] = {}
         self._created: dict[str, int] = {}
 
     def apply(self, record: Mutation) -> None:
@@ -220,7 +221,10 @@ class KeyReplay:
 
     def _discard(self, key_id: str, grace_ms: int | None) -> None:
         unknown_ms = self._now_ms - self._state.time_ms + UNKNOWN_GRACE_MS
-        discarding.discard(self._state, self._state.keys[key_id], unknown_ms if grace_ms is None else grace_ms)
+        key = self._state.keys[key_id]
+        kept = discarding.discard(self._state, key, unknown_ms if grace_ms is None else grace_ms)
+        if key_id in self._traces:
+            self._discarded[kept.key_id] = self._traces[key_id]
 
     def _change_discarded(self, record: Mutation, detail: _Detail) -> None:
         state, key_id = self._state, discarding.original_id(record.resource_id)
@@ -234,11 +238,9 @@ class KeyReplay:
         elif state.is_taken(key_id):
             raise Refusal("KEY_EXISTS", f"keys/{key_id} exists")
         else:
-            key, trace = discarding.recover(state, kept), self._traces.get(key_id)
-            if trace is None or trace.key.create_ms != key.create_ms:
-                self._traces[key_id] = _Trace(
-                    key, next_number(state, key_id) - 1, record.time_ms, is_recovered=True
-                )
+            key = discarding.recover(state, kept)
+            fresh = _Trace(key, next_number(state, key_id) - 1, record.time_ms, is_recovered=True)
+            self._traces[key_id] = self._discarded.pop(kept.key_id, fresh)
 
     def _change_version(self, key_id: str, number: int, method: str, detail: _Detail) -> None:
         state, target = self._state, (_NOBODY, key_id, number)

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from frontend_node import frontend_node
 from local_node import ALICE, BOB
-from qkms_client import Rule, errors
+from qkms_client import Rule
 from qkms_dev.cluster.waits import patient
 from qkms_node.api.handlers import mounts as mount_handlers
 from qkms_node.config import sections
@@ -157,7 +157,7 @@ async def test_below_version_9_keys_are_created_as_before(tmp_path, monkeypatch)
             ("POST sys/mounts/team", {"type": "transit"}),
             ("DELETE transit/keys/a", {}),
         ):
-            await refused(node, request, 400, "version 9", **body)
+            await refused(node, request, 503, "version 9", **body)
 
 
 # Deletion.
@@ -329,5 +329,28 @@ async def test_disable_upsert_is_a_setting_of_each_mount(node):
     await ok(node, "POST team/config/keys", disable_upsert=True)
     await refused(node, "POST team/encrypt/k", 400, "not found", plaintext=TEXT)
     await node.transit("encrypt/k", plaintext=TEXT)
-    with pytest.raises(errors.NotFound):
-        await node.admin.get_key("team:k")
+    assert await names(node, "team/keys") == []
+
+
+async def test_terraforms_requests_can_be_repeated_and_read_back(node):
+    """As the provider hashicorp/vault 5.9 sends them: whole structures, with every default."""
+    unset = dict.fromkeys(("options", "allowed_managed_keys", "audit_non_hmac_request_keys"))
+    config = {"default_lease_ttl": "3600s", "max_lease_ttl": "0s", "description": None, "force_no_cache": False}
+    flags = dict.fromkeys(("local", "seal_wrap", "external_entropy_access"), False)
+    await ok(node, "POST sys/mounts/team", type="transit", description="Keys", config=config | unset, **flags)
+    await ok(
+        node, "POST sys/mounts/team/tune", **config | unset | {"max_lease_ttl": "90000s", "plugin_version": ""}
+    )
+    mount = await ok(node, "GET sys/mounts/team")
+    assert mount["config"] == {"default_lease_ttl": 3600, "max_lease_ttl": 90_000, "force_no_cache": False}
+    assert mount["description"] == "Keys"
+    await ok(node, "PUT team/cache-config", size=500)
+    await ok(node, "PUT sys/plugins/reload/backend", mounts=["team/"])
+    settings = {"deletion_allowed": True, "exportable": True, "allow_plaintext_backup": False}
+    settings |= {"min_decryption_version": 1, "min_encryption_version": 0, "auto_rotate_period": 86_400}
+    await ok(node, "PUT team/keys/k", type="ed25519", derived=False, convergent_encryption=False)
+    for _ in range(2):
+        assert settings.items() <= (await ok(node, "PUT team/keys/k/config", **settings)).items()
+    await ok(node, "DELETE team/keys/k")
+    await ok(node, "DELETE sys/mounts/team")
+    await refused(node, "GET sys/mounts/team", 400, "No secret engine mount at team/")

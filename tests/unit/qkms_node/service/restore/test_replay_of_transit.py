@@ -1,0 +1,66 @@
+"""A backup with the replayed audit log has the deletions, settings and mounts that Vault's API made since."""
+
+import random
+
+from tests.unit.qkms_node.ledger.keys.test_transit_model import creation, upgraded
+from tests.unit.qkms_node.service.restore.test_replay import catch_up, save, texts
+
+from ledger_world import request
+from qkms_node.ledger import commands as c
+
+
+def change(world, draw):
+    name, least = draw.choice("ab"), draw.randint(1, 3)
+    kept = [key for key in world.state.keys.values() if key.delete_ms and key.key_id[0] == name]
+    delete_ms = draw.choice(kept).delete_ms if kept else 1
+    changes = c.KeyChanges(min_decrypt=least, min_encrypt=least, deletion_protection=draw.random() < 0.3)
+    steps = (
+        c.ConfigureKey(request(), name, changes, draw.random() < 0.3, draw.random() < 0.3),
+        c.UpdateKey(request(), name, c.KeyChanges(deletion_protection=draw.random() < 0.3)),
+        c.TrimKey(request(), name, least, 20),
+        c.DiscardKey(request(), name, 20, True),
+        *[c.RecoverKey(request(), name, delete_ms)] * 3,
+        c.PurgeKey(request(), name, delete_ms),
+        c.EnableMount(request(), name, {"description": f'"{least}"'}),
+        c.TuneMount(request(), name, {"description": ""}, least > 1),
+        c.DisableMount(request(), name),
+    )
+    world.do(draw.choice(steps), draw.choice((1, 1, 8)))
+
+
+def summarize(state):
+    keys = {
+        key_id: (key.transit, key.exportable, key.deletion_protection, key.min_decrypt, key.purge_ms)
+        for key_id, key in state.keys.items()
+    }
+    return keys, dict(state.versions.items()), dict(state.mounts.items()), list(state.due)
+
+
+def test_keys_and_mounts_are_as_they_were_at_the_end_of_the_log():
+    for seed in range(150):
+        draw, world = random.Random(seed), upgraded()
+        for name in "ab":
+            world.do(creation(name))
+            for primary in (1, 2):
+                world.rotate(primary, key_id=name)
+        for _ in range(draw.randrange(10)):
+            change(world, draw)
+        backup = save(world)
+        for _ in range(draw.randrange(30)):
+            change(world, draw)
+        restored, findings = catch_up(backup, world)
+        assert summarize(restored) == summarize(world.state), seed
+        assert not findings.unapplied + findings.lost, seed
+
+
+def test_a_key_that_took_the_name_of_a_deleted_one_is_reported_as_lost():
+    world = upgraded()
+    world.do(creation("a"))
+    backup = save(world)
+    kept = world.do(c.DiscardKey(request(), "a", 1_000)).key
+    world.do(creation("a"))
+    world.rotate(1, key_id="a")
+    restored, findings = catch_up(backup, world)
+    assert set(restored.keys) == {kept.key_id}
+    assert texts(findings.applied) == {"keys/a": "deleted"}
+    assert list(texts(findings.lost)) == ["keys/a"]
