@@ -8,6 +8,7 @@ import asyncio
 import uuid
 
 from cryptography.hazmat.primitives.hashes import HashAlgorithm
+from msgspec.structs import replace
 
 from qkms.crypto.wrapping import OAEP_HASHES, Method, WrappingPrivateKey
 from qkms_node.access.guard import Guard
@@ -81,10 +82,10 @@ class WrappingKeys:
     async def _create(self, principal: str, method: Method) -> None:
         key_id, algorithm = KEY_IDS[method], _ALGORITHMS[method]
         request = make_request(str(uuid.uuid4()), PRINCIPAL, "create wrapping key", key_id.encode())
+        creation = CreateKey(request, key_id, algorithm, 0, 0, {}, None, deletion_protection=True)
 
         async def propose() -> CreateKey:
-            new = await self._materials.generate(principal, key_id, algorithm)
-            return CreateKey(request, key_id, algorithm, 0, 0, {}, new, deletion_protection=True)
+            return replace(creation, new=await self._materials.generate(principal, key_id, algorithm, creation))
 
         try:
             await self._materials.submit(propose)
