@@ -1,26 +1,53 @@
-"""Tokens and KMIP's Revoke while nodes of a0bb15a and of this release share a cluster, and after the upgrade."""
+"""Tokens, KMIP's Revoke and exports while nodes of a0bb15a and of this release share a cluster, and afterwards."""
 
 import tomllib
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import hvac
 import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tests.integration.conftest import MakeWorld
 
 import released
 from pykmip import KmipOperationFailure, ProxyKmipClient, enums
+from qkms.crypto.clouds import Cloud
 from qkms_client import Client, VersionState, errors, load_profile
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 from qkms_node.ledger.members.cluster_version import SUPPORTED
+from vault_backups import make_backup
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 
 MINUTE = timedelta(minutes=1)
 SERVICE = "spiffe://qkms.dev/service/payments"
+
+
+def move_keys_with_an_old_node(world, profile):
+    """An export for a cloud still works at node-3; moving a key in from Vault has to wait."""
+    material, cloud_key = bytes(range(32)), rsa.generate_private_key(65537, 2048)
+    key = world.payments.create_key("for-cloud", exportable=True, skip_initial_version=True)
+    staged = world.payments.import_version(key, material)
+    world.payments.activate_version(world.payments.validate_version(staged))
+    public = cloud_key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    for node, is_old in (("node-1", False), ("node-3", True)):
+        with Client(replace(profile, pin_endpoints=True, endpoints={node: profile.endpoints[node]})) as client:
+            export = partial(client.export_for_cloud, key, 1, cloud=Cloud.AWS, wrapping_key=public)
+            exported = export(may_wrap_locally=True)
+            assert exported.wrapped_locally is is_old
+            assert cloud_key.decrypt(exported.content, OAEP(MGF1(SHA256()), SHA256(), None)) == material
+            with pytest.raises(errors.UpgradeRequired) if is_old else nullcontext():
+                export()
+            with pytest.raises(errors.UpgradeRequired):
+                client.import_vault_backup("moved", make_backup(), timeout=patient(2))
 
 
 def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp_path: Path) -> None:
@@ -83,6 +110,7 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
             only = replace(profile, pin_endpoints=True, endpoints={node: profile.endpoints[node]})
             with Client(only) as client, pytest.raises(errors.NotCommitted, match=problem):
                 client.create_token(SERVICE, ttl=MINUTE, max_ttl=MINUTE, timeout=patient(2))
+        move_keys_with_an_old_node(world, profile)
         observer.wait_agreement()
         assert MINUTE not in [token.expire_time - token.create_time for token in world.operator.list_tokens()]
 

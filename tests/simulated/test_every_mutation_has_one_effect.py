@@ -15,6 +15,7 @@ from outages import killed, wait_for_rest
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.wrapping import Method, wrap
 from qkms.pki.development import Identity
+from qkms.vault_backup import decode_backup
 from qkms_chaos.simulation.cluster.configuration import OPERATOR, get_member
 from qkms_chaos.simulation.cluster.pki import open_pki
 from qkms_client import PendingSession
@@ -22,6 +23,7 @@ from qkms_client.sessions.relayed import answer_message, offer_message
 from qkms_node.config.sections import AccessSection, CaSection, Rule
 from qkms_node.pki.csr import make_csr
 from single_attempts import METHODS, call_node
+from vault_backups import make_backup
 
 MUTATIONS = {
     method.name: name for name, method in METHODS.items() if "request_id" in method.input_type.fields_by_name
@@ -86,6 +88,12 @@ async def change_keys(send):
     wrapped = wrap(method, parameters.public_key, bytes(range(32)), parameters.name)
     imported = await send("ImportVersion", name=parameters.name, wrapped_material=wrapped)
     await send("AbortVersion", name=imported.version.name, reason="a drill")
+
+    public = (
+        await call_node(send.__self__.sim.leader.name, "KeyService/GetWrappingKey", OPERATOR, name=key)
+    ).public_key
+    bundle = decode_backup(make_backup()).SerializeToString()
+    await send("ImportKey", key_id="moved", wrapped_bundle=wrap(method, public, bundle, "keys/moved"))
 
     await send("CreateKey", key_id="empty", algorithm="AES_256_GCM", skip_initial_version=True)
     await send("DeleteKey", name="keys/empty")

@@ -25,6 +25,7 @@ from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2
 from qkms_node.api.catalog import SERVICES
 from qkms_node.frontends.kmip.names import KEY_COMPROMISE, RAW, Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
+from vault_backups import make_backup
 
 UNTOLD = "refused without a code"
 PROTECT, PROCESS = "protect", "process"
@@ -290,6 +291,12 @@ def _list_vault_rows():
     ):
         yield from _vault(label, method, f"keys.{action}", body=lambda _, fields=fields: fields)
     yield from _vault("GET sys/internal/ui/mounts/NEW", "mounts/find", "")
+    yield from key("GET transit/backup/KEY", "ExportVersion", "export")
+    yield from key("GET transit/byok-export/KEY/KEY", "ExportVersion", "export")
+    yield from key("GET transit/wrapping_key", "GetWrappingKey", "import")
+    yield from key("POST transit/restore/NEW", "ImportKey", "import", backup=make_backup())
+    yield from key("POST transit/keys/NEW/import", "ImportKey", "import", ciphertext=TEXT)
+    yield from key("POST transit/keys/KEY/import_version", "ImportVersion", "import", ciphertext=TEXT)
     [login, _] = _vault("POST auth/cert/login", "PolicyService/CreateToken", "auth.login")
     [_, renewal] = _vault("POST auth/token/renew-self", "PolicyService/RenewToken", "auth.renew")
     yield from (login, renewal)

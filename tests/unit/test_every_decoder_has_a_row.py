@@ -45,6 +45,9 @@ ELSEWHERE = {
     "key material, ciphertexts, signatures, MACs: test_schemes": {
         *("qkms_node.keys.kem", "qkms_node.keys.rsa", "qkms_node.keys.scheme", "qkms_node.keys.signing"),
     },
+    "wrapped bundles, and public keys for Vault's import: test_transfer": {
+        *("qkms_node.api.handlers.whole_keys", "qkms_node.frontends.vault.transfer"),
+    },
     "RSA keys of KMIP: test_rsa_formats": {"qkms_node.keys.rsa_formats"},
     "form fields of the console: test_console": {"qkms_client.console.audit", "qkms_client.console.key_tools"},
     "durations as options: test_durations": {"qkms.cli.parameters", "qkms_client.cli.periods"},
@@ -52,6 +55,7 @@ ELSEWHERE = {
     "used by `qkms_node.keys.forms`, which has rows; also test_der": {"qkms.crypto.der"},
     "used by `qkms_client.codec.decode`, which has rows": {"qkms_client.codec.mapping"},
     "constants, or data created by this process": {
+        "qkms_node.service.keys.wrapping_keys",
         "qkms_client.testing.server",
         "qkms.endpoints",
         *(

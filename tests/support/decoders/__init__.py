@@ -1,6 +1,6 @@
 """The table of all decoders of outside data, fuzzed by tests and by `make fuzz`."""
 
-from decoders import backups, client, files, integrations, kme, ledger, proto, service
+from decoders import backups, client, files, integrations, kme, ledger, proto, service, vault_backups
 from decoders.table import Decoder
 
 DECODERS: tuple[Decoder, ...] = (
@@ -12,4 +12,5 @@ DECODERS: tuple[Decoder, ...] = (
     *client.DECODERS,
     *kme.DECODERS,
     *backups.DECODERS,
+    *vault_backups.DECODERS,
 )

@@ -19,7 +19,10 @@ HASH = Values((ABSENT, "SHA256", "sha256"), ("SHA1", "MD5", "", *WRONG_TYPES))
 SIGNER = ec.generate_private_key(ec.SECP256R1())
 SIGNER_PUBLIC = SIGNER.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
 SETTINGS = ("type", "derived", "exportable", "allow_plaintext_backup", "imported_key", "auto_rotate_period")
-ACCEPTED = (Accepted("public_key", lambda e: e.node_says("public_key: ")),)
+ACCEPTED = (
+    Accepted("public_key", lambda e: e.node_says("public_key: ") or "only a public key" in str(e.node.warnings)),
+    Accepted("derived", lambda e: e.node_says("derived: is supported only")),
+)
 INCIDENTAL = ("GET MOUNT/keys/{name}",)
 
 
@@ -74,7 +77,7 @@ async def generate_restores(run):
     fields = {
         "backup": Values((backup,), (backup[:-40], "", "?", text(b"[]"), ABSENT, *WRONG_TYPES)),
         "force": FLAG,
-        "name": Values((ABSENT, run.name_key("named")), ("a/b", "")),
+        "name": Values((ABSENT,), (run.name_key("named"), "")),
         **UNDEFINED,
     }
     for number, body in enumerate(bodies(run.random, fields, 15 * run.scale)):
@@ -88,7 +91,7 @@ async def generate_exports(run, public_key):
     await run.compare("POST", f"transit/keys/{destination}/import", {"type": "rsa-4096", "public_key": public_key})
     ends = ("", "", "/latest", "/v2", "/1", "/0", "/9", "/first")
     pairs = (*[f"{destination}/{source}"] * 6, f"missing/{source}", f"{destination}/missing", f"{source}/{source}")
-    fields = {"hash": Values((ABSENT, "SHA512"), ("MD5",)), "version": Values((ABSENT, "2"), ("two",))}
+    fields = {"hash": Values((ABSENT, "SHA512"), ("MD5",)), "version": Values((ABSENT,), ("2",))}
     for query in bodies(run.random, fields, 15 * run.scale):
         path = f"transit/byok-export/{run.random.choice(pairs)}{run.random.choice(ends)}"
         await run.compare("GET", path, query, varying=("1", "2", "3"))

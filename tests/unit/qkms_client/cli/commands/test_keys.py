@@ -15,14 +15,16 @@ import structlog
 from click.testing import CliRunner, Result
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.keywrap import aes_key_unwrap_with_padding
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tests.unit.qkms_client.conftest import write_profile
 
-from qkms.crypto.wrapping import Method, wrap
+from qkms.crypto.wrapping import OAEP_HASHES, Method, WrappingPrivateKey, wrap
 from qkms_client.cli import failure
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 from qkms_dev.cluster.waits import patient
+from vault_backups import make_backup
 
 Run = Callable[..., Result]
 MATERIAL = bytes(range(32))
@@ -275,6 +277,54 @@ def test_export_for_a_cloud_uses_the_method_or_warns(
     assert (len(result.stdout_bytes) == 256) is direct
     assert private.decrypt(result.stdout_bytes[:256], padding.OAEP(padding.MGF1(SHA256()), SHA256(), None))
     assert (f"--method {method} is not used" in result.stderr) is warns
+
+
+@pytest.mark.parametrize(
+    ("cloud", "algorithm", "size", "reason"),
+    [
+        ("aws", "ML_KEM_768", 0, "cannot import keys of algorithm"),
+        ("aws", "CHACHA20_POLY1305", 0, "cannot import keys of algorithm"),
+        ("azure", "ED25519", 0, "cannot import keys of algorithm"),
+        ("gcp", "ECDSA_P521_SHA512", 0, "cannot import keys of algorithm"),
+        ("gcp", "HMAC_SHA256", 48, "keys of 32 bytes, and this one has 48"),
+        ("aws", "HMAC_SHA256", 48, ""),
+    ],
+)
+def test_export_for_a_cloud_goes_by_the_keys_algorithm(qkms, key, cloud_key, cloud, algorithm, size, reason):
+    qkms("create", key, "--exportable", "--algorithm", algorithm, *["--no-version"] * bool(size))
+    if size:
+        qkms("import", key, data=bytes(range(size)))
+        qkms("validate", key, "1")
+        qkms("activate", key, "1")
+    result = qkms("export", key, "--for", cloud, cloud_key[1], "--kid", "k")
+    assert (result.exit_code, reason in result.stderr) == (failure.REFUSED if reason else failure.DONE, True)
+    if not reason:
+        oaep = padding.OAEP(padding.MGF1(SHA256()), SHA256(), None)
+        assert cloud_key[0].decrypt(result.stdout_bytes, oaep) == bytes(range(size))
+
+
+def test_export_for_azure_is_wrapped_at_the_node(qkms, key, cloud_key, monkeypatch):
+    qkms("create", key, "--exportable", "--no-version")
+    qkms("import", key, data=MATERIAL)
+    qkms("validate", key, "1")
+    qkms("activate", key, "1")
+    monkeypatch.delattr(WrappingPrivateKey, "unwrap")  # the only way for the command to see the material
+    blob = shown(qkms("export", key, "--for", "azure", cloud_key[1], "--kid", "k"))
+    wrapped, sha1 = base64.urlsafe_b64decode(blob["ciphertext"] + "=="), OAEP_HASHES["SHA1"]
+    ephemeral = cloud_key[0].decrypt(wrapped[:256], padding.OAEP(padding.MGF1(sha1), sha1, None))
+    assert aes_key_unwrap_with_padding(ephemeral, wrapped[256:]) == MATERIAL
+
+
+def test_vault_backup_is_checked_before_it_is_sent(qkms, key):
+    backup = make_backup(Imported=True).encode()
+    for options, data in (((), backup[:-20]), (("--format", "hex"), backup)):
+        result = qkms("import", key, "--vault-backup", "-", *options, data=data)
+        assert (result.exit_code, backup[:40].decode() in result.output) == (failure.USAGE, False)
+    assert qkms("import", key, "--exportable", data=MATERIAL).exit_code == failure.USAGE
+    assert "without allow_rotation" in qkms("import", key, "--vault-backup", "-", data=backup).stderr
+    assert qkms("rotate", key).exit_code == failure.REFUSED
+    done = shown(qkms("import", f"{key}-2", "--vault-backup", "-", "--allow-rotation", "--json", data=backup))
+    assert (done["versions"], qkms("rotate", f"{key}-2").exit_code) == ([1, 2], failure.DONE)
 
 
 def test_unused_options_of_import_and_export_print_a_warning(

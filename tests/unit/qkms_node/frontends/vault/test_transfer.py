@@ -14,6 +14,7 @@ from qkms.crypto.wrapping import OAEP_HASHES, Method, wrap, wrap_rsa_aes
 from qkms.v1 import key_pb2, key_pb2_grpc
 from qkms.vault_backup import decode_backup
 from qkms_client import Grade, VersionFormat, errors
+from qkms_client.types import access
 from qkms_node.config.sections import Rule
 from qkms_node.service.keys.key_imports import MAX_VERSIONS
 from vault_backups import encrypt, make_backup, secret, text
@@ -163,3 +164,18 @@ async def test_import_with_every_hash_and_without_rotation(node):
     assert "does not allow rotation" in await post(node, "keys/own/rotate", 400)
     assert [key.key_id async for key in node.admin.list_keys()] == ["own"]
     await post(node, "keys/@wrapping-key-rsa", 400, method="GET")
+
+
+async def test_import_respects_own_keys_and_quotas(tmp_path):
+    async with frontend_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",)),)) as node:
+        await node.admin.create_policy("own", [access.Rule(("keys.*",), own_keys=True)])
+        await node.admin.create_role("bob", principals=[BOB.uri], policies=["own"])
+        await node.admin.create_tenant("team", max_versions=5)
+        await node.admin.import_vault_backup("theirs", make_backup())
+        await post(node, "restore/theirs", 403, backup=make_backup(), force=True)
+        await post(node, "backup/theirs", 403, method="GET")
+        await post(node, "wrapping_key", 200, method="GET")
+        for force in (False, True):
+            await post(node, "restore/team.own", backup=make_backup(), force=force)
+        await post(node, "backup/team.own", 200, method="GET")
+        assert "QUOTA_EXCEEDED" in await post(node, "restore/team.own", 429, backup=make_backup(), force=True)

@@ -1,0 +1,18 @@
+"""Backups of Vault's transit engine."""
+
+from base64 import b64decode, b64encode
+
+from decoders.table import Decoder
+from qkms.errors import InvalidInput
+from qkms.vault_backup import decode_backup
+from vault_backups import make_backup
+
+DECODERS = (
+    Decoder(
+        "backup of a Vault key",
+        ("qkms.vault_backup",),
+        lambda raw: decode_backup(b64encode(raw).decode()),
+        b64decode(make_backup(1)),
+        (InvalidInput,),
+    ),
+)
