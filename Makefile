@@ -17,7 +17,7 @@ H2SPEC := github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible
 # for tests of qkms-agent, promtool and systemd-analyze for the files in examples/, age, and a browser for the console.
 PACKAGES := gcc libc6-dev softhsm2 iproute2 iputils-ping nftables faketime wireguard-tools strongswan-charon \
 	strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins prometheus systemd age chromium
-OTHERS := vault cosign kubernetes-server kubernetes-client etcd
+OTHERS := vault cosign kubernetes-server kubernetes-client etcd mongodb
 SOURCE := proto node qkd_adapter client chaos scripts examples
 
 # Use the installed Python and never download another one.

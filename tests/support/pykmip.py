@@ -9,6 +9,16 @@ with warnings.catch_warnings():
     from kmip.core.factories.attributes import AttributeFactory
     from kmip.pie.client import ProxyKmipClient
     from kmip.pie.exceptions import KmipOperationFailure
-    from kmip.pie.objects import SymmetricKey
+    from kmip.pie.objects import PrivateKey, PublicKey, SecretData, SymmetricKey
 
-__all__ = ["AttributeFactory", "KmipOperationFailure", "Name", "ProxyKmipClient", "SymmetricKey", "enums"]
+__all__ = [
+    "AttributeFactory",
+    "KmipOperationFailure",
+    "Name",
+    "PrivateKey",
+    "ProxyKmipClient",
+    "PublicKey",
+    "SecretData",
+    "SymmetricKey",
+    "enums",
+]

@@ -1,6 +1,7 @@
 """PyKMIP, as a stand-in for databases and storage systems, manages keys in the cluster."""
 
 import hashlib
+import hmac
 import socket
 import ssl
 import threading
@@ -9,8 +10,19 @@ from uuid import uuid4
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
-from pykmip import AttributeFactory, KmipOperationFailure, Name, ProxyKmipClient, SymmetricKey, enums
+from pykmip import (
+    AttributeFactory,
+    KmipOperationFailure,
+    Name,
+    PrivateKey,
+    ProxyKmipClient,
+    PublicKey,
+    SecretData,
+    SymmetricKey,
+    enums,
+)
 from qkms_dev.cluster.waits import patient
 from qkms_node.frontends.kmip.names import KEY_COMPROMISE, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode, structure
@@ -89,13 +101,62 @@ def test_keys_of_others_are_taken_in_and_used(client_of):
         uid = client.register(SymmetricKey(AES, 256, bytes(range(32)), name="mine"))
         client.activate(uid)
         assert client.get(uid).value == bytes(range(32))
-        sealed, nonce, *rest = client.encrypt(b"hello", uid=uid, cryptographic_parameters=GCM)
-        expected = AESGCM(bytes(range(32))).encrypt(nonce, b"hello", None)
-        assert sealed + (rest[0] if rest and rest[0] else expected[-16:]) == expected
+        ciphertext, nonce = client.encrypt(b"hello", uid=uid, cryptographic_parameters=GCM)
+        assert ciphertext == AESGCM(bytes(range(32))).encrypt(nonce, b"hello", None)[:-16]
         assert (
             refusal(lambda: client.register(SymmetricKey(AES, 128, bytes(16)))) is enums.ResultReason.INVALID_FIELD
         )
-        assert refusal(lambda: client.get("absent")) is enums.ResultReason.ITEM_NOT_FOUND
+        assert refusal(lambda: client.get("absent")) is enums.ResultReason.PERMISSION_DENIED
+
+
+def test_pykmip_encrypts_and_wraps_in_its_default_version(client_of):
+    kek, key, masks = bytes(range(32)), bytes(range(16)), [MASK.WRAP_KEY, MASK.UNWRAP_KEY, MASK.MAC_GENERATE]
+    cbc = {"block_cipher_mode": enums.BlockCipherMode.CBC, "padding_method": enums.PaddingMethod.ANSI_X923}
+    with client_of(enums.KMIPVersion.KMIP_1_2) as client, client_of(enums.KMIPVersion.KMIP_1_2, node=1) as other:
+        uid = client.register(SymmetricKey(AES, 128, key, [MASK.ENCRYPT, MASK.DECRYPT]))
+        wrapper = client.register(SymmetricKey(AES, 256, kek, masks))
+        for each in (uid, wrapper):
+            client.activate(each)
+        for parameters in (GCM, cbc):
+            ciphertext, iv = client.encrypt(b"hello", uid, parameters)
+            assert client.decrypt(ciphertext, uid, parameters, iv) == b"hello"
+        assert client.mac(b"hello", wrapper, enums.CryptographicAlgorithm.HMAC_SHA512)[1] == hmac.digest(
+            kek, b"hello", "sha512"
+        )
+        specification = {
+            "wrapping_method": enums.WrappingMethod.ENCRYPT,
+            "encryption_key_information": {
+                "unique_identifier": wrapper,
+                "cryptographic_parameters": {"block_cipher_mode": enums.BlockCipherMode.NIST_KEY_WRAP},
+            },
+            "encoding_option": enums.EncodingOption.NO_ENCODING,
+        }
+        wrapped = other.get(uid, specification)
+        assert wrapped.value == aes_key_wrap(kek, key)
+        assert client.get(client.register(wrapped)).value == key
+
+
+@pytest.mark.parametrize("version", [enums.KMIPVersion.KMIP_1_2, enums.KMIPVersion.KMIP_2_0], ids=lambda v: v.name)
+def test_pykmip_keeps_the_secrets_of_truenas_and_barbican(client_of, version):
+    rsa, pss = enums.CryptographicAlgorithm.RSA, {"padding_method": enums.PaddingMethod.PSS}
+    with client_of(version) as client:
+        secret = client.register(SecretData(b"passphrase", enums.SecretDataType.PASSWORD))
+        client.activate(secret)
+        assert client.get(secret).value == b"passphrase"
+        client.revoke(enums.RevocationReasonCode.CESSATION_OF_OPERATION, secret)
+        client.destroy(secret)
+
+        public, private = client.create_key_pair(
+            rsa, 2048, public_usage_mask=[MASK.VERIFY], private_usage_mask=[MASK.SIGN]
+        )
+        pkcs1 = enums.KeyFormatType.PKCS_1
+        private_copy = client.register(PrivateKey(rsa, 2048, client.get(private).value, pkcs1, [MASK.SIGN]))
+        public_copy = client.register(PublicKey(rsa, 2048, client.get(public).value, pkcs1, [MASK.VERIFY]))
+        for uid in (private_copy, public, public_copy):
+            client.activate(uid)
+        signature = client.sign(b"hello", private_copy, pss)
+        for uid in (public, public_copy):
+            assert client.signature_verify(b"hello", signature, uid, pss) is enums.ValidityIndicator.VALID
 
 
 @pytest.mark.parametrize("version", [enums.KMIPVersion.KMIP_1_4, enums.KMIPVersion.KMIP_2_0], ids=lambda v: v.name)
@@ -110,7 +171,8 @@ def test_pykmip_pages_through_its_own_objects(client_of, version):
         client.create(AES, 256)
         pages = [client.locate(maximum_items=2, offset_items=at, attributes=sought) for at in (0, 2, 3)]
         assert pages == [[third, second], [first], []]
-        assert client.get_attributes(first)[1][-1].attribute_value == sought[0].attribute_value
+        values = {one.attribute_name.value: one.attribute_value for one in client.get_attributes(first)[1]}
+        assert values["Application Specific Information"] == sought[0].attribute_value
 
 
 def test_clients_that_race_for_a_name_at_different_nodes_get_one_key(client_of):
