@@ -39,10 +39,11 @@ class Lookup:
 
 @dataclass(slots=True, repr=False)
 class Search:
-    """The objects to look at, and the condition that they must meet."""
+    """The objects to look at, the condition that they must meet, and how many matches suffice."""
 
     candidates: Candidates
     matches: Callable[[ManagedObject], bool]
+    limit: int | None
 
 
 @dataclass(slots=True, repr=False)
@@ -111,7 +112,7 @@ class ObjectHandlers(Handlers):
 
     @read("keys.list", name="KeyService/ListKeys")
     async def locate(self, caller: Caller, request: Search) -> list[str]:
-        return await self._objects.locate(caller.principal, request.candidates, request.matches)
+        return await self._objects.locate(caller.principal, request.candidates, request.matches, request.limit)
 
     @read("keys.export", name="KeyService/ExportVersion")
     def get(self, caller: Caller, request: Lookup) -> bytes:

@@ -21,8 +21,12 @@ log = structlog.get_logger(__name__)
 MAX_OPERATIONS = 100
 MANDATORY = 1
 """The Asynchronous Indicator of KMIP 2 that forbids a synchronous response."""
+_EPHEMERAL = Item(Tag.EPHEMERAL, Type.BOOLEAN, True)
 _NAMING_CREDENTIALS = (1, 2)
 """Username and Password, and Device. Some clients cannot be configured without them."""
+_SETTING_PLACEHOLDER = frozenset(
+    {Operation.CREATE, Operation.CREATE_KEY_PAIR, Operation.REGISTER, Operation.REKEY, Operation.LOCATE}
+)
 _WITHOUT_EFFECT = frozenset(
     {Operation.LOCATE, Operation.CHECK, Operation.GET, Operation.GET_ATTRIBUTES, Operation.GET_ATTRIBUTE_LIST}
     | {Operation.OBTAIN_LEASE, Operation.QUERY, Operation.DISCOVER_VERSIONS}
@@ -90,7 +94,7 @@ class KmipApi:
                 self._has_warned = True
                 log.warning("kmip.credentials_not_verified", principal=caller.principal)
             return await self._run_batch(Request(self._objects, caller, version, request), header, items)
-        except (Malformed, Failure, QkmsError) as error:
+        except QkmsError as error:
             return _encode_response(version, [_build_failure(items[0] if items else None, error, version)])
 
     async def refuse(self, caller: Caller, error: QkmsError) -> bytes:
@@ -109,15 +113,17 @@ class KmipApi:
         for item in items:
             try:
                 result, placeholder = await _run_item(request, item)
-                if limit and size + len(encode(result)) > limit:
+                sent = _drop_payload(result) if item.get(Tag.EPHEMERAL) == _EPHEMERAL else result
+                if limit and size + len(encode(sent)) > limit:
                     raise Failure(Reason.RESPONSE_TOO_LARGE, f"the response exceeds {limit} bytes")
-            except (Malformed, Failure, QkmsError) as error:
-                result, placeholder = _build_failure(item, error, version), ""
-            results.append(result)
+            except QkmsError as error:
+                result = sent = _build_failure(item, error, version)
+                placeholder = ""
+            results.append(sent)
             if result.get(Tag.RESULT_REASON) and not continues:
                 break
-            size += len(encode(result)) if limit else 0
-            request = replace(request, placeholder=placeholder)
+            size += len(encode(sent)) if limit else 0
+            request = replace(request, placeholder=placeholder, earlier=(*request.earlier, result))
         return _encode_response(version, results, correlation)
 
 
@@ -147,16 +153,25 @@ def _check_message(header: Item, items: Sequence[Item]) -> None:
 
 
 async def _run_item(request: Request, item: Item) -> tuple[Item, str]:
-    """Returns the result, and the ID Placeholder after it. Locate clears that unless it finds one object."""
-    number, ephemeral = item.read(Tag.OPERATION, Type.ENUMERATION, 0), item.read(Tag.EPHEMERAL, Type.BOOLEAN)
+    """Returns the result, and the ID Placeholder after it. Locate clears that unless it finds one object.
+
+    Beyond the specification, any operation fills an empty placeholder, because earlier releases did.
+    """
+    number = item.read(Tag.OPERATION, Type.ENUMERATION, 0)
     if number not in SERVED:
         raise Failure(Reason.OPERATION_NOT_SUPPORTED, f"operation {number} is not supported")
     given = item.get(Tag.REQUEST_PAYLOAD) or structure(Tag.REQUEST_PAYLOAD, [])
     payload = structure(Tag.RESPONSE_PAYLOAD, await SERVED[number].run(replace(request, payload=given)))
     uids = [*payload.all(Tag.UNIQUE_IDENTIFIER), *payload.all(Tag.PRIVATE_KEY_UNIQUE_IDENTIFIER)]
-    placeholder = uids[0].value if len(uids) == 1 else "" if number == Operation.LOCATE else request.placeholder
+    placeholder = request.placeholder
+    if number in _SETTING_PLACEHOLDER or not placeholder:
+        placeholder = uids[0].value if len(uids) == 1 else ""
     success = Item(Tag.RESULT_STATUS, Type.ENUMERATION, 0)
-    return structure(Tag.BATCH_ITEM, [*_echo(item), success, None if ephemeral else payload]), placeholder
+    return structure(Tag.BATCH_ITEM, [*_echo(item), success, payload]), placeholder
+
+
+def _drop_payload(result: Item) -> Item:
+    return structure(result.tag, [each for each in result.value if each.tag != Tag.RESPONSE_PAYLOAD])
 
 
 def _encode_response(version: Version, results: list[Item], correlation: Item | None = None) -> bytes:
@@ -170,7 +185,7 @@ def _echo(item: Item | None) -> list[Item | None]:
     return [item.get(Tag.OPERATION), item.get(Tag.UNIQUE_BATCH_ITEM_ID)] if item is not None else []
 
 
-def _build_failure(item: Item | None, error: Malformed | Failure | QkmsError, version: Version) -> Item:
+def _build_failure(item: Item | None, error: QkmsError, version: Version) -> Item:
     reason, message = explain(error, version)
     result = [
         Item(Tag.RESULT_STATUS, Type.ENUMERATION, 1),

@@ -28,8 +28,11 @@ _RANGES = {
     Type.INTERVAL: range(2**32),
     **dict.fromkeys((Type.LONG, Type.TIME, Type.PRECISE_TIME), range(-(2**63), 2**63)),
 }
-_BY_NAME_ONLY = (Tag.RANDOM_NUMBER_GENERATOR, Tag.REVOCATION_REASON, Tag.USAGE_LIMITS, Tag.LINK)
-_BY_NAME_ONLY_IN_2 = (
+_UNDECODABLE = (
+    *(Tag.RANDOM_NUMBER_GENERATOR, Tag.REVOCATION_REASON, Tag.USAGE_LIMITS, Tag.LINK),
+    *(Tag.ALTERNATIVE_NAME, Tag.COMMENT, Tag.DESCRIPTION),
+)
+_UNDECODABLE_IN_2 = (
     *(Tag.ALWAYS_SENSITIVE, Tag.EXTRACTABLE, Tag.NEVER_EXTRACTABLE),
     *(Tag.KEY_FORMAT_TYPE, Tag.ORIGINAL_CREATION_DATE),
 )
@@ -51,7 +54,8 @@ async def get_attributes(request: Request) -> Payload:
     found = await _describe(request, one, with_digest=not asked or Tag.DIGEST in asked)
     keys = [key for each in asked for key in found if _is_named(key, each)]
     if not asked:
-        keys = [key for key in found if _is_readable(one, key, version)]
+        withheld = _list_withheld(one, version)
+        keys = [key for key in found if key not in withheld]
     return [build_uid(one.uid), *attributes.build_fields({key: found[key] for key in keys}, version)]
 
 
@@ -179,10 +183,11 @@ def _is_named(key: Id, reference: Id) -> bool:
     return key == reference or (isinstance(key, tuple) and reference == (key[0], ""))
 
 
-def _is_readable(one: ManagedObject, key: Id, version: Version) -> bool:
-    """Whether a request for all attributes gets this one. It gets every attribute that a client has stored."""
-    is_risky = key in _BY_NAME_ONLY or (version >= (2, 0) and key in _BY_NAME_ONLY_IN_2)
-    return not is_risky or bool(attributes.list_stored(one.record, key))
+def _list_withheld(one: ManagedObject, version: Version) -> set[Id]:
+    """What a request for all attributes does not get, as long as PyKMIP can decode the rest."""
+    undecodable = {*_UNDECODABLE, *(_UNDECODABLE_IN_2 if version >= (2, 0) else ())}
+    has_stored_one = any(attributes.list_stored(one.record, key) for key in undecodable)
+    return set() if has_stored_one else set(undecodable)
 
 
 async def _edit(request: Request, key: Id, edit: Callable[[list[Item]], int], *, deletes: bool = False) -> Payload:

@@ -4,15 +4,19 @@ import time
 
 from msgspec.structs import replace
 
+from qkms.key_ids import join_object_id, tenant_of
+from qkms_node.api.call import new_id
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
+from qkms_node.frontends.kmip.description import list_labelled
 from qkms_node.frontends.kmip.enumerations import Algorithm, ObjectType
 from qkms_node.frontends.kmip.fields import Failure
 from qkms_node.frontends.kmip.names import Operation, Reason, Tag
 from qkms_node.frontends.kmip.objects import require_undestroyed
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.templates import DATES, build_record, fill_record, read_value, set_instances
-from qkms_node.frontends.kmip.ttlv import Item, Type
+from qkms_node.frontends.kmip.ttlv import Item, Type, encode
+from qkms_node.ledger.kmip.labels import is_object
 from qkms_node.ledger.kmip.records import KmipRecord, Restrictions, Shape
 
 _ATTRIBUTES = (Tag.TEMPLATE_ATTRIBUTE, Tag.ATTRIBUTES)
@@ -60,13 +64,14 @@ async def rekey(request: Request) -> Payload:
         replace(old.record.shape, key_format=Shape().key_format),
         old.record.names,
         _inherit(old.record.restrictions, offset_s),
-        old.record.attributes,
+        (*old.record.attributes, *map(encode, list_labelled(old))),
         complete=old.record.complete,
         fresh=True,
-        replaces=old.uid,
+        replaces=old.uid if is_object(old.key) else "",
     )
     record = fill_record(set_instances(inherited, Tag.ORIGINAL_CREATION_DATE, []), items)
-    return [build_uid(await request.objects.create(request.caller, _choose_algorithm(record.shape), record))]
+    uid = join_object_id(tenant, new_id()) if (tenant := tenant_of(old.uid)) and record.replaces else ""
+    return [build_uid(await request.objects.create(request.caller, _choose_algorithm(record.shape), record, uid))]
 
 
 def _choose_algorithm(shape: Shape) -> str:

@@ -22,7 +22,7 @@ UNSPECIFIED_RNG = (Item(Tag.RNG_ALGORITHM, Type.ENUMERATION, 1),)
 def describe(one: ManagedObject, now_s: float) -> dict[Id, list[Item]]:
     """Returns all attributes of an object but its Digest, which needs the material."""
     try:
-        custom = group([*map(decode, one.record.attributes), *_list_labelled(one)])
+        custom = group([*map(decode, one.record.attributes), *list_labelled(one)])
     except Malformed as error:
         raise _damaged(one, error) from None
     found = {key: list_instances(one, key, now_s) for key in (*DEFINITIONS, *custom)}
@@ -54,10 +54,10 @@ def list_instances(one: ManagedObject, key: Id, now_s: float) -> list[Item]:
             LinkType.REPLACEMENT_OBJECT: one.record.replaced_by,
         }
         return [*stored, *(build_link(kind, uid) for kind, uid in links.items() if uid)]
-    return stored + group(_list_labelled(one)).get(key, [])
+    return stored + group(list_labelled(one)).get(key, [])
 
 
-def _list_labelled(one: ManagedObject) -> list[Item]:
+def list_labelled(one: ManagedObject) -> list[Item]:
     """The attributes that an operator has set with labels."""
     return [
         Item(Tag.OBJECT_GROUP, Type.TEXT, text)

@@ -12,13 +12,20 @@ _CAPITALS = frozenset(
     {"AES", "ANSI", "CBC", "CRT", "ECB", "GCM", "HMAC", "ID", "IV", "MAC", "NIST", "OAEP", "PGP", "PKCS", "PKCS5"}
     | {"PKCS12", "PSS", "RNG", "RSA", "SHA", "SHA3", "URI"}
 )
+_CODES = {
+    Reason.PERMISSION_DENIED: "ILLEGAL_TRANSITION",
+    Reason.WRONG_KEY_LIFECYCLE_STATE: "ILLEGAL_TRANSITION",
+    Reason.OBJECT_DESTROYED: "VERSION_DESTROYED",
+    Reason.USAGE_LIMIT_EXCEEDED: "QUOTA_EXCEEDED",
+}
+"""For the audit record of a call that fails in this way."""
 
 
 class Failure(QkmsError):
     """Fails an operation with a Result Reason that no error code of the core maps to."""
 
     def __init__(self, reason: Reason, message: str) -> None:
-        super().__init__("INVALID_FIELD", message)
+        super().__init__(_CODES.get(reason, "INVALID_FIELD"), message)
         self.reason = reason
 
 

@@ -73,12 +73,11 @@ async def locate(request: Request) -> Payload:
         raise InvalidField("Offset Items, Maximum Items", "must not be negative")
     member = payload.read(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION)
     criteria = _parse_criteria(payload, member)
-    uids = await objects.call(
-        request.caller, objects.api.objects.locate, Search(criteria.narrow(), criteria.match)
-    )
-    uids = uids[:1] if member == DEFAULT_MEMBER else uids
-    total = Item(Tag.LOCATED_ITEMS, Type.INTEGER, len(uids)) if request.version >= (1, 3) else None
-    return [total, *map(build_uid, uids[offset : None if limit is None else offset + limit])]
+    end, counts = None if limit is None else offset + limit, request.version >= (1, 3)
+    search = Search(criteria.narrow(), criteria.match, 1 if member == DEFAULT_MEMBER else None if counts else end)
+    uids = await objects.call(request.caller, objects.api.objects.locate, search)
+    total = Item(Tag.LOCATED_ITEMS, Type.INTEGER, len(uids)) if counts else None
+    return [total, *map(build_uid, uids[offset:end])]
 
 
 def _parse_criteria(payload: Item, member: int | None) -> Criteria:

@@ -11,6 +11,19 @@ from qkms_node.frontends.kmip.names import Operation, Tag, Version
 from qkms_node.frontends.kmip.objects import Objects
 from qkms_node.frontends.kmip.ttlv import Item, Type
 
+_PLACEHOLDER = Item(Tag.UNIQUE_IDENTIFIER, Type.ENUMERATION, 1)
+_RESULTS: tuple[Tag, ...] = (Tag.UNIQUE_IDENTIFIER, Tag.PRIVATE_KEY_UNIQUE_IDENTIFIER)
+_SOURCES = {
+    3: (Operation.CREATE, Tag.UNIQUE_IDENTIFIER),
+    4: (Operation.CREATE_KEY_PAIR, Tag.PRIVATE_KEY_UNIQUE_IDENTIFIER),
+    5: (Operation.CREATE_KEY_PAIR, Tag.PRIVATE_KEY_UNIQUE_IDENTIFIER),
+    6: (Operation.CREATE_KEY_PAIR, Tag.PUBLIC_KEY_UNIQUE_IDENTIFIER),
+    11: (Operation.LOCATE, Tag.UNIQUE_IDENTIFIER),
+    12: (Operation.REGISTER, Tag.UNIQUE_IDENTIFIER),
+    13: (Operation.REKEY, Tag.UNIQUE_IDENTIFIER),
+}
+"""By the enumeration Unique Identifier: the operation, and the field of its response."""
+
 Payload = list[Item | None]
 """The fields of a response; those that are None are left out."""
 
@@ -24,21 +37,32 @@ class Request:
     version: Version
     payload: Item
     placeholder: str = ""
+    earlier: tuple[Item, ...] = ()
+    """The results of the operations before it."""
 
     @property
     def uid(self) -> str:
-        """The object that the request names, or else the placeholder. KMIP 2 may name that by a number."""
-        given = self.payload.get(Tag.UNIQUE_IDENTIFIER)
-        if (
-            given is not None
-            and given.kind is not Type.TEXT
-            and (given.kind, given.value) != (Type.ENUMERATION, 1)
-        ):
-            raise InvalidField("Unique Identifier", "must be text, or the enumeration ID Placeholder")
-        uid: str = given.value if given is not None and given.kind is Type.TEXT else self.placeholder
+        """The object that the request names, or else the placeholder."""
+        given = self.payload.get(Tag.UNIQUE_IDENTIFIER) or _PLACEHOLDER
+        uid: str = self.placeholder if given == _PLACEHOLDER else self._resolve(given)
         if not uid:
             raise InvalidField("Unique Identifier", "is missing, and no earlier operation has found one object")
         return uid
+
+    def _resolve(self, given: Item) -> str:
+        """KMIP 2 can name the object of an earlier operation, by the position or the kind of that."""
+        if given.kind is Type.TEXT:
+            return str(given.value)
+        if given.kind is Type.INTEGER:
+            results, tags = self.earlier[given.value : given.value + 1] if given.value >= 0 else (), _RESULTS
+        elif given.kind is Type.ENUMERATION and given.value in _SOURCES:
+            number, tag = _SOURCES[given.value]
+            results = tuple(each for each in self.earlier if each.read(Tag.OPERATION, Type.ENUMERATION) == number)
+            tags = (tag,)
+        else:
+            raise InvalidField("Unique Identifier", "must be text, or name an earlier operation that nodes serve")
+        payload = results[-1].get(Tag.RESPONSE_PAYLOAD) if results else None
+        return next((each.value for tag in tags for each in payload.all(tag)), "") if payload else ""
 
 
 Handler = Callable[[Request], Awaitable[Payload]]

@@ -48,9 +48,9 @@ _BEFORE_VERSION_2 = {
 """The other reasons that KMIP 1 lacks become Invalid Field."""
 
 
-def explain(error: Malformed | Failure | QkmsError, version: Version) -> tuple[Reason, str]:
+def explain(error: QkmsError, version: Version) -> tuple[Reason, str]:
     """Returns a reason that this version defines, and the Result Message."""
-    if isinstance(error, QkmsError) and not isinstance(error, Failure):
+    if not isinstance(error, Failure | Malformed):
         reason = _BY_CODE.get(error.code, Reason.GENERAL_FAILURE)
         reason = _BY_ATTRIBUTE.get(error.metadata.get("attribute", ""), reason)
         message = f"{error.message} ({error.code})"

@@ -6,12 +6,17 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any
 
+from qkms_node.errors import QkmsError
+
 MAX_DEPTH, MAX_ITEMS = 16, 10_000
 HEADER_BYTES = 8
 
 
-class Malformed(Exception):
-    """Bytes that are not valid TTLV; the message says why."""
+class Malformed(QkmsError):
+    """Bytes that are not valid TTLV, or an item of the wrong type; the message says why."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__("INVALID_FIELD", message)
 
 
 class Type(IntEnum):

@@ -23,7 +23,15 @@ AES_256 = Shape(algorithm=3, bits=256)
 DEFAULT_USAGE = 0x0C
 HEADER_BYTES = 8
 
-_SHAPES = {"AES_128_GCM": Shape(algorithm=3, bits=128), "AES_192_GCM": Shape(algorithm=3, bits=192)}
+_SHAPES = {
+    **{f"AES_{bits}_GCM": Shape(algorithm=3, bits=bits) for bits in (128, 192, 256)},
+    "HMAC_SHA256": Shape(algorithm=0x09, bits=256),
+    "HMAC_SHA512": Shape(algorithm=0x0B, bits=512),
+    "CHACHA20_POLY1305": Shape(algorithm=0x1E, bits=256),
+    **{f"RSA_{bits}": Shape(object_type=4, algorithm=4, bits=bits, key_format=4) for bits in (2048, 3072, 4096)},
+}
+_OPAQUE_SEED = Shape(object_type=7, key_format=2, data_type=2)
+"""How keys of other protocols appear: by their algorithm, or else as Secret Data."""
 _ATTRIBUTES_HEADER = bytes.fromhex("42012501")
 
 
@@ -38,11 +46,11 @@ def is_object(key: KeyRecord) -> bool:
 
 def read_record(key: KeyRecord) -> KmipRecord:
     """Returns the record of a key, or what its labels amount to. Raises DamagedLabels."""
-    return key.kmip or decode_labels(key.labels, _SHAPES.get(key.algorithm, AES_256))
+    return key.kmip or decode_labels(key.labels, _SHAPES.get(key.algorithm, _OPAQUE_SEED))
 
 
 def decode_labels(labels: Mapping[str, str], shape: Shape = AES_256) -> KmipRecord:
-    """Raises DamagedLabels."""
+    """Returns what the labels of an object say. Raises DamagedLabels."""
     name, kind = read_name(labels), _read_number(labels, NAME_TYPE, 31) or 1
     return KmipRecord(
         shape,
@@ -55,7 +63,7 @@ def decode_labels(labels: Mapping[str, str], shape: Shape = AES_256) -> KmipReco
 
 
 def read_restrictions(labels: Mapping[str, str]) -> Restrictions:
-    """A damaged date leaves the object out of use."""
+    """Reads the mask and the dates. A damaged date leaves the object out of use."""
     return Restrictions(
         usage=_read_number(labels, MASK, 31),
         lenient=True,

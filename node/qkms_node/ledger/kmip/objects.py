@@ -27,8 +27,8 @@ def list_holders(state: State, name: str) -> list[KeyRecord]:
     """Returns the objects that have a name, destroyed ones included."""
     keys = [key for uid in state.keys.objects.find([name.encode()]) if name in list_names(key := state.keys[uid])]
     # In labels, a name moves when the successor is created, even if the ReKey is interrupted after that.
-    replaced = {key.labels.get(labels.REPLACES) for key in keys}
-    return [key for key in keys if key.kmip or key.key_id not in replaced]
+    replaced = {(key.labels.get(labels.REPLACES), key.creator) for key in keys}
+    return [key for key in keys if key.kmip or (key.key_id, key.creator) not in replaced]
 
 
 def list_names(key: KeyRecord) -> list[str]:

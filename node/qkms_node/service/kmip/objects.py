@@ -1,7 +1,7 @@
 """Creates, finds and changes KMIP objects. Each is the first version of a key, with a record of its attributes."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
@@ -110,27 +110,30 @@ class ManagedObjects:
             return _read(state, state.key(uid))
 
     async def locate(
-        self, principal: str, candidates: Candidates, matches: Callable[[ManagedObject], bool]
+        self, principal: str, candidates: Candidates, matches: Callable[[ManagedObject], bool], limit: int | None
     ) -> list[str]:
-        """Returns the matches that the principal may list, the newest first, in the same order at every node.
+        """Returns the first matches that the principal may list, newest first, in the same order at every node.
 
         Owners can share a name, so a search by name puts the principal's own objects before those of others.
         """
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.list")
         with self._store.view() as state:
             uids = _list_candidates(state, candidates)
-        found: list[tuple[bool, int, str]] = []
-        for at in range(0, len(uids), COMPARED_AT_ONCE):
-            part = uids[at : at + COMPARED_AT_ONCE]
+        ranked: list[tuple[bool, int, str]] = []
+        async for part in _in_turns(uids):
+            with self._store.view() as state:
+                keys = [key for uid in part if (key := state.keys.get(uid)) and is_object(key)]
+            by_name = candidates.name is not None
+            ranked += ((by_name and key.creator == principal, key.create_ms, key.key_id) for key in keys)
+        found: list[str] = []
+        async for part in _in_turns([uid for _, _, uid in sorted(ranked, reverse=True)]):
             visible = [uid for uid in part if self._guard.allows(principal, "keys.list", uid)]
             with self._store.view() as state:
-                objects = [_read(state, key) for uid in visible if (key := state.keys.get(uid)) and is_object(key)]
-            found += (
-                (candidates.name is not None and one.key.creator == principal, one.key.create_ms, one.uid)
-                for one in filter(matches, objects)
-            )
-            await asyncio.sleep(0)
-        return [uid for _, _, uid in sorted(found, reverse=True)]
+                objects = [_read(state, key) for uid in visible if (key := state.keys.get(uid))]
+            found += (one.uid for one in objects if matches(one))
+            if limit is not None and len(found) >= limit:
+                break
+        return found[:limit]
 
     async def create(self, command: CreateKey, record: KmipRecord, material: bytes | None) -> None:
         """Creates an object in one step, with the caller's material or with new one."""
@@ -186,6 +189,13 @@ class ManagedObjects:
                     require_accepted(outcome)
                     return
         raise _give_up(uid)
+
+
+async def _in_turns(uids: list[str]) -> AsyncIterator[list[str]]:
+    for at in range(0, len(uids), COMPARED_AT_ONCE):
+        if at:
+            await asyncio.sleep(0)
+        yield uids[at : at + COMPARED_AT_ONCE]
 
 
 def _list_candidates(state: State, candidates: Candidates) -> list[str]:

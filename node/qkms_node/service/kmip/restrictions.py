@@ -21,6 +21,7 @@ _PROTECTING = {
     "lease": Usage.ENCRYPT | Usage.DECRYPT,
     "wrap": Usage.WRAP_KEY,
     "sign": Usage.SIGN,
+    "sign a certificate request": Usage.SIGN,
     "mac": Usage.MAC_GENERATE,
     "derive": Usage.DERIVE_KEY,
 }

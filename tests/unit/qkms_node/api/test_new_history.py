@@ -5,10 +5,10 @@ import time
 
 import grpc.aio
 import pytest
-from tests.unit.qkms_node.frontends.kmip.test_objects import registration
 
 from frontend_node import frontend_node
 from kmip_node import creation, named
+from kmip_objects import registration
 from ledger_world import request
 from local_node import ALICE, BOB
 from qkms.v1 import key_pb2 as pb

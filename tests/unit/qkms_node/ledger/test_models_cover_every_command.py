@@ -7,6 +7,7 @@ from tests.unit.qkms_node.ledger.history.test_model import HistoriesInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_importing import ImportsInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_transit_model import TransitInAnyOrder
+from tests.unit.qkms_node.ledger.kmip.test_model import ObjectsInAnyOrder
 from tests.unit.qkms_node.ledger.members.test_model import MembersInAnyOrder
 from tests.unit.qkms_node.ledger.roots.test_model import RootsInAnyOrder
 from tests.unit.qkms_node.ledger.roots.test_restore_model import RestoresInAnyOrder
@@ -23,6 +24,7 @@ MACHINES = (
     ImportsInAnyOrder,
     KeysInAnyOrder,
     MembersInAnyOrder,
+    ObjectsInAnyOrder,
     RestoresInAnyOrder,
     RootsInAnyOrder,
     SaeKeysInAnyOrder,

@@ -5,11 +5,16 @@ import asyncio
 import pytest
 
 from kmip_node import SYMMETRIC, attribute, creation, kmip_node, named
+from kmip_objects import flag, read_values, registration
 from local_node import BOB
 from qkms.pki.development import Identity
-from qkms_node.frontends.kmip.names import CONTINUE, KEY_COMPROMISE, RAW, Operation, Reason, State, Tag
+from qkms_dev.cluster.waits import patient
+from qkms_node.frontends.kmip.locate import Criteria
+from qkms_node.frontends.kmip.names import CONTINUE, KEY_COMPROMISE, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
-from qkms_node.service.kmip.names import ObjectNames
+from qkms_node.ledger.commands import RaiseVersion, encode_command
+from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
+from qkms_node.service.ledger.proposer import Proposer
 
 ABSENT = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "absent")
 GROUP, OTHER_GROUP = attribute("Object Group", "a"), attribute("Object Group", "b")
@@ -18,9 +23,18 @@ OLD_LABELS = {"kmip": "object", "kmip-name-0": "master", "kmip-usage": "12"}
 """As release 0.1.0 wrote them."""
 
 
+in_labels = pytest.mark.parametrize("kmip", [8], indirect=True)
+in_both_forms = pytest.mark.parametrize("kmip", [8, INTEGRATIONS], indirect=True)
+
+
 @pytest.fixture
-async def kmip(tmp_path):
+async def kmip(tmp_path, request, monkeypatch):
+    version = getattr(request, "param", INTEGRATIONS)
+    monkeypatch.setattr("qkms_node.service.cluster.versions.SUPPORTED", version)
     async with kmip_node(tmp_path) as client:
+        assert await client.node.node.base.store.wait_for(
+            lambda state: cluster_version(state) == version, patient(5)
+        )
         yield client
 
 
@@ -30,12 +44,6 @@ def integer(tag, value):
 
 def activated(*times):
     return [attribute("Activation Date", time, Type.TIME) for time in times]
-
-
-def registration(*attributes):
-    value = structure(Tag.KEY_VALUE, [Item(Tag.KEY_MATERIAL, Type.BYTES, bytes(range(32)))])
-    block = structure(Tag.KEY_BLOCK, [Item(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, RAW), value])
-    return Operation.REGISTER, *creation(*attributes)[1:], structure(Tag.SYMMETRIC_KEY, [block])
 
 
 async def test_a_batch_ends_at_its_first_failure_unless_it_shall_go_on(kmip):
@@ -53,6 +61,7 @@ async def test_an_operation_without_identifier_concerns_the_object_of_the_one_be
     assert both == [None, None, Reason.INVALID_FIELD], "two objects were found"
 
 
+@in_both_forms
 async def test_a_revoked_object_encrypts_nothing_new(kmip):
     steps = creation(), (Operation.ACTIVATE,), (Operation.REVOKE,), (Operation.ENCRYPT,)
     assert await kmip.attempt(*steps) == [None, None, None, Reason.PERMISSION_DENIED]
@@ -64,6 +73,7 @@ async def test_interrupted_registration_is_not_found_and_holds_no_name(kmip):
     await kmip.create(named("master"))
 
 
+@in_both_forms
 async def test_every_attribute_must_match(kmip):
     namespace, data = Item(0x420003, Type.TEXT, "ssl"), Item(0x420002, Type.TEXT, "host")
 
@@ -117,7 +127,7 @@ async def test_attributes_cross_versions(kmip):
         custom
         in (await kmip.call(Operation.GET_ATTRIBUTES, *listed.value, version=(2, 1))).get(Tag.ATTRIBUTES).value
     )
-    *_, first, second, last = (await kmip.call(Operation.GET_ATTRIBUTES, uid, version=(1, 0))).value
+    *_, first, second, last, _digest = (await kmip.call(Operation.GET_ATTRIBUTES, uid, version=(1, 0))).value
     assert (first, second.read(Tag.ATTRIBUTE_INDEX, Type.INTEGER), last) == (GROUP, 1, CUSTOM)
     assert (await kmip.call(Operation.GET_ATTRIBUTES, uid, Item(Tag.ATTRIBUTE_NAME, Type.TEXT, "x-no"))).value == (
         uid,
@@ -135,6 +145,7 @@ async def test_pages_are_newest_first_and_count_all_matches(kmip):
     assert await kmip.locate(Item(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION, 2), GROUP) == uids[:1]
 
 
+@in_both_forms
 async def test_storage_status_selects_destroyed_objects(kmip):
     kept, gone = await kmip.create(), await kmip.create()
     reason = structure(Tag.REVOCATION_REASON, [Item(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, KEY_COMPROMISE)])
@@ -160,23 +171,22 @@ async def test_invalid_requests_are_refused_and_change_nothing(kmip):
             *((Operation.LOCATE, field) for field in (*malformed, integer(Tag.ATTRIBUTES, 1))),
         ],
         Reason.INVALID_FIELD: [
-            creation(named("a"), named("b")),
+            creation(*(named(str(number)) for number in range(17))),
             creation(structure(Tag.NAME, [])),
-            registration(attribute("x-large", "x" * 2_048)),
+            registration(attribute("x-large", "x" * 8_192)),
             (Operation.LOCATE, integer(Tag.OFFSET_ITEMS, -1)),
             (Operation.LOCATE, Item(Tag.NAME_VALUE, Type.TEXT, "master")),
             (Operation.LOCATE, Item(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION, 2)),
             (Operation.LOCATE, *activated(1, 2, 3)),
         ],
-        Reason.FEATURE_NOT_SUPPORTED: [
-            (Operation.LOCATE, Item(Tag.OBJECT_GROUP_MEMBER, Type.ENUMERATION, 1), GROUP)
-        ],
+        Reason.FEATURE_NOT_SUPPORTED: [(Operation.LOCATE, attribute("Digest", (), Type.STRUCTURE))],
     }
     for reason, operations in refused.items():
         assert await kmip.attempt(*operations, option=CONTINUE) == [reason] * len(operations)
     assert not [key async for key in kmip.sdk.list_keys()]
 
 
+@in_both_forms
 async def test_largest_attributes_survive_rekey(kmip):
     largest = named("é" * 504, 2), attribute("x-large", "x" * 1_992)
     steps = registration(*largest), (Operation.ACTIVATE,), (Operation.REKEY,), (Operation.REVOKE,)
@@ -184,7 +194,8 @@ async def test_largest_attributes_survive_rekey(kmip):
     assert await kmip.locate(*largest) == [heir]
 
 
-async def test_name_is_taken_until_its_object_is_destroyed_or_relabelled(kmip):
+@in_both_forms
+async def test_name_is_taken_until_its_object_is_destroyed(kmip):
     again = creation(named("n" * 63))
     await kmip.create(named("n" * 64))
     uid = await kmip.create(named("n" * 63))
@@ -192,30 +203,26 @@ async def test_name_is_taken_until_its_object_is_destroyed_or_relabelled(kmip):
     assert await kmip.attempt(again, version=(2, 0), caller=BOB) == [Reason.NON_UNIQUE_NAME_ATTRIBUTE]
     assert await kmip.attempt(again, caller=Identity("service", "eve")) == [Reason.PERMISSION_DENIED]
     assert len([key async for key in kmip.sdk.list_keys()]) == 2
-    await kmip.sdk.update_key(uid.value, labels={})
-    assert await kmip.attempt(again, (Operation.DESTROY,)) == [None, None]
+    assert await kmip.attempt((Operation.DESTROY, uid), again, (Operation.DESTROY,)) == [None] * 3
     assert await kmip.attempt(again, caller=BOB) == [None], "keys.create is enough"
 
 
+@in_both_forms
 @pytest.mark.parametrize("operation", ["create", "register", "rekey"])
 async def test_one_of_concurrent_claims_wins(kmip, monkeypatch, operation):
     name = named("master")
     request = creation(name) if operation == "create" else registration(name)
     if operation == "rekey":
         request = Operation.REKEY, await kmip.create(name)
-    barrier, find, before = (
-        asyncio.Barrier(3),
-        ObjectNames._find_holders,
-        {uid.value for uid in await kmip.locate()},
-    )
+    barrier, submit, before, waited = asyncio.Barrier(3), Proposer.submit, await kmip.locate(), []
 
-    async def find_together(self, name):
-        holders = await find(self, name)
-        if set(holders) == before:
+    async def propose_together(self, command):
+        if b"master" in encode_command(command) and len(waited) < barrier.parties:
+            waited.append(command)
             await barrier.wait()
-        return holders
+        return await submit(self, command)
 
-    monkeypatch.setattr(ObjectNames, "_find_holders", find_together)
+    monkeypatch.setattr(Proposer, "submit", propose_together)
     results = await asyncio.gather(*(kmip.attempt(request) for _ in range(3)))
     assert (results.count([None]), results.count([Reason.INVALID_FIELD])) == (1, 2)
     assert len(await kmip.locate(name)) == 1
@@ -223,6 +230,39 @@ async def test_one_of_concurrent_claims_wins(kmip, monkeypatch, operation):
     assert states.count("ACTIVE") == len(before) + 1, "the losers leave no usable key"
 
 
+async def test_default_names_of_pykmip_are_not_unique(kmip):
+    assert await kmip.attempt(*[registration(named("Symmetric Key"))] * 2) == [None, None]
+
+
+async def test_locate_reads_only_the_objects_that_the_index_names(kmip, monkeypatch):
+    info = Item(Tag.APPLICATION_NAMESPACE, Type.TEXT, "lto"), Item(Tag.APPLICATION_DATA, Type.TEXT, "tape 1")
+    sought = named("master"), GROUP, CUSTOM, attribute("Application Specific Information", info, Type.STRUCTURE)
+    uid, compared, match = await kmip.create(*sought, OTHER_GROUP), [], Criteria.match
+    await kmip.create(OTHER_GROUP, attribute("x-db", "other"))
+    monkeypatch.setattr(Criteria, "match", lambda self, one: compared.append(one.uid) or match(self, one))
+    for field in (*sought, uid):
+        assert await kmip.locate(OTHER_GROUP, field) == [uid]
+    assert set(compared) == {uid.value}
+
+
+@in_labels
+async def test_objects_in_labels_keep_their_attributes_when_the_version_rises(kmip):
+    uid = (await kmip.call(*registration(named("master", 2), GROUP, CUSTOM))).get(Tag.UNIQUE_IDENTIFIER)
+    assert await kmip.attempt((Operation.ACTIVATE, uid), (Operation.REVOKE, uid)) == [None, None]
+    added = Operation.ADD_ATTRIBUTE, uid, OTHER_GROUP
+    for operation in (added, creation(flag("Sensitive", True)), creation(named("a"), named("b"))):
+        [item] = await kmip.send(operation)
+        assert "version" in item.read(Tag.RESULT_MESSAGE, Type.TEXT)
+    names = "Name", "x-db", "State", "Activation Date", "Deactivation Date", "Cryptographic Usage Mask"
+    before = await read_values(kmip, uid, *names)
+    await kmip.node.node.base.proposer.execute(RaiseVersion(INTEGRATIONS))
+    await kmip.call(*added)
+    assert (len(before), await read_values(kmip, uid, *names)) == (len(names), before)
+    assert await kmip.locate(GROUP, OTHER_GROUP, CUSTOM) == [uid]
+    assert await kmip.attempt(creation(named("master"))) == [Reason.INVALID_FIELD]
+
+
+@in_labels
 async def test_interrupted_rekey_leaves_the_name_with_the_successor(kmip):
     old = await kmip.create(named("master"))
     labels = (await kmip.sdk.get_key(old.value)).labels
@@ -231,6 +271,7 @@ async def test_interrupted_rekey_leaves_the_name_with_the_successor(kmip):
     assert await kmip.locate(named("master")) == [heir]
 
 
+@in_both_forms
 async def test_object_of_the_last_release_is_found_by_name_but_not_by_any_group(kmip):
     uid = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "kmip-old")
     await kmip.sdk.create_key(uid.value, labels=OLD_LABELS, exportable=True)

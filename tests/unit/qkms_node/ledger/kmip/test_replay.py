@@ -1,0 +1,31 @@
+"""A restore replays the restrictions of KMIP objects, and reports attributes that it cannot."""
+
+from msgspec.structs import replace
+from tests.unit.qkms_node.ledger.kmip.test_model import build_record, creation
+from tests.unit.qkms_node.service.restore.test_replay import begin, catch_up, save, texts
+
+from ledger_world import request
+from qkms_node.ledger import commands as c
+from qkms_node.ledger.kmip.records import Restrictions
+
+
+def test_restrictions_survive_a_restore_and_lost_names_are_reported():
+    world = begin(9)
+    for uid in ("kmip-locked", "kmip-renamed", "kmip-served"):
+        world.do(replace(creation(uid, build_record([], fresh=True), 0), exportable=True))
+    backup, locked = save(world), Restrictions(activate_s=1, sensitive=True, extractable=False)
+    changes = {
+        "kmip-locked": (request(), build_record([], restrictions=locked)),
+        "kmip-renamed": (request(), build_record(["secret name"])),
+        "kmip-served": (replace(request(), forget=True), build_record([])),
+    }
+    for uid, (asked, record) in changes.items():
+        assert world.do(c.ChangeObject(asked, uid, record, 0, world.state.revision)).changed
+    restored, findings = catch_up(backup, world)
+    key = restored.keys["kmip-locked"]
+    assert (key.kmip.restrictions, key.exportable) == (locked, False)
+    assert (list(texts(findings.applied)), list(texts(findings.lost))) == (
+        ["keys/kmip-locked"],
+        ["keys/kmip-renamed"],
+    )
+    assert not any(b"secret name" in line for line in world.state.audit)
