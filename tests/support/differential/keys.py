@@ -49,6 +49,7 @@ ACCEPTED = (
     Accepted(
         "null", lambda e: "/config" in e.path and None in e.body.values(), "`null` leaves a setting as it is"
     ),
+    Accepted("backup_info", lambda e: e.node.ok and "backup_info" in (e.vault.data or {}), "no `backup_info`"),
     Accepted("after", lambda e: e.node.ok and bool({"after", "limit"} & e.body.keys())),
     Accepted("format", lambda e: "format" in e.body),
 )

@@ -88,6 +88,8 @@ class VaultApi:
             method = "LIST" if request.method == "GET" and fields.flag(request.query, "list") else request.method
             if request.headers.get("x-vault-namespace", "").strip("/") not in ("", "root"):
                 raise InvalidField("X-Vault-Namespace", "is not supported: give each team a mount instead")
+            if request.query.get("help"):
+                raise InvalidField("help", "is not supported: the reference of qkms lists all paths and fields")
             if request.headers.get("x-vault-wrap-ttl"):
                 raise InvalidField("X-Vault-Wrap-TTL", "is not supported: responses are not wrapped")
             if path in system.PUBLIC:

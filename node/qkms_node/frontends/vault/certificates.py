@@ -14,8 +14,8 @@ async def sign_request(call: VaultRequest) -> Envelope:
 
 async def set_chain(call: VaultRequest) -> Envelope:
     """Stores a chain whose first certificate is for the key."""
-    request = _read(call, "certificate_chain")
-    return _respond(call, "certificate-chain", *await call.call(call.api.transit_keys.set_chain, request))
+    chain, algorithm = await call.call(call.api.transit_keys.set_chain, _read(call, "certificate_chain"))
+    return _respond(call, "certificate-chain", f"{chain}\n", algorithm)
 
 
 def _read(call: VaultRequest, field: str) -> PemRequest:

@@ -7,7 +7,7 @@ from qkms_node.api.call import new_id
 from qkms_node.api.handlers.transit_keys import KeyRequest
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.vault import fields
-from qkms_node.frontends.vault.key_descriptions import describe, encode_time
+from qkms_node.frontends.vault.key_descriptions import describe_changed, encode_time
 from qkms_node.frontends.vault.key_types import name_type
 from qkms_node.frontends.vault.keys import iterate_keys
 from qkms_node.frontends.vault.responses import Envelope
@@ -25,19 +25,19 @@ async def trim(call: VaultRequest) -> Envelope:
     if call.body.get("min_available_version") is None:
         raise InvalidField("min_available_version", "is missing")
     request = KeyRequest(call.key_name, fields.number(call.body, "min_available_version"))
-    return Envelope(await describe(call, await call.call(call.api.transit_keys.trim, request)))
+    return Envelope(await describe_changed(call, await call.call(call.api.transit_keys.trim, request)))
 
 
 async def soft_delete(call: VaultRequest) -> Envelope:
     """OpenBao's name for disabling a key."""
     request = pb.DisableKeyRequest(request_id=new_id(), name=call.key_name)
-    return Envelope(await describe(call, await call.call(call.api.transit_keys.disable, request)))
+    return Envelope(await describe_changed(call, await call.call(call.api.transit_keys.disable, request)))
 
 
 async def undo_soft_delete(call: VaultRequest) -> Envelope:
     """OpenBao's name for enabling a key."""
     request = pb.EnableKeyRequest(request_id=new_id(), name=call.key_name)
-    data = await describe(call, await call.call(call.api.transit_keys.enable, request))
+    data = await describe_changed(call, await call.call(call.api.transit_keys.enable, request))
     return Envelope(data | {"soft_deleted": False})
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from qkms.v1 import crypto_pb2
 from qkms_node.api.handlers.transit import Message
 from qkms_node.api.handlers.transit_keys import KeyRequest, KeyView, VersionView
+from qkms_node.errors import QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.key_types import name_parameter_set, name_type
 from qkms_node.frontends.vault.routes import VaultRequest
@@ -30,6 +31,15 @@ async def describe(call: VaultRequest, view: KeyView, context: bytes = b"") -> d
             async for version in iterate_versions(call, view)
         }
     return data
+
+
+async def describe_changed(call: VaultRequest, view: KeyView) -> dict[str, Any]:
+    """Like `describe`, after a change that has taken effect, and so must not look refused."""
+    try:
+        return await describe(call, view)
+    except QkmsError as error:
+        call.warnings.append(f"the request took effect, but the key's versions cannot be shown: {error.message}")
+        return _describe_settings(view)
 
 
 async def iterate_versions(call: VaultRequest, view: KeyView) -> AsyncIterator[VersionView]:

@@ -11,23 +11,16 @@ from qkms_node.api.handlers.mounts import PAGE, KeyRecord, KeysRequest
 from qkms_node.api.handlers.transit_keys import Configuration, KeyView, NewKey, TransitRecord
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
-from qkms_node.frontends.vault.key_descriptions import describe, fetch_view
+from qkms_node.frontends.vault.key_descriptions import describe, describe_changed, fetch_view
 from qkms_node.frontends.vault.key_types import DEFAULT_TYPE, TYPES, find_algorithm
 from qkms_node.frontends.vault.responses import Envelope
 from qkms_node.frontends.vault.routes import LIST, READ, WRITE, Route, VaultRequest
-
-__all__ = ["DEFAULT_TYPE", "TYPES"]
 
 _MANAGED = dict.fromkeys(
     ("managed_key_id", "managed_key_name", "external_key_ref"),
     "is not supported: the cluster holds every key itself",
 )
 _PERIOD = {"auto_rotate_period": "may be under an hour, down to `limits.min_rotation_period_ms`"}
-
-
-def key_name(name: str) -> str:
-    """The resource name of a key."""
-    return f"keys/{name}"
 
 
 def read_new_key(call: VaultRequest, body: Body) -> NewKey:
@@ -61,7 +54,7 @@ async def create_key(call: VaultRequest, body: Body, *, is_upsert: bool = False)
 async def create(call: VaultRequest) -> Envelope:
     """Creates a key, or shows the one that there is."""
     view = await create_key(call, call.body)
-    return Envelope(None if view is None else await describe(call, view))
+    return Envelope(None if view is None else await describe_changed(call, view))
 
 
 async def read(call: VaultRequest) -> Envelope:
@@ -96,7 +89,7 @@ async def iterate_keys(
 async def rotate(call: VaultRequest) -> Envelope:
     """Adds a version and makes it the latest."""
     request = pb.RotateKeyRequest(request_id=new_id(), name=call.key_name)
-    return Envelope(await describe(call, await call.call(call.api.transit_keys.rotate, request)))
+    return Envelope(await describe_changed(call, await call.call(call.api.transit_keys.rotate, request)))
 
 
 async def configure(call: VaultRequest) -> Envelope:
@@ -125,7 +118,7 @@ async def configure(call: VaultRequest) -> Envelope:
     if not paths and not any(flags):
         return await read(call)
     request = Configuration(key.name, general.request_id, general, *flags)
-    return Envelope(await describe(call, await call.call(call.api.transit_keys.configure, request)))
+    return Envelope(await describe_changed(call, await call.call(call.api.transit_keys.configure, request)))
 
 
 ROUTES = (

@@ -100,9 +100,8 @@ async def enable(call: VaultRequest) -> Envelope:
 async def disable(call: VaultRequest) -> Envelope:
     """Deletes a mount with its keys."""
     if await call.call(call.api.mounts.disable, MountRequest(_name(call))):
-        call.warnings.append(
-            f"{DEFAULT_MOUNT}/ always exists. Only unprotected keys that you created here were deleted"
-        )
+        kept = f"{DEFAULT_MOUNT}/ always exists. Only unprotected keys that you created here were deleted"
+        return Envelope(warnings=[kept])
     return Envelope()
 
 

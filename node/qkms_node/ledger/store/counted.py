@@ -131,7 +131,7 @@ def _find_mount(key_id: str, _: KeyRecord) -> str | None:
 
 
 class KeyTable(NameTable[KeyRecord]):
-    """Counts keys by tenant, algorithm and mount. Counts KMIP objects by creator, and indexes them in `objects`."""
+    """Counts keys by tenant, algorithm and mount; KMIP objects by creator, and indexes them in `objects`."""
 
     __slots__ = ("objects",)
 

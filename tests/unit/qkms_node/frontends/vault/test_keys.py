@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from frontend_node import frontend_node
 from local_node import ALICE, BOB
-from qkms_client import Rule
+from qkms_client import RateLimit, Rule
 from qkms_dev.cluster.waits import patient
 from qkms_node.api.handlers import mounts as mount_handlers
 from qkms_node.config import sections
@@ -83,6 +83,9 @@ async def test_changes_need_no_permission_to_read_and_reveal_no_versions(node):
     assert await ok(node, "POST transit/keys/k") is None
     await node.admin.update_policy("bob", [Rule(("keys.*",))])
     assert (await node.transit("keys/k/rotate"))["keys"]["3"]["public_key"] == ""
+    limited = Rule(("crypto.public_key",), rate_limit=RateLimit(per_minute=1, burst=1))
+    await node.admin.update_policy("bob", [Rule(("keys.*",)), limited])
+    assert (await node.transit("keys/k/rotate"))["latest_version"] == 4
 
 
 async def test_concurrent_rotations_all_succeed(node):

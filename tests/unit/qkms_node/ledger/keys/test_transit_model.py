@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from ledger_machine import ANY_TIME, FEW_AND_MANY, LedgerMachine, run
 from ledger_world import new, request, seeded
-from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import TransitRecord, VersionState
@@ -201,10 +200,10 @@ def test_material_for_a_deleted_key_does_not_join_its_successor():
 
 
 def test_a_key_is_not_recovered_while_a_rewrap_could_match_its_versions():
-    world = upgraded()
+    world = seeded()
     world.do(creation("a"))
     kept = world.do(c.DiscardKey(request(), "a", GRACE_MS)).key
-    world.root(2, Grade.PQC)
+    world.root(2)
     recovery = c.RecoverKey(request(), "a", kept.delete_ms)
     assert world.do(recovery).code == "ROOT_NOT_READY"
     world.do(c.RewrapVersions(2, (c.Rewrapped(kept.key_id, 1, 1, b"rewrapped"),)))
