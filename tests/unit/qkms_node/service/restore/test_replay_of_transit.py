@@ -2,6 +2,7 @@
 
 import random
 
+from tests.unit.qkms_node.ledger.keys.test_importing import importing
 from tests.unit.qkms_node.ledger.keys.test_transit_model import creation, upgraded
 from tests.unit.qkms_node.service.restore.test_replay import catch_up, save, texts
 
@@ -65,3 +66,16 @@ def test_a_key_that_took_the_name_of_a_deleted_one_is_reported_as_lost():
     assert set(restored.keys) == {kept.key_id}
     assert texts(findings.applied) == {"keys/a": "deleted"}
     assert list(texts(findings.lost)) == ["keys/a"]
+
+
+def test_imports_after_the_backup_are_reported_as_lost():
+    world = upgraded()
+    world.do(creation("replaced"))
+    world.do(importing([1, 2], key={"key_id": "extended"}))
+    backup = save(world)
+    for name, when in (("new", "MERGE"), ("extended", "MERGE"), ("replaced", "REPLACE")):
+        assert world.do(importing([1, 2, 3], c.WhenPresent[when], key={"key_id": name}, grace_ms=1_000)).changed
+    restored, findings = catch_up(backup, world)
+    assert set(restored.keys) == set(world.state.keys) - {"new", "replaced"}
+    assert set(texts(findings.lost)) == {"keys/new", "keys/replaced", "keys/extended/versions/3"}
+    assert "primary version is lost" in texts(findings.unapplied)["keys/extended"]
