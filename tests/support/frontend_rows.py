@@ -290,7 +290,6 @@ def _list_vault_rows():
         ("DELETE sys/mounts/NEW", "mounts/disable", "delete", {}),
     ):
         yield from _vault(label, method, f"keys.{action}", body=lambda _, fields=fields: fields)
-    yield from _vault("GET sys/internal/ui/mounts/NEW", "mounts/find", "")
     yield from key("GET transit/backup/KEY", "ExportVersion", "export")
     yield from key("GET transit/byok-export/KEY/KEY", "ExportVersion", "export")
     yield from key("GET transit/wrapping_key", "GetWrappingKey", "import")

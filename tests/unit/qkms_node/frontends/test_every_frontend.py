@@ -340,6 +340,9 @@ async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
         await row.send(node, subject)
     await node.xks("health")
     await node.vault("auth/token/lookup-self", by_token=True)
+    await node.transit("keys/derived", type="ed25519", derived=True, exportable=True)
+    for path in ("transit/keys/derived?context=YQ==", "transit/export/signing-key/derived", "missing/keys/k"):
+        await node.vault(path, "GET")
     await node.vault("auth/token/accessors", "LIST")
     await node.vault("sys/capabilities-self", paths="transit/keys")
     await node.vault("auth/token/revoke-self", by_token=True)
