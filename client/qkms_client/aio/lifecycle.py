@@ -207,20 +207,16 @@ class AsyncLifecycleCalls(AsyncRunner):
         backup: str | Octets,
         *,
         exportable: bool = False,
-        allow_rotation: bool = False,
         timeout: float | None = None,
     ) -> KeyImport:
         """Creates a key with all versions of a backup from Vault's `transit/backup`, wrapped in transit.
 
         `backup` may also be the output of `vault read`. Repeating the call changes nothing, except that it adds
-        the versions that Vault has made since. `exportable` also allows Vault's backups here. `allow_rotation`:
-        also if the key was imported into Vault without that.
+        the versions that Vault has made since. `exportable` also allows Vault's backups here.
         Raises KeyExists, MaterialRejected, InvalidField, UpgradeRequired.
         """
         identifier = new_request_id(None)
-        flow = vault_import.import_vault_backup(
-            self._rules, key, backup, exportable, allow_rotation, identifier, timeout
-        )
+        flow = vault_import.import_vault_backup(self._rules, key, backup, exportable, identifier, timeout)
         return await self._run(flow)
 
     async def export_for_cloud(

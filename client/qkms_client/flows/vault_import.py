@@ -33,7 +33,6 @@ def import_vault_backup(
     key: str | Key,
     backup: str | Octets,
     exportable: bool,
-    allow_rotation: bool,
     request_id: str,
     timeout: float | None,
 ) -> Flow[KeyImport]:
@@ -46,7 +45,7 @@ def import_vault_backup(
         raise InvalidField("the backup has too many versions; rewrap the oldest data, then trim the key in Vault")
     # Vault makes a backup only of a key that has both, so they say nothing about the owner's wishes.
     bundle.exportable = bundle.allow_plaintext_backup = exportable
-    bundle.allow_rotation |= allow_rotation and bundle.imported
+    bundle.allow_rotation = bundle.imported  # a move ends with a native version
     name = key_name(key)
     wrapping = yield from _get_wrapping_key(rules, name, timeout)
     request = pb.ImportKeyRequest(
@@ -65,7 +64,6 @@ def import_vault_backup(
         key=decode.key(response.key, header, response.replayed),
         versions=tuple(version.version for version in bundle.versions),
         already_imported=response.already_imported,
-        may_rotate=bundle.allow_rotation or not bundle.imported,
         header=header,
     )
 

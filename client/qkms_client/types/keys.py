@@ -106,14 +106,12 @@ class KeyVersion:
 class KeyImport:
     """The result of importing a whole key. `versions`: the numbers in the backup.
 
-    `already_imported`: the key had all of them, and nothing changed. `may_rotate`: False if the backup is of
-    a key that takes only imported versions.
+    `already_imported`: the key had all of them, and nothing changed.
     """
 
     key: Key
     versions: tuple[int, ...]
     already_imported: bool
-    may_rotate: bool
     header: Header | None = field(default=None, compare=False, repr=False)
 
 

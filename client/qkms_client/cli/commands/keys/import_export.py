@@ -92,9 +92,6 @@ def import_parameters(settings: Settings, key: str, method: str, public_out: str
 @click.option(
     "--exportable", is_flag=True, help="With --vault-backup: allow exports and Vault's backups here too."
 )
-@click.option(
-    "--allow-rotation", is_flag=True, help="With --vault-backup: also if Vault imported the key without that."
-)
 @options.request_id
 @options.common
 def import_(
@@ -108,7 +105,6 @@ def import_(
     passphrase_file: str | None,
     vault_backup: str | None,
     exportable: bool,
-    allow_rotation: bool,
     request_id: UUID | None,
 ) -> None:
     """Import key material as a staged version of grade IMPORTED.
@@ -131,10 +127,10 @@ def import_(
     """
     if vault_backup is not None:
         _refuse_with_backup("source", "encoded", "format", "parameters", "method", "passphrase_file", "request_id")
-        import_backup(settings, key, vault_backup, exportable=exportable, allow_rotation=allow_rotation)
+        import_backup(settings, key, vault_backup, exportable=exportable)
         return
-    if exportable or allow_rotation:
-        raise click.UsageError("--exportable and --allow-rotation need --vault-backup")
+    if exportable:
+        raise click.UsageError("--exportable needs --vault-backup; otherwise give it to `qkms keys create`")
     if request_id is not None and parameters is None:
         raise click.UsageError("--request-id needs --parameters: wrapping again makes a different request")
     if passphrase_file is not None and parameters is not None:

@@ -11,7 +11,7 @@ from qkms_client.cli.secrets import read_secret_file
 from qkms_client.flows.vault_import import read_bundle
 
 
-def import_backup(settings: Settings, key: str, source: str, *, exportable: bool, allow_rotation: bool) -> None:
+def import_backup(settings: Settings, key: str, source: str, *, exportable: bool) -> None:
     """Imports the backup in the file `source`, and says what to do next."""
     backup = read_secret_file(source, "backup")
     try:
@@ -20,7 +20,7 @@ def import_backup(settings: Settings, key: str, source: str, *, exportable: bool
         raise click.UsageError(f"the input {error}") from None
     effects().retry_advice = "run the same command again; it will not import twice"
     with settings.client() as client:
-        done = client.import_vault_backup(key, backup, exportable=exportable, allow_rotation=allow_rotation)
+        done = client.import_vault_backup(key, backup, exportable=exportable)
     key_id, first, last = done.key.key_id, done.versions[0], done.versions[-1]
     if exportable != done.key.exportable:
         warn(f"{key_id} existed already, and stays {'' if done.key.exportable else 'not '}exportable")
@@ -32,9 +32,5 @@ def import_backup(settings: Settings, key: str, source: str, *, exportable: bool
     click.echo(f"{key_id} has {versions} of the backup{'; nothing changed' * done.already_imported}.", err=True)
     if done.key.rotation_period:
         warn(f"{key_id} rotates automatically; turn that off in Vault, or both will use the same version numbers")
-    if not done.may_rotate:
-        warn(
-            "the key was imported into Vault without allow_rotation; without --allow-rotation it is never rotated"
-        )
-    elif done.key.primary_version == last:
+    if done.key.primary_version == last:
         click.echo(f"Once nothing uses Vault's key, add a native version: qkms keys rotate {key_id}", err=True)

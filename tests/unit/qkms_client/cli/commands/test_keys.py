@@ -321,10 +321,11 @@ def test_vault_backup_is_checked_before_it_is_sent(qkms, key):
         result = qkms("import", key, "--vault-backup", "-", *options, data=data)
         assert (result.exit_code, backup[:40].decode() in result.output) == (failure.USAGE, False)
     assert qkms("import", key, "--exportable", data=MATERIAL).exit_code == failure.USAGE
-    assert "without allow_rotation" in qkms("import", key, "--vault-backup", "-", data=backup).stderr
-    assert qkms("rotate", key).exit_code == failure.REFUSED
-    done = shown(qkms("import", f"{key}-2", "--vault-backup", "-", "--allow-rotation", "--json", data=backup))
-    assert (done["versions"], qkms("rotate", f"{key}-2").exit_code) == ([1, 2], failure.DONE)
+    done = shown(qkms("import", key, "--vault-backup", "-", "--json", data=backup))
+    assert (done["versions"], qkms("rotate", key).exit_code) == ([1, 2], failure.DONE)
+    again = qkms("import", key, "--vault-backup", "-", "--exportable", data=backup).stderr
+    assert "stays not exportable" in again
+    assert "nothing changed" in again
 
 
 def test_unused_options_of_import_and_export_print_a_warning(
