@@ -18,6 +18,7 @@ from qkms_client.agent.kubernetes import wrapping_keys
 from qkms_client.agent.kubernetes.socket_file import serve_at
 from qkms_client.agent.kubernetes.wrapping_keys import ANNOTATION, NotReady, WrappingKeys
 from qkms_client.errors import Category, QkmsError
+from qkms_client.types.names import key_name
 
 VERSION = "v2"
 HEALTHY = "ok"
@@ -29,7 +30,7 @@ STATUS_TIMEOUT_S = 5.0
 MAX_PLAINTEXT = 1_024 - wrapping_keys.OVERHEAD_BYTES
 """An API server accepts ciphertexts of up to 1 KiB."""
 MAX_UID = 80
-_KEY_ID = re.compile(r"(?P<name>[^/]{1,255})/(?P<version>[0-9]{1,10})(-[-0-9T]{1,64})?")
+_KEY_ID = re.compile(r"(?P<name>(keys/)?[^/]{1,255})/(?P<version>[0-9]{1,10})(-[-0-9T]{1,64})?")
 
 
 class _InvalidRequest(Exception):
@@ -136,7 +137,7 @@ def _read_wrapped_key(request: pb.DecryptRequest, name: str) -> bytes:
         found = _KEY_ID.fullmatch(request.key_id)
         if found is None or int(found["version"]) != version:
             raise _InvalidRequest(f"key_id does not name version {version}, which the annotation has")
-        if found["name"] != name:
+        if key_name(found["name"]) != key_name(name):
             raise _InvalidRequest(f"the data is under the key {found['name']}, but this plugin has --key {name}")
     return wrapped
 

@@ -359,6 +359,18 @@ def test_decrypt_checks_key_id_and_annotations(kms, tmp_path):
         assert stub.Decrypt(to_decrypt(made, key_id=f"{kms.name}/1-20270131T120000")).plaintext == b"seed"
 
 
+@pytest.mark.parametrize("prefixes", [("keys/", "keys/"), ("keys/", ""), ("", "keys/")])
+def test_data_stays_readable_under_either_spelling_of_the_key(kms, tmp_path, prefixes):
+    writer, reader = (prefix + kms.name for prefix in prefixes)
+    kms.name = writer
+    with served(kms, tmp_path / "a.sock") as stub:
+        made = stub.Encrypt(pb.EncryptRequest(plaintext=b"seed"))
+    assert made.key_id == f"{writer}/1"  # as 0.1.0 stored it
+    kms.name = reader
+    with served(kms, tmp_path / "b.sock") as stub:
+        assert stub.Decrypt(to_decrypt(made)).plaintext == b"seed"
+
+
 def test_uids_are_logged_and_audited(server, kms, tmp_path):
     events, own = [], server.client("audited")  # the other tests' refusals would have this one only counted
     own.name = kms.name
