@@ -87,6 +87,7 @@ class XksApi:
             verify(signed, claim, credential.secret_access_key)
         except SignatureRefused as refusal:
             return replace(peer, principal="", problem=str(refusal))
+        request.body = signed.body  # for the audit, if the listener refuses the request
         name = f"accessKeys/{credential.access_key_id}"
         return replace(peer, principal=credential.principal, problem="", credential=name)
 
@@ -123,7 +124,7 @@ class XksApi:
             is_denied = error.code == "PERMISSION_DENIED" and bool(call.decisions)
             if is_denied and not self._handlers.is_in_key_store(caller, key_id):
                 # The same response whether or not the key exists.
-                problem = f"keys/{key_id} does not exist, or no policy of {caller.principal} names it"
+                problem = f"keys/{key_id} does not exist, or no rule allows {caller.principal} to use it"
                 return _build_error(404, "KeyNotFoundException", f"{problem} ({error.code})")
             return _encode_error(error)
 
@@ -165,7 +166,7 @@ class XksApi:
         callers = {"awsPrincipalArn": list_names(about.aws_principal_arn, key_arn), "kmsKeyArn": (key_arn,)}
         checked = [field for field in self._check_callers if with_key or field != "kmsKeyArn"]
         for field in checked:
-            if not 0 < len(callers[field][0]) <= requests.MAX_AUDITED_CHARACTERS:
+            if not 0 < len(callers[field][0]) <= requests.MAX_ARN:
                 raise XksError(400, "ValidationException", f"requestMetadata.{field} is empty or too long")
         return [callers[field] for field in checked]
 

@@ -10,8 +10,11 @@ from qkms_node.errors import QkmsError
 from qkms_node.frontends.declarations import Declaration
 
 MAX_PLAINTEXT, MAX_AAD = 65_536, 32_768
-MAX_AUDITED_FIELDS, MAX_AUDITED_CHARACTERS = 16, 2_048
+MAX_ARN = 2_048
 """The specification requires ARNs of up to 2,048 characters."""
+MAX_AUDITED_FIELDS, MAX_AUDITED_CHARACTERS = 16, 256
+"""Small, because even a refused request gets an audit record."""
+_ARNS = dict.fromkeys(("awsPrincipalArn", "kmsKeyArn"), MAX_ARN)
 _FIELD_NAME = re.compile(r"[A-Za-z0-9_]{1,64}")
 _UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
@@ -120,8 +123,8 @@ def read_audited(content: bytes) -> dict[str, str]:
         return {}
     ordered = dict.fromkeys(KeyMetadata.__struct_encode_fields__) | given
     texts = ((name, value) for name, value in ordered.items() if isinstance(value, str))
-    named = ((name, value[:MAX_AUDITED_CHARACTERS]) for name, value in texts if _FIELD_NAME.fullmatch(name))
-    return dict(islice(named, MAX_AUDITED_FIELDS))
+    kept = islice((pair for pair in texts if _FIELD_NAME.fullmatch(pair[0])), MAX_AUDITED_FIELDS)
+    return {name: value[: _ARNS.get(name, MAX_AUDITED_CHARACTERS)] for name, value in kept}
 
 
 def _declare(kind: type[_Fields], name: str = "", **notes: str) -> Declaration:

@@ -5,8 +5,10 @@ import pytest
 from frontend_node import frontend_node
 from local_node import ALICE, BOB
 from qkms_client import AuditChain
+from qkms_client import Rule as PolicyRule
 from qkms_node.audit.refusals import ONE_BY_ONE
 from qkms_node.config.sections import Rule
+from qkms_node.frontends.listener import Listener
 from qkms_node.keys.origin import Format, Origin
 from qkms_node.ledger.keys.records import VersionRecord
 from signed_by_aws import CALLER
@@ -146,6 +148,15 @@ async def test_a_key_outside_the_policy_looks_like_a_missing_one(tmp_path):
         assert other.text.replace("other", "absent") == absent.text
 
 
+async def test_an_unmet_condition_is_not_reported_as_a_missing_policy(tmp_path):
+    async with frontend_node(tmp_path, (Rule(principals=(ALICE.uri,), actions=("*",)),)) as node:
+        await node.admin.create_key("archive")
+        await node.admin.create_policy("aws", [PolicyRule(("crypto.*",), ("archive",), context_keys=("tenant",))])
+        await node.admin.create_role("aws", policies=["aws"], principals=[BOB.uri])
+        refusal = (await node.xks("keys/archive/encrypt", **ENCRYPT)).json()["errorMessage"]
+        assert f"or no rule allows {BOB.uri} to use it" in refusal
+
+
 async def test_every_signed_call_is_audited_with_its_metadata(node):
     sent = CALLER | {"kmsRequestId": "not a/UUID é", "kmsViaService": "ebs", "sourceIdentity": "alice"}
     refusals = ["keys/absent/encrypt"] * (ONE_BY_ONE + 1)
@@ -157,8 +168,15 @@ async def test_every_signed_call_is_audited_with_its_metadata(node):
         assert [record.metadata for record in await query(node, **wanted)] == [sent] * len(paths)
 
 
+async def test_a_call_beyond_the_limit_of_connections_is_audited_with_its_metadata(node, monkeypatch):
+    monkeypatch.setattr(Listener, "authenticate", lambda *_: False)
+    assert read_error(await node.xks("keys/archive/encrypt", **ENCRYPT)) == (429, "ThrottlingException")
+    assert [record.metadata for record in await query(node, code="RESOURCE_EXHAUSTED")] == [CALLER]
+
+
 async def test_audited_metadata_is_bounded(node):
     extra = {"no name": "x", "nested": {"a": "b"}} | {f"field{number}": "x" * 3_000 for number in range(30)}
-    await node.xks("health", requestMetadata=extra | CALLER)
+    arns = dict.fromkeys(("awsPrincipalArn", "kmsKeyArn"), "a" * 2_048)
+    await node.xks("health", requestMetadata=extra | CALLER | {name: f"{arn}b" for name, arn in arns.items()})
     [record] = await query(node, method="xks/health")
-    assert record.metadata == CALLER | {f"field{number}": "x" * 2_048 for number in range(12)}
+    assert record.metadata == CALLER | arns | {f"field{number}": "x" * 256 for number in range(12)}
