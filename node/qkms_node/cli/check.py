@@ -20,19 +20,23 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.lock import is_locked
 from qkms.fs.pem import read_pem
 from qkms.fs.permissions import describe_exposure
+from qkms.fs.redaction import redact
 from qkms.pki.authority import AuthorityUnusable
 from qkms.pki.leaf import host_names, list_names, list_uris
 from qkms.pki.pem_pair import PairInvalid, check_pair
 from qkms.tls import TlsError, TlsFilesError, client_context
+from qkms.tls.psk import read_psks
 from qkms_node.access.rule_warnings import check_configured
 from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_option, find_config, load_config
 from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
 from qkms_node.config.listeners import ListenerSettings, list_listeners, list_own_listeners
 from qkms_node.config.node import Config
+from qkms_node.config.qkd import NorthboundSection
 from qkms_node.config.site_checks import describe_layout, find_site_warnings
 from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.xks.credentials import Credentials
+from qkms_node.ledger.access.patterns import any_matches
 from qkms_node.pki import tls_files
 from qkms_node.pki.node_ca import NodeCa
 from qkms_node.service.root_store.seals.keyfile import KeyFileSeal
@@ -133,6 +137,8 @@ def warnings(config: Config) -> Iterator[str]:
     with suppress(QkmsError):  # `errors` reports it
         if config.integrations.xks is not None and not Credentials(config.integrations.xks.credentials_file):
             yield "integrations.xks.credentials_file: has no credentials, so every request of AWS is refused"
+    with suppress(TlsFilesError):  # `errors` reports it
+        yield from _psk_warnings(config.northbound)
     for listener in list_own_listeners(config).values():
         yield from _listener_warnings(config, listener)
     yield from _port_warnings(config)
@@ -168,8 +174,6 @@ def _listener_errors(config: Config, listener: ListenerSettings) -> Iterator[str
         yield from problems
     elif tls.external is not None and not tls.ca.exists():
         yield f"{listener.section}.client_ca: {tls.ca} does not exist, so no client certificate is accepted"
-    elif tls.psk_file is not None and not tls.psk_file.exists():
-        yield f"northbound.psk_file: {tls.psk_file} does not exist, so {listener.name} accepts no pre-shared key"
     else:
         try:
             tls.build_context()
@@ -189,6 +193,16 @@ def _listener_warnings(config: Config, listener: ListenerSettings) -> Iterator[s
             yield f"{listener.section}.certificate: expires on {end:%Y-%m-%d %H:%M} UTC; replace the file"
         if exposed := describe_exposure(tls.private_key):
             yield f"{listener.section}.private_key: {tls.private_key}: {exposed}"
+
+
+def _psk_warnings(section: NorthboundSection | None) -> Iterator[str]:
+    if section is None or section.psk_file is None:
+        return
+    identities = read_psks(section.psk_file)
+    if not identities:
+        yield f"northbound.psk_file: {section.psk_file} has no pre-shared key, or does not exist"
+    if unknown := ", ".join(redact(name) for name in identities if not any_matches(section.saes, name)):
+        yield f"northbound.psk_file: northbound.saes does not match {unknown}, so their requests are refused"
 
 
 def _pair_errors(where: str, certificate: Path | None, private_key: Path | None) -> Iterator[str]:

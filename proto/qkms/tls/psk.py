@@ -30,6 +30,7 @@ _SUITES = (
     "DHE-PSK-AES256-CBC-SHA384",
     "DHE-PSK-AES256-CBC-SHA",
 )
+_NOT_EPHEMERAL = "!kPSK:!kRSAPSK"  # the legacy suites include these
 # In TLS 1.3, a key without a hash of its own works only with SHA-256, and the suite is chosen before the key.
 _SUITES_13 = b"TLS_CHACHA20_POLY1305_SHA256:TLS_AES_256_GCM_SHA384:TLS_AES_128_GCM_SHA256"
 _LINE = re.compile(r"(?P<identity>[!-~]{1,128}):(?P<key>(?:[0-9a-fA-F]{2}){16,256})")
@@ -73,7 +74,7 @@ def parse_psks(content: bytes) -> dict[str, bytes]:
 def accept_psks(context: Context, keys: Mapping[str, bytes], *, legacy_ciphers: bool) -> None:
     """Makes a new server context accept these keys, by identity. `Session.psk_identity` then names the client."""
     openssl = context.openssl
-    openssl.set_cipher_list(":".join((*_SUITES, *list_ciphers(legacy_ciphers))).encode())
+    openssl.set_cipher_list(":".join((*_SUITES, *list_ciphers(legacy_ciphers), _NOT_EPHEMERAL)).encode())
     openssl.set_tls13_ciphersuites(_SUITES_13)
     with as_file(_encode_group()) as file:
         openssl.load_tmp_dh(file)

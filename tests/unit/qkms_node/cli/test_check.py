@@ -128,6 +128,21 @@ def with_section(home: Path, section: str, fields: str) -> Config:
     return changed(home, "[access]", f'[{section}]\nlisten = "127.0.0.1:0"\n{fields}\n\n[access]')
 
 
+def test_pre_shared_keys_are_checked(home):
+    section = '[northbound]\nsaes = ["enc-*"]\npsk_file = "psks.txt"'
+    config, file = with_section(home, "northbound.skip", section), home / "psks.txt"
+    [missing] = warnings(config)  # removing the file is a way to withdraw all keys
+    assert (list(errors(config)), "psks.txt has no pre-shared key" in missing) == ([], True)
+    file.touch(0o600)
+    file.write_text("enc-a:00\n")
+    assert "psks.txt: line 1" in "".join(errors(config))
+    file.write_text(f"enc-a:{'5a' * 32}\nrouter:{'5b' * 32}\n")
+    [unknown] = warnings(config)
+    assert "northbound.saes does not match router," in unknown
+    file.write_text(f"enc-a:{'5a' * 32}\n")
+    assert (list(errors(config)), list(warnings(config))) == ([], [])
+
+
 def test_a_client_ca_is_checked(home: Path) -> None:
     config, file = with_section(home, "integrations.kmip", 'client_ca = "vendor.pem"'), home / "vendor.pem"
     assert "integrations.kmip.client_ca" in "".join(errors(config))

@@ -86,6 +86,17 @@ def test_another_node_starts_without_duties_that_lack_files_but_keeps_the_seal(r
     assert render(sent={"replaces": ""})[0].integrations.xks is not None
 
 
+@pytest.mark.parametrize("replaces", ["node-1", ""])
+def test_a_new_node_is_asked_for_pre_shared_keys_and_moves_the_ping(render, tmp_path, replaces):
+    (tmp_path / "xks.toml").touch()
+    xks = SETTINGS["integrations"]["xks"] | {"ping_listen": "10.0.0.1:8080"}
+    northbound = SETTINGS["northbound"] | {"psk_file": "psks.txt"}
+    given = {"seal": {"mode": "peers"}, "integrations": {"xks": xks}, "northbound": northbound}
+    config, inherited = render(given, sent={"replaces": replaces})
+    assert [need.path for need in inherited.needs] == [config.northbound.psk_file] == [tmp_path / "psks.txt"]
+    assert config.integrations.xks.ping_listen == "10.0.0.4:8080"
+
+
 def test_on_one_machine_listeners_keep_their_distance_and_avoid_taken_ports(render):
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = other.getsockname()[1]

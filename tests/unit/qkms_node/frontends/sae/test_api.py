@@ -26,6 +26,7 @@ from qkms.v1 import audit_pb2, audit_pb2_grpc
 from qkms_chaos.workload.encryptors import Encryptor, KeyDelivery
 from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.waits import patient
+from qkms_node.api.limiter import Budget
 from qkms_node.config.qkd import NorthboundSection
 from qkms_node.config.sections import MetricsSection, Rule
 from qkms_node.config.tls import ListenerSection
@@ -296,3 +297,15 @@ async def test_every_value_of_a_repeated_extension_must_be_met(tmp_path):
 async def test_key_size_is_honoured_at_both_ends(tmp_path):
     async with serving(tmp_path) as served, http(served.a) as master, http(served.b) as slave:
         await check_key_size(master, f"{served.url}/api/v1/keys/{B}", slave, f"{served.url}/api/v1/keys/{A}")
+
+
+async def test_an_overloaded_request_is_audited(tmp_path, monkeypatch):
+    async with serving(tmp_path) as served:
+        take = Budget.take
+        monkeypatch.setattr(Budget, "take", lambda budget, principal, amount=1: take(budget, principal, 1 << 40))
+        for padding in ("", "x" * 60_000):  # refused by the pipeline, and while the request arrives
+            refused = await served.a.draw(NODE, B, extension_optional=padding)
+            assert (refused.status, refused.reason) == (503, "OVERLOADED")
+        lines = [line for path in tmp_path.glob("data/audit/calls-*") for line in path.read_bytes().splitlines()]
+    draws = [record for record in map(json.loads, lines) if record.get("listener") == "etsi014"]
+    assert [record["code"] for record in draws] == ["RESOURCE_EXHAUSTED"] * 2

@@ -78,6 +78,16 @@ def test_the_suites_that_skip_names_work(tmp_path, suite):
         client.receive(server.drain())
         server.receive(client.drain())
     assert (server.receive(client.send(b"GET")), server.cipher, server.psk_identity) == (b"GET", suite, "router")
+    assert server.group in ("none", "ffdhe2048")  # the listener counts it
+
+
+def test_legacy_ciphers_add_no_suite_that_a_leaked_key_decrypts(tmp_path):
+    files = DevelopmentPki(tmp_path).issue(Identity("node", "node-1"))
+    context = server_context([files.ca], files.certificate, files.private_key, legacy_ciphers=True)
+    accept_psks(context, {}, legacy_ciphers=True)
+    suites = Session(context).offered_ciphers
+    assert {"AES128-SHA", "DHE-PSK-AES128-CBC-SHA"} <= set(suites)
+    assert [name for name in suites if "PSK" in name and "DHE-PSK" not in name] == []
 
 
 @pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
