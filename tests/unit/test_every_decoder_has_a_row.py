@@ -46,7 +46,7 @@ ELSEWHERE = {
         *("qkms_node.keys.kem", "qkms_node.keys.rsa", "qkms_node.keys.scheme", "qkms_node.keys.signing"),
     },
     "wrapped bundles, and public keys for Vault's import: test_transfer": {
-        *("qkms_node.api.handlers.whole_keys", "qkms_node.frontends.vault.transfer"),
+        *("qkms_node.api.handlers.whole_keys", "qkms_node.api.handlers.transit_transfer"),
     },
     "RSA keys of KMIP: test_rsa_formats": {"qkms_node.keys.rsa_formats"},
     "form fields of the console: test_console": {"qkms_client.console.audit", "qkms_client.console.key_tools"},

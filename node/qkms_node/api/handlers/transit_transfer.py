@@ -2,10 +2,13 @@
 
 from dataclasses import dataclass
 
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
 from msgspec.structs import replace
 
 from qkms.crypto import der
-from qkms.crypto.wrapping import OAEP_HASHES, Method, WrappingRejected
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.crypto.wrapping import OAEP_HASHES, Method, WrappingRejected, load_rsa_public
 from qkms.errors import InvalidInput
 from qkms.key_ids import join_key_id, split_key_id
 from qkms.v1 import key_pb2 as pb
@@ -18,7 +21,7 @@ from qkms_node.api.handlers.whole_keys import build_bundled_key, build_imported_
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
-from qkms_node.keys.algorithms import MACS, WITH_PUBLIC_KEY
+from qkms_node.keys.algorithms import MACS, RSA_GENERAL, WITH_PUBLIC_KEY
 from qkms_node.keys.origin import Format
 from qkms_node.ledger.commands import CreateKey, WhenPresent
 from qkms_node.service.keys.key_exports import PUBLIC_ONLY, KeyExports
@@ -27,6 +30,7 @@ from qkms_node.service.keys.wrapping_keys import KEY_IDS, WrappingKeys
 from qkms_node.service.ledger.proposer import make_request
 from qkms_node.service.work.queue import WorkQueue
 
+HASH_NAMES = tuple(OAEP_HASHES)
 _METHOD = Method.RSA_OAEP_SHA256_AES_KWP
 _BACKUP_BYTES_PER_MS = 20_000
 _VERSIONS_PER_MS = 50
@@ -46,7 +50,7 @@ class RestoreRequest:
 
 @dataclass(frozen=True)
 class Wrapped:
-    """Material for the key `key_id`, wrapped to the cluster's RSA key. `hash_name`: one of OAEP_HASHES."""
+    """Material for the key `key_id`, wrapped to the cluster's RSA key. `hash_name`: one of HASH_NAMES."""
 
     key_id: str
     ciphertext: bytes
@@ -55,10 +59,10 @@ class Wrapped:
 
 @dataclass(frozen=True)
 class ImportRequest:
-    """`material`: wrapped, or an RSA public key in DER."""
+    """`material`: wrapped, or an RSA public key in PEM."""
 
     key: NewKey
-    material: Wrapped | bytes
+    material: Wrapped | str
 
 
 @dataclass(frozen=True)
@@ -123,16 +127,17 @@ class TransitTransferHandlers(Handlers):
         )
 
     @read("keys.import", name="KeyService/GetWrappingKey")
-    async def get_wrapping_key(self, caller: Caller, request: None) -> bytes:
-        """Returns a SubjectPublicKeyInfo in DER."""
-        return await self._wrapping_keys.get_public(caller.principal, "", _METHOD)
+    async def get_wrapping_key(self, caller: Caller, request: None) -> str:
+        """Returns the public key in PEM."""
+        public = load_rsa_public(await self._wrapping_keys.get_public(caller.principal, "", _METHOD))
+        return public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
 
     @write("keys.import", name="KeyService/ImportKey")
     async def import_key(self, caller: Caller, request: ImportRequest) -> None:
         creation = build_imported_key(caller, request.key, self._limits)
-        if isinstance(request.material, bytes):
-            creation = replace(creation, algorithm=PUBLIC_ONLY)
-            await self._imports.import_key(creation, [ForeignVersion(request.material, 1)])
+        if isinstance(request.material, str):
+            public = _read_public_key(request.material, creation.algorithm)
+            await self._imports.import_key(replace(creation, algorithm=PUBLIC_ONLY), [ForeignVersion(public, 1)])
             return
         # As in Vault, so that it decrypts what the same key has encrypted there.
         version = await self._unwrap(caller, creation.algorithm, request.material, 1)
@@ -181,6 +186,18 @@ class TransitTransferHandlers(Handlers):
             raise InvalidField("ciphertext", "does not hold a private key as PKCS #8 in DER")
         is_of_vault = pb.KeyAlgorithm.Value(algorithm) in ALGORITHMS_OF_VAULT
         return ForeignVersion(material, number, Format.VAULT if is_of_vault else None)
+
+
+def _read_public_key(pem: str, algorithm: str) -> bytes:
+    if algorithm not in RSA_GENERAL:
+        raise InvalidField("public_key", "is supported only for RSA keys, as destinations of byok-export")
+    try:
+        key = load_pem_public_key(pem.encode())
+    except UNREADABLE:
+        raise InvalidField("public_key", "is not a public key in PEM") from None
+    if not isinstance(key, RSAPublicKey) or algorithm != f"RSA_{key.key_size}":
+        raise InvalidField("public_key", f"is not a key of the given type, {algorithm}")
+    return key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
 def _is_sequence(material: bytes) -> bool:

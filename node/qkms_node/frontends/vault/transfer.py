@@ -3,22 +3,19 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    PublicFormat,
-    load_der_public_key,
-    load_pem_public_key,
-)
 from msgspec.structs import replace
 
-from qkms.crypto.unreadable import UNREADABLE
-from qkms.crypto.wrapping import OAEP_HASHES
 from qkms.key_ids import join_key_id
 from qkms.v1 import key_pb2 as pb
 from qkms_node.api.convert.key_fields import MAX_WRAPPED_BYTES
 from qkms_node.api.handlers.transit_keys import NewKey
-from qkms_node.api.handlers.transit_transfer import ImportRequest, RestoreRequest, Wrapped, WrappedExportRequest
+from qkms_node.api.handlers.transit_transfer import (
+    HASH_NAMES,
+    ImportRequest,
+    RestoreRequest,
+    Wrapped,
+    WrappedExportRequest,
+)
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.key_types import DEFAULT_TYPE, name_type
@@ -49,8 +46,7 @@ async def restore(call: VaultRequest) -> Envelope:
 
 async def read_wrapping_key(call: VaultRequest) -> Envelope:
     """Returns the RSA-4096 key to wrap imports with."""
-    public = load_der_public_key(await call.call(call.api.transit_transfer.get_wrapping_key, None))
-    return Envelope({"public_key": public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()})
+    return Envelope({"public_key": await call.call(call.api.transit_transfer.get_wrapping_key, None)})
 
 
 async def import_key(call: VaultRequest) -> Envelope:
@@ -60,7 +56,7 @@ async def import_key(call: VaultRequest) -> Envelope:
     plain = read_new_key(call, {**body, "type": kind})
     settings = replace(plain.transit, imported=True, allow_rotation=fields.flag(body, "allow_rotation"))
     key = NewKey(plain.key_id, plain.request_id, plain.general, settings)
-    material: Wrapped | bytes
+    material: Wrapped | str
     if not fields.text(body, "public_key"):
         material = _read_wrapped(call)
     elif fields.text(body, "ciphertext"):
@@ -68,10 +64,10 @@ async def import_key(call: VaultRequest) -> Envelope:
     elif settings.allow_rotation:
         raise InvalidField("allow_rotation", f"cannot be combined with public_key: {_PUBLIC_ONLY}")
     else:
-        material = _read_public_key(fields.text(body, "public_key"), kind)
+        material = fields.text(body, "public_key")
     with _as_server_error(KEY_EXISTS="the import path cannot be used with an existing key; use import_version"):
         await call.call(call.api.transit_transfer.import_key, ImportRequest(key, material))
-    return Envelope(warnings=[_PUBLIC_ONLY] if isinstance(material, bytes) else None)
+    return Envelope(warnings=[_PUBLIC_ONLY] if isinstance(material, str) else None)
 
 
 async def import_version(call: VaultRequest) -> Envelope:
@@ -125,21 +121,9 @@ def _read_wrapped(call: VaultRequest) -> Wrapped:
 
 def _read_hash(call: VaultRequest, field: str) -> str:
     name = fields.text(call.body, field, "SHA256").upper()
-    if name not in OAEP_HASHES:
-        raise InvalidField(field, f"is an unknown hash function; use one of {', '.join(OAEP_HASHES)}")
+    if name not in HASH_NAMES:
+        raise InvalidField(field, f"is an unknown hash function; use one of {', '.join(HASH_NAMES)}")
     return name
-
-
-def _read_public_key(pem: str, kind: str) -> bytes:
-    if not kind.startswith("rsa-"):
-        raise InvalidField("public_key", "is supported only for RSA keys, as destinations of byok-export")
-    try:
-        key = load_pem_public_key(pem.encode())
-    except UNREADABLE:
-        raise InvalidField("public_key", "is not a public key in PEM") from None
-    if not isinstance(key, RSAPublicKey) or kind != f"rsa-{key.key_size}":
-        raise InvalidField("public_key", f"is not a key of type {kind}")
-    return key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
 _NO_PUBLIC_VERSIONS = "is not supported: a version always has its private key"

@@ -179,3 +179,19 @@ async def test_import_respects_own_keys_and_quotas(tmp_path):
             await post(node, "restore/team.own", backup=make_backup(), force=force)
         await post(node, "backup/team.own", 200, method="GET")
         assert "QUOTA_EXCEEDED" in await post(node, "restore/team.own", 429, backup=make_backup(), force=True)
+
+
+async def test_public_key_serves_only_as_a_destination(node):
+    pem = (await node.transit("wrapping_key", method="GET"))["public_key"]
+    for kind, public_key in (("rsa-2048", pem), ("ed25519", pem), ("rsa-4096", pem[:-90])):
+        assert "public_key: " in await post(node, "keys/other/import", 400, type=kind, public_key=public_key)
+    assert "only a public key" in await post(node, "keys/other/import", 200, type="rsa-4096", public_key=pem)
+    await post(node, "encrypt/other", 400, plaintext=DATA)
+    await node.transit("keys/closed")
+    assert "NOT_EXPORTABLE" in await post(node, "byok-export/other/closed", 400, method="GET")
+    await post(node, "restore", backup=make_backup(3, min_decryption_version=2))
+    wrapped = (await node.transit("byok-export/other/orders", method="GET"))["keys"]
+    assert list(wrapped) == ["2", "3"]
+    assert "VERSION_TOO_OLD" in await post(node, "byok-export/other/orders/1", 400, method="GET")
+    await post(node, "keys/copy/import", ciphertext=wrapped["2"])
+    assert await decrypt(node, "copy", encrypt(2, b"same").replace("v2", "v1", 1)) == b"same"
