@@ -106,7 +106,7 @@ def test_keys_of_others_are_taken_in_and_used(client_of):
         assert (
             refusal(lambda: client.register(SymmetricKey(AES, 128, bytes(16)))) is enums.ResultReason.INVALID_FIELD
         )
-        assert refusal(lambda: client.get("absent")) is enums.ResultReason.PERMISSION_DENIED
+        assert refusal(lambda: client.get("kmip-absent")) is enums.ResultReason.ITEM_NOT_FOUND
 
 
 def test_pykmip_encrypts_and_wraps_in_its_default_version(client_of):
