@@ -16,6 +16,8 @@ from google.protobuf.message_factory import GetMessageClass
 from google.rpc import error_details_pb2, status_pb2
 
 from kmip_node import SYMMETRIC, creation, named
+from kmip_requests import fields as build_fields
+from kmip_requests import template
 from local_node import ALICE, BOB
 from qkms.batchable import BY_PATH
 from qkms.crypto.kem import HybridPrivateKey
@@ -23,13 +25,20 @@ from qkms.crypto.session import NONCE_BYTES, SUITE, TAG_BYTES
 from qkms.crypto.wrapping import Method, WrappingPrivateKey
 from qkms.v1 import crypto_pb2, crypto_pb2_grpc, key_pb2
 from qkms_node.api.catalog import SERVICES
+from qkms_node.frontends.kmip.enumerations import Algorithm, Hashing
 from qkms_node.frontends.kmip.names import KEY_COMPROMISE, RAW, Operation, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 from vault_backups import make_backup
 
 UNTOLD = "refused without a code"
 PROTECT, PROCESS = "protect", "process"
-ALGORITHMS = {"aes": "AES_256_GCM", "hmac": "HMAC_SHA256", "signing": "ECDSA_P256_SHA256", "kem": "ML_KEM_768"}
+ALGORITHMS = {
+    "aes": "AES_256_GCM",
+    "hmac": "HMAC_SHA256",
+    "signing": "ECDSA_P256_SHA256",
+    "kem": "ML_KEM_768",
+    "rsa": "RSA_2048",
+}
 DATA = b"data"
 TEXT = b64encode(DATA).decode()
 
@@ -390,6 +399,46 @@ def _list_kmip_rows():
     ]
 
 
+def _list_kmip_crypto_rows():
+    def row(operation, method, action, kind="", use="", **values):
+        async def send(node, subject):
+            given = build_fields(unique_identifier=subject.keys.get(kind), **values)
+            [item] = await node.kmip.send((operation, *given), caller=BOB)
+            message = item.read(Tag.RESULT_MESSAGE, Type.TEXT)
+            return "OK" if message is None else _read_code(message)
+
+        return Row("kmip", operation.name, method, action, send, kind or "aes", use, bool(use))
+
+    rsa = template(cryptographic_algorithm=Algorithm.RSA, cryptographic_length=2048)
+    hmac = {"cryptographic_parameters": {"cryptographic_algorithm": Algorithm.HMAC_SHA256}, "data": DATA}
+    signed = {"data": DATA, "signature_data": DATA}
+    sha = {"hashing_algorithm": Hashing.SHA_256}
+    return [
+        row(Operation.CREATE_KEY_PAIR, "KeyService/CreateKey", "keys.create", common_template_attribute=rsa),
+        row(Operation.SIGN, "CryptoService/Sign", "crypto.sign", "rsa", PROTECT, data=DATA),
+        row(Operation.SIGNATURE_VERIFY, "CryptoService/Verify", "crypto.verify", "rsa", PROCESS, **signed),
+        row(Operation.MAC, "CryptoService/Mac", "crypto.mac", "hmac", PROTECT, **hmac),
+        row(
+            Operation.MAC_VERIFY,
+            "CryptoService/VerifyMac",
+            "crypto.verify_mac",
+            "hmac",
+            PROCESS,
+            mac_data=DATA,
+            **hmac,
+        ),
+        row(Operation.HASH, "kmip/hash", "", cryptographic_parameters=sha, data=DATA),
+        row(Operation.RNG_RETRIEVE, "CryptoService/RandomBytes", "crypto.random", data_length=16),
+    ]
+
+
 def list_rows(api):
     """All rows."""
-    return [*list_grpc_rows(api), *_list_vault_rows(), *_list_xks_rows(), *_list_kmip_rows(), *_list_other_rows()]
+    return [
+        *list_grpc_rows(api),
+        *_list_vault_rows(),
+        *_list_xks_rows(),
+        *_list_kmip_rows(),
+        *_list_kmip_crypto_rows(),
+        *_list_other_rows(),
+    ]

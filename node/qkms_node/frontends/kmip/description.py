@@ -73,7 +73,7 @@ def _damaged(one: ManagedObject, error: Malformed) -> InvalidField:
 
 
 def _is_generated(one: ManagedObject) -> bool:
-    return one.version is not None and one.version.grade is not Grade.IMPORTED
+    return one.record.of_new_pair or (one.version is not None and one.version.grade is not Grade.IMPORTED)
 
 
 def _read_usage(one: ManagedObject) -> int | None:

@@ -2,6 +2,8 @@
 
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, LinkType, ObjectType, Operation
@@ -43,7 +45,7 @@ async def create_key_pair(request: Request) -> Payload:
     try:
         version = (await objects.find(caller, private_uid)).version
         assert version is not None
-        await objects.create(caller, STORED, public, public_uid, version.public_key)
+        await objects.create(caller, STORED, replace(public, of_new_pair=True), public_uid, version.public_key)
     except QkmsError:
         with suppress(QkmsError):  # the caller may lack the permission
             await objects.erase(caller, private_uid)

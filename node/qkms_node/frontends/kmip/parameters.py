@@ -114,7 +114,7 @@ class _Fields:
 
 def choose_cipher(message: Item, decrypts: bool, record: KmipRecord) -> Aes | Oaep:
     """For Encrypt and Decrypt. `message`: the payload, whose fields have the right types."""
-    fields = _Fields(message.get(Tag.CRYPTOGRAPHIC_PARAMETERS), record)
+    given = message.get(Tag.CRYPTOGRAPHIC_PARAMETERS)
     iv, aad, tag = (
         message.read(one, Type.BYTES, b"")
         for one in (
@@ -123,12 +123,13 @@ def choose_cipher(message: Item, decrypts: bool, record: KmipRecord) -> Aes | Oa
             Tag.AUTHENTICATED_ENCRYPTION_TAG,
         )
     )
+    if record.restrictions.lenient and iv and len(tag) == aes_modes.TAG_BYTES and _allows_gcm(given):
+        return Aes(aes_modes.Mode.GCM, iv=iv, aad=aad)  # as earlier releases encrypted, whatever was asked
+    fields = _Fields(given, record)
     if record.shape.algorithm == Algorithm.RSA:
         if iv or aad or tag:
             raise InvalidField("Request Payload", "has an IV, additional data or a tag, which RSA does not take")
         return _read_oaep(fields)
-    if tag and fields.are_stored and fields.take(Tag.BLOCK_CIPHER_MODE, Type.ENUMERATION) != Mode.GCM:
-        fields = _Fields(None)  # earlier releases encrypted with GCM, whatever the object said
     fields.expect(Tag.CRYPTOGRAPHIC_ALGORITHM, Algorithm.AES)
     mode = fields.pick(Tag.BLOCK_CIPHER_MODE, _MODES, aes_modes.Mode.GCM)
     padding, tag_bytes, iv_bytes = None, aes_modes.TAG_BYTES, 0
@@ -200,6 +201,10 @@ def choose_hash(given: Item | None) -> str:
         raise InvalidField("Hashing Algorithm", "is missing")
     fields.finish("a hash")
     return hash_name
+
+
+def _allows_gcm(given: Item | None) -> bool:
+    return given is None or all(one.value == Mode.GCM for one in given.all(Tag.BLOCK_CIPHER_MODE))
 
 
 def _read_iv_length(fields: _Fields, iv: bytes) -> int:

@@ -86,6 +86,7 @@ class KmipRecord(Record, frozen=True, omit_defaults=True):
 
     `attributes`: those that only describe it, each as TTLV in the form of KMIP 2. `complete`: false if release
     0.1.0 created the object, and dropped them. `fresh`: nobody has got the material yet.
+    `of_new_pair`: a public key that is stored by an import, although the cluster has generated it.
     `replaces`, `replaced_by`: the objects before and after a ReKey.
     """
 
@@ -98,6 +99,7 @@ class KmipRecord(Record, frozen=True, omit_defaults=True):
     always_sensitive: bool = False
     never_extractable: bool = False
     revocation: Revocation | None = None
+    of_new_pair: bool = False
     replaces: str = ""
     replaced_by: str = ""
     change_s: int = 0

@@ -112,8 +112,19 @@ async def test_the_parameters_of_the_object_apply_unless_the_request_has_its_own
     assert read(made, Tag.DATA) == encrypt_cbc(KEY, read(made, Tag.IV_COUNTER_NONCE))
     assert (await client.fail(Operation.DECRYPT, uid, data=read(made, Tag.DATA)))[0] is Reason.INVALID_MESSAGE
     made = await sender.call(Operation.ENCRYPT, uid, cryptographic_parameters=GCM, data=DATA)
-    # Earlier releases used GCM even without parameters, so a tag is enough to ask for it.
-    assert read(await client.kmip.call(Operation.DECRYPT, *made.members()), Tag.DATA) == DATA
+    assert read(made, Tag.AUTHENTICATED_ENCRYPTION_TAG)
+
+
+async def test_ciphertexts_of_earlier_releases_decrypt_with_the_parameters_that_those_ignored(client):
+    await client.kmip.sdk.create_key("kmip-old", exportable=True, labels={"kmip": "object", "kmip-activated": "1"})
+    for uid in ("kmip-old", await client.add_key(key_block(KEY))):
+        whole = AESGCM(await client.get(uid)).encrypt(IV, DATA, None)
+        asked = {"data": whole[:-16], "iv_counter_nonce": IV, "authenticated_encryption_tag": whole[-16:]}
+        asked["cryptographic_parameters"] = GCM | {"tag_length": 12, "padding_method": Padding.PKCS5}
+        if uid == "kmip-old":
+            assert read(await client.call(Operation.DECRYPT, uid, **asked), Tag.DATA) == DATA
+        else:
+            assert (await client.fail(Operation.DECRYPT, uid, **asked))[0] is Reason.INVALID_FIELD
 
 
 async def test_no_field_is_dropped(client):
@@ -176,6 +187,7 @@ async def test_keys_of_other_protocols_and_kinds_are_not_used_directly(client):
     await client.kmip.sdk.create_key("locked")
     await client.kmip.sdk.create_key("chacha", algorithm="CHACHA20_POLY1305", exportable=True)
     await client.kmip.sdk.create_key("open", exportable=True)
+    assert (await client.fail(Operation.GET, "chacha"))[0] is Reason.ILLEGAL_OPERATION
     opaque = await client.add_key(key_block(KEY, KeyFormat.OPAQUE, Algorithm.AES, 256))
     hmac_key = await client.add_key(key_block(KEY, algorithm=Algorithm.HMAC_SHA256))
     assert (await client.fail(Operation.ENCRYPT, "locked", data=DATA))[0] is Reason.NOT_EXTRACTABLE

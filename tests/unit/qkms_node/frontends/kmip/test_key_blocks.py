@@ -204,6 +204,7 @@ async def test_the_keys_of_a_pair_are_linked_and_end_separately(client):
     )
     for uid, kind, other in ((private, LinkType.PUBLIC_KEY, public), (public, LinkType.PRIVATE_KEY, private)):
         assert [one.value for one in (await client.describe(uid, "Link"))["Link"]] == [kind, other]
+        assert len(await client.describe(uid, "Original Creation Date", "Random Number Generator")) == 2
     key = load_der_private_key(await client.get(private), None, unsafe_skip_rsa_key_validation=True)
     assert await client.get(public) == key.public_key().public_bytes(Encoding.DER, PublicFormat.PKCS1)
     signature = read(await client.call(Operation.SIGN, private, data=b"data"), Tag.SIGNATURE_DATA)
