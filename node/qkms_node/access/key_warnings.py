@@ -11,7 +11,7 @@ from qkms_node.ledger.access.records import PolicyRecord
 from qkms_node.ledger.state import State
 
 MAX_COMPARED = 100
-"""Keys that a pattern is compared with."""
+"""Keys that a pattern is compared with, and principals that are compared with each other."""
 MAX_NAMED = 3
 
 _REACHING = ("keys.export", "keys.destroy", "crypto.decrypt")
@@ -49,14 +49,17 @@ def describe_ownerless(count: int) -> str:
 def check_shared_objects(rules: Rules, tenants: Collection[str], creators: Collection[str]) -> list[str]:
     """Returns a warning if several principals reach each other's KMIP objects.
 
-    `creators`: those of the existing objects. A rule counts if it is written for objects, or for one of them.
+    `creators`: those of the existing objects. A rule counts if it is written for objects, or applies to a creator.
     """
-    unconditional = (rule for rule in rules.rules if rule.allow and not rule.own_keys)
-    index = PatternIndex((rule for rule in unconditional if _is_for_objects(rule, creators)), lambda r: r.keys)
+    unconditional = PatternIndex((r for r in rules.rules if r.allow and not r.own_keys), lambda r: r.principals)
+    of_creators = {rule.name for creator in creators for rule in unconditional.find(creator)}
+    relevant = (rule for rule in unconditional.items if rule.name in of_creators or _names_objects(rule))
+    index = PatternIndex(relevant, lambda rule: rule.keys)
     names: set[str] = set()
     for tenant in ("", *tenants) if index.items else ():
         uid = join_object_id(tenant, _UNIQUE)
-        reaching = {(r.name, p) for r in index.find(uid) for p in r.principals if _reaches(rules, r, p, uid)}
+        found = ((r.name, p) for r in index.find(uid) for p in r.principals if _reaches(rules, r, p, uid))
+        reaching = set(islice(found, MAX_COMPARED))
         principals = {pattern for _, pattern in reaching}
         if len(principals) > 1 or any("*" in pattern for pattern in principals):
             names.update(name for name, _ in reaching)
@@ -68,10 +71,8 @@ def check_shared_objects(rules: Rules, tenants: Collection[str], creators: Colle
     return [f"KMIP objects are open to several principals by {named}; limit each to its own with --own-keys"]
 
 
-def _is_for_objects(rule: Rule, creators: Collection[str]) -> bool:
-    return any(OBJECT_PREFIX.rstrip("-") in pattern for pattern in rule.keys) or any(
-        any_matches(rule.principals, creator) for creator in creators
-    )
+def _names_objects(rule: Rule) -> bool:
+    return any(OBJECT_PREFIX.rstrip("-") in pattern for pattern in rule.keys)
 
 
 def _reaches(rules: Rules, rule: Rule, pattern: str, uid: str) -> bool:
