@@ -102,7 +102,7 @@ class TransitTransferHandlers(Handlers):
             listed = ", ".join(map(str, backup.omitted[:20]))
             warnings.append(f"the backup lacks the disabled and compromised versions: {listed}")
         if why := explain_incompatibility(bundle):
-            warnings.append(f"only qkms can restore this backup: {why}")
+            warnings.append(f"Vault cannot restore this backup: {why}")
         cost_ms = len(bundle.versions) / _VERSIONS_PER_MS
         return await self._work.run(caller.principal, cost_ms, encode_backup, bundle), warnings
 

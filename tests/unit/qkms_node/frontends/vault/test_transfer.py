@@ -106,7 +106,7 @@ async def test_native_backup_restores_under_other_names(node, settings):
     hmac = await node.transit("hmac/first", input=DATA)
     for source, name in (("first", "second"), ("second", "third")):
         response = (await node.vault(f"transit/backup/{source}", "GET")).json()
-        assert "only qkms can restore" in response["warnings"][0]
+        assert "Vault cannot restore" in response["warnings"][0]
         await post(node, f"restore/{name}", **response["data"])
         assert await decrypt(node, name, ciphertext, **context) == b"data"
         assert await node.transit(f"hmac/{name}", input=DATA) == hmac
