@@ -17,6 +17,8 @@ from qkms_node.service.access.tokens import Tokens, generate_token, hash_token, 
 from qkms_node.service.ledger.freshness import LINEARIZABLE
 from qkms_node.service.restore.gate import RestoreGate
 
+__all__ = ["MAX_ACCESSORS", "LoginHandlers", "NewToken", "Target", "TokenOptions", "TokenRecord"]
+
 LOGIN_TTL_MS = 3_600_000
 MAX_ACCESSORS = 10_000
 

@@ -10,13 +10,12 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
-from qkms_node.api.handlers.logins import MAX_ACCESSORS, NewToken, Target
+from qkms_node.api.handlers.logins import MAX_ACCESSORS, NewToken, Target, TokenOptions, TokenRecord
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.auth import LOGIN, read_token
 from qkms_node.frontends.vault.responses import Envelope
 from qkms_node.frontends.vault.routes import LIST, READ, WRITE, Route, VaultRequest
-from qkms_node.ledger.access.records import TokenOptions, TokenRecord
 
 MAX_DISPLAY_NAME = 128
 MAX_METADATA_PAIRS, MAX_METADATA_BYTES = 16, 512
