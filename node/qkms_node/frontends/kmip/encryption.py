@@ -2,14 +2,13 @@
 
 from functools import partial
 
+from qkms_node.api.convert.mechanisms import Aes, Oaep
 from qkms_node.api.handlers.kmip_crypto import Message
 from qkms_node.frontends.kmip.enumerations import Operation
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.parameters import PARAMETERS, choose_cipher
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
-from qkms_node.keys.aes_modes import Aes
-from qkms_node.keys.rsa import Oaep
 
 STREAMING = dict.fromkeys(
     (Tag.CORRELATION_VALUE, Tag.INIT_INDICATOR, Tag.FINAL_INDICATOR),

@@ -13,14 +13,12 @@
 
 from msgspec.structs import replace
 
+from qkms_node.api.convert.mechanisms import HMAC_KEY_SIZES, encode_pkcs1, parse_rsa_key
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, ObjectType, Reason
 from qkms_node.frontends.kmip.fields import Failure, check_fields, declare, format_name
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
-from qkms_node.keys import rsa_formats
-from qkms_node.keys.errors import MaterialRejected
-from qkms_node.keys.forms import HmacSecret
 from qkms_node.ledger.kmip.records import Shape
 
 STORED = "SECRET_DATA"
@@ -43,10 +41,7 @@ def parse_material(claimed: Shape, item: Item) -> tuple[Shape, str, bytes]:
     _require_format(claimed.key_format, _FORMATS[claimed.object_type])
     data = _read_bytes(claimed.key_format, item)
     if claimed.object_type in (ObjectType.PRIVATE_KEY, ObjectType.PUBLIC_KEY):
-        try:
-            return _parse_rsa(claimed, data)
-        except MaterialRejected as error:
-            raise InvalidField("Key Material", str(error)) from None
+        return _parse_rsa(claimed, data)
     if claimed.object_type == ObjectType.SECRET_DATA or claimed.key_format == KeyFormat.OPAQUE:
         return claimed, STORED, data
     shape = replace(claimed, algorithm=int(claimed.algorithm or Algorithm.AES), bits=claimed.bits or 8 * len(data))
@@ -55,7 +50,7 @@ def parse_material(claimed: Shape, item: Item) -> tuple[Shape, str, bytes]:
     if shape.bits != 8 * len(data) and not (shape.algorithm in _WITH_PARITY and shape.bits == 7 * len(data)):
         raise InvalidField("Cryptographic Length", f"is {shape.bits}, but the key has {8 * len(data)} bits")
     if shape.algorithm != Algorithm.AES:
-        return shape, _HMACS.get(shape.algorithm, STORED) if len(data) in HmacSecret.SIZES else STORED, data
+        return shape, _HMACS.get(shape.algorithm, STORED) if len(data) in HMAC_KEY_SIZES else STORED, data
     if shape.bits not in (128, 192, 256, 512):
         raise InvalidField("Key Material", f"has {shape.bits} bits; AES has 128, 192 or 256, and 512 for XTS")
     return shape, STORED if shape.bits == 512 else f"AES_{shape.bits}_GCM", data
@@ -72,10 +67,8 @@ def choose_format(shape: Shape, asked: int) -> int:
 
 def encode_material(shape: Shape, exported: bytes, key_format: int) -> bytes:
     """Returns the bytes of exported material in a format."""
-    if key_format == KeyFormat.PKCS_1 and shape.object_type == ObjectType.PRIVATE_KEY:
-        return rsa_formats.convert_private_to_pkcs1(exported)
     if key_format == KeyFormat.PKCS_1:
-        return rsa_formats.convert_public_to_pkcs1(exported)
+        return encode_pkcs1(exported, is_private=shape.object_type == ObjectType.PRIVATE_KEY)
     is_padded = shape.object_type == ObjectType.SYMMETRIC_KEY and shape.algorithm in _HMACS
     return exported[: shape.bits // 8] if is_padded and key_format != KeyFormat.OPAQUE else exported
 
@@ -111,14 +104,9 @@ def _read_bytes(key_format: int, item: Item) -> bytes:
 def _parse_rsa(claimed: Shape, data: bytes) -> tuple[Shape, str, bytes]:
     if claimed.algorithm not in (0, Algorithm.RSA):
         raise InvalidField("Cryptographic Algorithm", "must be RSA for a private or public key")
-    if claimed.object_type == ObjectType.PRIVATE_KEY:
-        material = rsa_formats.convert_private_to_pkcs8(data) if claimed.key_format == KeyFormat.PKCS_1 else data
-        bits = rsa_formats.measure_private(material)
-        algorithm = f"RSA_{bits}"
-    else:
-        (material, bits), algorithm = rsa_formats.read_public(data), STORED
-        if encode_material(claimed, material, claimed.key_format) != data:
-            raise InvalidField("Key Material", "does not have the Key Format Type of its Key Block")
+    is_private, is_pkcs1 = claimed.object_type == ObjectType.PRIVATE_KEY, claimed.key_format == KeyFormat.PKCS_1
+    material, bits = parse_rsa_key("Key Material", data, is_private=is_private, is_pkcs1=is_pkcs1)
+    algorithm = f"RSA_{bits}" if is_private else STORED
     if claimed.bits not in (0, bits):
         raise InvalidField("Cryptographic Length", f"is {claimed.bits}, but the modulus has {bits} bits")
     return replace(claimed, algorithm=int(Algorithm.RSA), bits=bits), algorithm, material

@@ -4,6 +4,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from qkms_node.api.convert.mechanisms import RSA_BITS
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, LinkType, ObjectType, Operation
@@ -12,7 +13,6 @@ from qkms_node.frontends.kmip.operations import Payload, Request, serve
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.templates import build_record, read_value
 from qkms_node.frontends.kmip.ttlv import Item, Type
-from qkms_node.keys.rsa_formats import BITS
 from qkms_node.ledger.kmip.records import KmipRecord, Shape
 
 _COMMON = (Tag.COMMON_TEMPLATE_ATTRIBUTE, Tag.COMMON_ATTRIBUTES)
@@ -61,8 +61,8 @@ def _build_half(payload: Item, object_type: ObjectType, own: tuple[Tag, ...], li
     items = [item for container in containers for item in attributes.parse_container(container)]
     if read_value(items, Tag.CRYPTOGRAPHIC_ALGORITHM, 0) != Algorithm.RSA:
         raise InvalidField("Cryptographic Algorithm", "must be RSA")
-    if (bits := read_value(items, Tag.CRYPTOGRAPHIC_LENGTH, 0)) not in BITS:
-        raise InvalidField("Cryptographic Length", f"must be one of {', '.join(map(str, BITS))}")
+    if (bits := read_value(items, Tag.CRYPTOGRAPHIC_LENGTH, 0)) not in RSA_BITS:
+        raise InvalidField("Cryptographic Length", f"must be one of {', '.join(map(str, RSA_BITS))}")
     return build_record(Shape(*map(int, (object_type, Algorithm.RSA, bits, KeyFormat.PKCS_1))), [*items, link])
 
 

@@ -7,16 +7,23 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Any, TypeVar
 
+from qkms_node.api.convert.mechanisms import (
+    OAEP_HASHES,
+    PKCS1V15,
+    PSS,
+    TAG_BYTES,
+    Aes,
+    AesMode,
+    AesPadding,
+    Oaep,
+    SignatureOptions,
+)
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.attributes import list_stored
 from qkms_node.frontends.kmip.enumerations import Algorithm, Hashing, Mode, Padding, SignatureAlgorithm
 from qkms_node.frontends.kmip.fields import check_fields, declare, format_name, format_tag
 from qkms_node.frontends.kmip.tags import Tag
-from qkms_node.frontends.kmip.ttlv import Item, Type, structure
-from qkms_node.keys import aes_modes
-from qkms_node.keys.aes_modes import Aes
-from qkms_node.keys.rsa import OAEP_HASHES, Oaep
-from qkms_node.keys.scheme import PKCS1V15, PSS, SignatureOptions
+from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, structure
 from qkms_node.ledger.kmip.records import KmipRecord
 
 T = TypeVar("T")
@@ -48,17 +55,17 @@ PARAMETERS = declare(
 )
 
 _MODES = {
-    Mode.GCM: aes_modes.Mode.GCM,
-    Mode.CBC: aes_modes.Mode.CBC,
-    Mode.ECB: aes_modes.Mode.ECB,
-    Mode.NIST_KEY_WRAP: aes_modes.Mode.KEY_WRAP,
-    Mode.AES_KEY_WRAP_PADDING: aes_modes.Mode.KEY_WRAP_WITH_PADDING,
+    Mode.GCM: AesMode.GCM,
+    Mode.CBC: AesMode.CBC,
+    Mode.ECB: AesMode.ECB,
+    Mode.NIST_KEY_WRAP: AesMode.KEY_WRAP,
+    Mode.AES_KEY_WRAP_PADDING: AesMode.KEY_WRAP_WITH_PADDING,
 }
 _WRAPPING_MODES = {mode: _MODES[mode] for mode in (Mode.NIST_KEY_WRAP, Mode.AES_KEY_WRAP_PADDING)}
 _PADDINGS = {
     Padding.NONE: None,
-    Padding.PKCS5: aes_modes.Padding.PKCS7,
-    Padding.ANSI_X923: aes_modes.Padding.ANSI_X923,
+    Padding.PKCS5: AesPadding.PKCS7,
+    Padding.ANSI_X923: AesPadding.ANSI_X923,
 }
 _HASHES = {
     Hashing.SHA_1: "sha1",
@@ -83,12 +90,18 @@ class _Fields:
 
     def __init__(self, given: Item | None, record: KmipRecord | None = None) -> None:
         self.are_stored = given is None or given.value == ()
-        stored = list_stored(record, Tag.CRYPTOGRAPHIC_PARAMETERS) if record and self.are_stored else []
+        try:
+            stored = list_stored(record, Tag.CRYPTOGRAPHIC_PARAMETERS) if record and self.are_stored else []
+        except Malformed:
+            raise InvalidField(PARAMETERS.name, "are damaged in the object's labels; send them") from None
         item = stored[0] if stored else given or structure(Tag.CRYPTOGRAPHIC_PARAMETERS, [])
         if item.kind is not Type.STRUCTURE:
             raise InvalidField(PARAMETERS.name, "must be a structure")
         check_fields(PARAMETERS, item)
-        self._left = {one.tag: one for one in item.members() if one.tag != Tag.KEY_ROLE_TYPE}
+        self._left = {one.tag: one for one in item.members()}
+        if len(self._left) < len(item.members()):
+            raise InvalidField(PARAMETERS.name, "have a field twice")
+        self._left.pop(Tag.KEY_ROLE_TYPE, None)
 
     def take(self, tag: Tag, kind: Type, default: Any = None) -> Any:
         item = self._left.pop(tag, None)
@@ -123,23 +136,23 @@ def choose_cipher(message: Item, decrypts: bool, record: KmipRecord) -> Aes | Oa
             Tag.AUTHENTICATED_ENCRYPTION_TAG,
         )
     )
-    if record.restrictions.lenient and iv and len(tag) == aes_modes.TAG_BYTES and _allows_gcm(given):
-        return Aes(aes_modes.Mode.GCM, iv=iv, aad=aad)  # as earlier releases encrypted, whatever was asked
+    if record.restrictions.lenient and iv and len(tag) == TAG_BYTES and _allows_gcm(given):
+        return Aes(AesMode.GCM, iv=iv, aad=aad)  # as earlier releases encrypted, whatever was asked
     fields = _Fields(given, record)
     if record.shape.algorithm == Algorithm.RSA:
         if iv or aad or tag:
             raise InvalidField("Request Payload", "has an IV, additional data or a tag, which RSA does not take")
         return _read_oaep(fields)
     fields.expect(Tag.CRYPTOGRAPHIC_ALGORITHM, Algorithm.AES)
-    mode = fields.pick(Tag.BLOCK_CIPHER_MODE, _MODES, aes_modes.Mode.GCM)
-    padding, tag_bytes, iv_bytes = None, aes_modes.TAG_BYTES, 0
-    if mode is aes_modes.Mode.GCM:
+    mode = fields.pick(Tag.BLOCK_CIPHER_MODE, _MODES, AesMode.GCM)
+    padding, tag_bytes, iv_bytes = None, TAG_BYTES, 0
+    if mode is AesMode.GCM:
         tag_bytes = fields.take(Tag.TAG_LENGTH, Type.INTEGER, tag_bytes)
     elif aad or tag:
         raise InvalidField("Block Cipher Mode", "must be GCM for additional data or a tag")
-    if mode in (aes_modes.Mode.CBC, aes_modes.Mode.ECB):
+    if mode in (AesMode.CBC, AesMode.ECB):
         padding = fields.pick(Tag.PADDING_METHOD, _PADDINGS, None)
-    if mode in (aes_modes.Mode.CBC, aes_modes.Mode.GCM):
+    if mode in (AesMode.CBC, AesMode.GCM):
         may_draw = fields.take(Tag.RANDOM_IV, Type.BOOLEAN, True) and not decrypts
         if not iv and not may_draw:
             raise InvalidField("IV/Counter/Nonce", "is missing", attribute="IV/Counter/Nonce")
@@ -154,7 +167,7 @@ def choose_wrapping(given: Item | None, record: KmipRecord) -> Aes | Oaep:
     if record.shape.algorithm == Algorithm.RSA:
         return _read_oaep(fields)
     fields.expect(Tag.CRYPTOGRAPHIC_ALGORITHM, Algorithm.AES)
-    mode = fields.pick(Tag.BLOCK_CIPHER_MODE, _WRAPPING_MODES, aes_modes.Mode.KEY_WRAP)
+    mode = fields.pick(Tag.BLOCK_CIPHER_MODE, _WRAPPING_MODES, AesMode.KEY_WRAP)
     fields.finish("key wrap")
     return Aes(mode)
 

@@ -3,6 +3,7 @@
 from functools import partial
 
 from qkms.v1 import crypto_pb2
+from qkms_node.api.convert.mechanisms import SignatureOptions
 from qkms_node.api.handlers.kmip_crypto import Message
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.encryption import STREAMING
@@ -12,7 +13,6 @@ from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, ser
 from qkms_node.frontends.kmip.parameters import choose_hash, choose_mac, choose_signature
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
-from qkms_node.keys.scheme import SignatureOptions
 
 _FIELDS = (Tag.UNIQUE_IDENTIFIER, Tag.CRYPTOGRAPHIC_PARAMETERS, Tag.DATA)
 _VALID, _INVALID = 1, 2

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from functools import partial
 
+from qkms_node.api.convert.mechanisms import Aes, Oaep
 from qkms_node.api.handlers.kmip_crypto import Message
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.declarations import Declaration
@@ -12,8 +13,6 @@ from qkms_node.frontends.kmip.operations import Request
 from qkms_node.frontends.kmip.parameters import choose_wrapping
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode, encode, structure
-from qkms_node.keys.aes_modes import Aes
-from qkms_node.keys.rsa import Oaep
 
 _ENCRYPT = 1
 _NO_ENCODING, _TTLV_ENCODING = 1, 2

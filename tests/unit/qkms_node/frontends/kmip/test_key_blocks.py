@@ -13,7 +13,19 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from kmip_node import kmip_node
-from kmip_requests import Date, Number, Session, build, find, key_block, listed, read, registration, template
+from kmip_requests import (
+    Date,
+    Number,
+    Session,
+    build,
+    fields,
+    find,
+    key_block,
+    listed,
+    read,
+    registration,
+    template,
+)
 from local_node import BOB
 from qkms_client import Rule
 from qkms_node.frontends.kmip.enumerations import (
@@ -26,8 +38,9 @@ from qkms_node.frontends.kmip.enumerations import (
     Reason,
     State,
 )
+from qkms_node.frontends.kmip.names import CONTINUE
 from qkms_node.frontends.kmip.tags import Tag
-from qkms_node.frontends.kmip.ttlv import decode
+from qkms_node.frontends.kmip.ttlv import Item, Type, decode, structure
 from qkms_node.ledger.kmip.records import Usage
 
 KEY, KEK = bytes(range(32)), bytes(range(50, 82))
@@ -223,3 +236,53 @@ async def test_a_refused_pair_leaves_no_object(client):
         assert (await client.fail(Operation.CREATE_KEY_PAIR, **request))[0] is Reason.INVALID_FIELD
     assert await client.locate() == [taken]
     await client.create(name="private")
+
+
+def mutate(item):
+    """Yields the item with each of its fields left out, or replaced by a wrong value."""
+    wrong = (Type.INTEGER, -1), (Type.ENUMERATION, 2**32 - 1), (Type.BYTES, b""), (Type.STRUCTURE, ())
+    for at, member in enumerate(item.value if item.kind is Type.STRUCTURE else ()):
+        for other in (None, *(Item(member.tag, *each) for each in wrong), *mutate(member)):
+            yield structure(item.tag, [*item.value[:at], other, *item.value[at + 1 :]])
+
+
+async def test_no_damaged_request_is_an_internal_error(client):
+    uid, public = (
+        await client.add_key(key_block(KEK)),
+        await client.add_key(key_block(SPKI, KeyFormat.X_509), PUBLIC),
+    )
+    wrapping = wrapped_by(uid, Mode.NIST_KEY_WRAP, encoding_option=NO_ENCODING)
+    block = key_block(aes_key_wrap(KEK, KEY), algorithm=Algorithm.AES, bits=256, key_wrapping_data=wrapping)
+    gcm = {"block_cipher_mode": Mode.GCM, "tag_length": 16, "iv_length": 96}
+    pss = {"hashing_algorithm": Number(6), "salt_length": 32}
+    message = {"unique_identifier": uid, "cryptographic_parameters": gcm, "data": KEY}
+    for operation, values in (
+        (
+            Operation.REGISTER,
+            registration(ObjectType.SECRET_DATA, {"secret_data_type": Number(1), "key_block": block}),
+        ),
+        (Operation.REGISTER, registration(PUBLIC, {"key_block": key_block(SPKI, KeyFormat.X_509)})),
+        (
+            Operation.GET,
+            {"unique_identifier": uid, "key_format_type": KeyFormat.RAW, "key_wrapping_specification": wrapping},
+        ),
+        (
+            Operation.GET,
+            {"unique_identifier": uid, "key_wrapping_specification": wrapped_by(public, attribute_name="State")},
+        ),
+        (Operation.ENCRYPT, message),
+        (Operation.DECRYPT, message | {"iv_counter_nonce": KEY[:12], "authenticated_encryption_tag": KEY[:16]}),
+        (
+            Operation.SIGNATURE_VERIFY,
+            {
+                "unique_identifier": public,
+                "cryptographic_parameters": pss,
+                "digested_data": KEY,
+                "signature_data": bytes(256),
+            },
+        ),
+    ):
+        requests = [(operation, *each.value) for each in mutate(structure(Tag.REQUEST_PAYLOAD, fields(**values)))]
+        reasons = await client.kmip.attempt(*requests, option=CONTINUE)
+        assert len(reasons) == len(requests)
+        assert Reason.GENERAL_FAILURE not in reasons
