@@ -48,6 +48,7 @@ ELSEWHERE = {
     "wrapped bundles, and public keys for Vault's import: test_transfer": {
         *("qkms_node.api.handlers.whole_keys", "qkms_node.api.handlers.transit_transfer"),
     },
+    "requests and chains of certificates: test_certificate_requests": {"qkms_node.keys.certificate_requests"},
     "RSA keys of KMIP: test_rsa_formats": {"qkms_node.keys.rsa_formats"},
     "form fields of the console: test_console": {"qkms_client.console.audit", "qkms_client.console.key_tools"},
     "durations as options: test_durations": {"qkms.cli.parameters", "qkms_client.cli.periods"},
@@ -56,6 +57,7 @@ ELSEWHERE = {
     "used by `qkms_client.codec.decode`, which has rows": {"qkms_client.codec.mapping"},
     "constants, or data created by this process": {
         "qkms_node.service.keys.wrapping_keys",
+        *("qkms_node.frontends.vault.mounts", "qkms_node.keys.traditional"),
         "qkms_client.testing.server",
         "qkms.endpoints",
         *(

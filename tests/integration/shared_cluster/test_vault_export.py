@@ -30,11 +30,11 @@ def export(vault, kind, path):
     [
         ("AES_256_GCM", {ENCRYPTION, HMAC}),
         ("HMAC_SHA512", {HMAC}),
-        ("ED25519", {SIGNING, PUBLIC}),
-        ("ECDSA_P256_SHA256", {SIGNING, PUBLIC}),
-        ("RSA_3072_PSS_SHA256", {ENCRYPTION, SIGNING, PUBLIC}),
-        ("ML_DSA_65", {SIGNING, PUBLIC}),
-        ("ML_KEM_768", {ENCRYPTION, PUBLIC}),
+        ("ED25519", {SIGNING, HMAC, PUBLIC}),
+        ("ECDSA_P256_SHA256", {SIGNING, HMAC, PUBLIC}),
+        ("RSA_3072_PSS_SHA256", {ENCRYPTION, SIGNING, HMAC, PUBLIC}),
+        ("ML_DSA_65", {SIGNING, HMAC, PUBLIC}),
+        ("ML_KEM_768", {ENCRYPTION, HMAC, PUBLIC}),
     ],
 )
 def test_only_matching_export_types_are_served(vault, healthy, new_key_id, algorithm, served):

@@ -53,7 +53,12 @@ ACCEPTED = (
     Accepted("after", lambda e: e.node.ok and bool({"after", "limit"} & e.body.keys())),
     Accepted("format", lambda e: "format" in e.body),
 )
-INCIDENTAL = ("POST sys/mounts/{path+}", "POST sys/mounts/{path+}/tune")
+INCIDENTAL = (
+    "batch_input of MOUNT/encrypt/{name}",
+    "POST MOUNT/encrypt/{name}",
+    "POST sys/mounts/{path+}",
+    "POST sys/mounts/{path+}/tune",
+)
 
 
 def _differs_by_versions(exchange):

@@ -1,12 +1,14 @@
 """Keys and mounts through Vault's API: what differs from Vault, or has no counterpart there."""
 
 import asyncio
+import time
 from base64 import b64decode, b64encode
 from datetime import timedelta
 
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+import ledger_world
 from frontend_node import frontend_node
 from local_node import ALICE, BOB
 from qkms_client import RateLimit, Rule
@@ -14,7 +16,10 @@ from qkms_dev.cluster.waits import patient
 from qkms_node.api.handlers import mounts as mount_handlers
 from qkms_node.config import sections
 from qkms_node.frontends.vault import keys
+from qkms_node.ledger.commands import StartHistory
+from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.members import cluster_version
+from qkms_node.ledger.store.references import missing_record
 from qkms_node.service.keys import mounts, transit
 
 TEXT = b64encode(b"dear Alice").decode()
@@ -357,3 +362,20 @@ async def test_terraforms_requests_can_be_repeated_and_read_back(node):
     await ok(node, "DELETE team/keys/k")
     await ok(node, "DELETE sys/mounts/team")
     await refused(node, "GET sys/mounts/team", 400, "No secret engine mount at team/")
+
+
+async def test_after_a_loss_only_signing_keys_begin_at_version_1(node):
+    base = node.node.node.base
+    now_ms = time.time_ns() // 1_000_000
+    await base.proposer.execute(
+        StartHistory(ledger_world.request(), "node-1", HistoryCause.CONTINUED_ALONE, now_ms)
+    )
+    assert (await node.transit("keys/aes"))["latest_version"] > 1_000
+    await node.transit("keys/k", type="ecdsa-p256")
+    assert (await node.transit("sign/k", input=TEXT))["signature"].startswith("vault:v1:")
+    first, second = map(int, (await node.transit("keys/k/rotate"))["keys"])
+    assert first == 1 < 1_000 < second
+    await delete(node, "transit/keys/k")
+    with base.store.view() as state:
+        assert len(state.versions) == 3
+        assert not missing_record(state)
