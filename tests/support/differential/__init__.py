@@ -3,4 +3,4 @@
 Each module in SUBJECTS has `ACCEPTED`, the differences that it expects, and `async def generate(run)`.
 """
 
-SUBJECTS = ("signing", "hashes", "keys", "moving")
+SUBJECTS = ("encryption", "signing", "hashes", "keys", "moving")

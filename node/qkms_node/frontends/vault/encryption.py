@@ -24,10 +24,13 @@ UPSERT_TYPES = ("aes256-gcm96", "aes128-gcm96", "chacha20-poly1305", "rsa-2048",
 async def encrypt(call: VaultRequest) -> Envelope:
     """Encrypts; creates the key if there is none and the caller may create it."""
     name, convergent = call.key_name, fields.flag(call.body, "convergent_encryption")
+    kind = fields.text(call.body, "type") or UPSERT_TYPES[0]
 
     def decode(item: Body) -> ItemRequest:
-        if "plaintext" not in item:
+        # As in Vault, null is an empty plaintext only outside a batch.
+        if "plaintext" not in item or (item["plaintext"] is None and item is not call.body):
             raise InvalidField("plaintext", "is missing")
+        fields.read_bytes(item, "iv")  # which Vault checks, and then ignores
         return ItemRequest(name, _read_item(item), fields.read_bytes(item, "plaintext"))
 
     def encode(result: Result) -> dict[str, Any]:
@@ -39,7 +42,7 @@ async def encrypt(call: VaultRequest) -> Envelope:
     run = partial(_ENCRYPTED.call_each, call, call.api.transit_encryption.encrypt, decode, encode)
     results = await run()
     if _is_key_missing(results):
-        await _upsert(call, convergent=convergent, is_mixed=is_mixed)
+        await _upsert(call, kind, convergent=convergent, is_mixed=is_mixed)
         results = await run()
     return _ENCRYPTED.respond(call, results)
 
@@ -79,9 +82,9 @@ def _is_key_missing(results: Results) -> bool:
     return any(isinstance(result, QkmsError) and result.code == "KEY_NOT_FOUND" for result in results)
 
 
-async def _upsert(call: VaultRequest, *, convergent: bool, is_mixed: bool) -> None:
+async def _upsert(call: VaultRequest, kind: str, *, convergent: bool, is_mixed: bool) -> None:
     """Creates the key, which is derived if the request has a context."""
-    items, kind = _ENCRYPTED.read(call), fields.text(call.body, "type") or UPSERT_TYPES[0]
+    items = _ENCRYPTED.read(call)
     derived = bool(items[0].get("context"))
     if kind not in UPSERT_TYPES:
         raise InvalidField("type", f"is {kind[:40]!r}; encrypt creates keys of {', '.join(UPSERT_TYPES)}")
@@ -152,9 +155,16 @@ _NONCE = {"nonce": "is not supported: the node chooses nonces, as Vault does for
 _BINDING = {
     "context": "has up to 32,766 bytes. Keys that are not derived ignore it with a warning, but keys from other "
     "APIs or earlier releases bind it",
-    "associated_data": "has up to 64 KiB",
+    "associated_data": "has up to 64 KiB. A convergent version from Vault refuses to encrypt with it. With an RSA "
+    "key, it causes status 400 in a batch too",
 }
-_BATCH = {"batch_input": "has up to 1,000 items. A malformed item fails alone, where Vault answers 500"}
+_PADDING = f"{_ONLY_OAEP}. Empty means oaep"
+_BATCH = {
+    "batch_input": "has up to 1,000 items, with the weak types of other fields. Where Vault answers 500 for one "
+    "item, that item fails alone. A malformed item fails before its key is looked up. If only some items have a "
+    "context, an existing key warns where Vault refuses"
+}
+_FAILED_PADDING = f"{_ONLY_OAEP}. An item that fails for it causes status 400, not 200"
 _NO_IV = {"iv": "has no effect, as in Vault with these key types"}
 _NO_NONCE = {"nonce": "has no effect, as in Vault with keys made since 0.6.2"}
 
@@ -179,13 +189,11 @@ ROUTES = (
         {
             "plaintext": "has up to 2 MiB. If it is too long for an RSA key, the status is 400, not 500",
             **_BINDING,
-            "padding_scheme": _ONLY_OAEP,
+            "padding_scheme": _FAILED_PADDING,
             **_NO_IV,
-            "type": "applies if the key is created, and cannot be xchacha20-poly1305 or AES-CBC",
-            "convergent_encryption": "applies if the key is created. A convergent version from Vault refuses to "
-            "encrypt with associated_data",
-            "batch_input": f"{_BATCH['batch_input']}. Every failed item causes status 400. If only some "
-            "items have a context, an existing key warns where Vault refuses",
+            "type": "applies if the key is created; empty is the default. XChaCha20 and AES-CBC are refused",
+            "convergent_encryption": "applies if the key is created; otherwise a key that is not convergent warns",
+            **_BATCH,
         },
     ),
     Route(
@@ -195,7 +203,8 @@ ROUTES = (
         f"{_TO_DECRYPT} batch_input {PARTIAL_STATUS}",
         notes={
             "ciphertext": "causes status 400, not 500, if an RSA key cannot decrypt it",
-            "padding_scheme": _ONLY_OAEP,
+            "associated_data": "causes status 400 with an RSA key, in a batch too",
+            "padding_scheme": _FAILED_PADDING,
             **_NO_NONCE,
             **_BATCH,
         },
@@ -208,7 +217,7 @@ ROUTES = (
         _NONCE,
         {
             "ciphertext": "is returned unchanged if it has the target version already",
-            "associated_data": "is bound as in encrypt; Vault cannot rewrap such data",
+            "associated_data": "is bound as in encrypt; Vault ignores it, and cannot rewrap such data",
             "decrypt_padding_scheme": _ONLY_OAEP,
             "encrypt_padding_scheme": _ONLY_OAEP,
             **_BATCH,
@@ -221,6 +230,10 @@ ROUTES = (
         generate_data_key,
         "bits context associated_data key_version padding_scheme",
         _NONCE,
-        {"associated_data": "is bound as in OpenBao; Vault ignores it", "padding_scheme": _ONLY_OAEP},
+        {
+            "bits": "is 256 if null",
+            "associated_data": "is bound as in OpenBao; Vault ignores it",
+            "padding_scheme": _PADDING,
+        },
     ),
 )

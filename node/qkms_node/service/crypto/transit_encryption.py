@@ -102,7 +102,7 @@ class TransitEncryption(Encryption):
         context = _choose_context(self._versions.select(key_id, item.target), item.context)
         selection, _ = self._admit(principal, action, key_id, item.target, None, context, implied_by)
         used = self._versions.to_protect_with(selection, ENCRYPTION, "encrypt")
-        _check_padding(used, item)
+        _check_options(used, item)
         require_context(used, context)
         return used, context
 
@@ -127,7 +127,7 @@ class TransitEncryption(Encryption):
         context = _choose_context(self._versions.select(key_id, item.source), item.context)
         selection, _ = self._admit(principal, action, key_id, item.source, None, context)
         used = self._versions.to_process(selection, ENCRYPTION, action.removeprefix("crypto."))
-        _check_padding(used, item)
+        _check_options(used, item)
         if formats.is_derived(used.key) and not context:
             raise InvalidField("context", f"is missing, which the derived key {key_id} needs")
         try:
@@ -176,11 +176,12 @@ def _choose_context(selection: Selection, given: Context) -> Context:
     return given if not key.transit or formats.VAULT_PAIR in (key.required_context or ()) else {}
 
 
-def _check_padding(used: Usable[Scheme], item: Item) -> None:
-    if item.oaep and used.key.algorithm not in PUBLIC_KEY_ENCRYPTION:
-        raise InvalidField(
-            "padding_scheme", f"is for RSA, but {used.key.key_id} has algorithm {used.key.algorithm}"
-        )
+def _check_options(used: Usable[Scheme], item: Item) -> None:
+    key = used.key
+    is_rsa = key.algorithm in PUBLIC_KEY_ENCRYPTION
+    if item.aad if is_rsa else item.oaep:
+        field = "associated_data" if is_rsa else "padding_scheme"
+        raise InvalidField(field, f"is not supported by {key.key_id}, which has algorithm {key.algorithm}")
 
 
 def _build_result(

@@ -1,0 +1,311 @@
+"""encrypt, decrypt, rewrap and datakey at a real node. Keys and ciphertexts from Vault are in vault.json."""
+
+import json
+from base64 import b64decode, b64encode
+
+import pytest
+from tests.unit.qkms_node.keys.test_key_vectors import cases
+
+from frontend_node import frontend_node
+from local_node import ALICE, ANYTHING, BOB
+from qkms.v1 import crypto_pb2, crypto_pb2_grpc
+from qkms_client import QkmsError, Rule
+from qkms_node.config import sections
+from qkms_node.service.crypto.transit_encryption import MAX_PLAINTEXT_BYTES
+from qkms_node.service.keys.versions import Versions
+
+MOVED = {case["title"]: case for case in cases("vault.json")}
+HI, A, B = "aGk=", "YQ==", "Yg=="
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with frontend_node(tmp_path, (ANYTHING,)) as started:
+        yield started
+
+
+def encode(value):
+    return b64encode(value).decode()
+
+
+def raw(made):
+    return b64decode(made["ciphertext"].split(":")[2])
+
+
+def without(item, name):
+    return {key: value for key, value in item.items() if key != name}
+
+
+async def refusal(node, path, **body):
+    response = await node.vault(f"transit/{path}", **body)
+    assert response.status_code == 400, response.text
+    return response.json()["errors"][0]
+
+
+async def decrypt(node, key, made, **body):
+    return (await node.transit(f"decrypt/{key}", ciphertext=made["ciphertext"], **body))["plaintext"]
+
+
+async def move_in(node, name):
+    response = await node.vault(f"transit/restore/{name}", backup=MOVED[name]["backup"])
+    assert response.is_success, response.text
+    return MOVED[name]["samples"]
+
+
+async def test_data_from_vault_survives_rotation_and_rewrap(node):
+    for name, case in MOVED.items():
+        samples = await move_in(node, name)
+        items = [without(sample, "plaintext") for sample in samples]
+        expected = [{"plaintext": sample["plaintext"], "reference": ""} for sample in samples]
+        assert (await node.transit(f"decrypt/{name}", batch_input=items))["batch_results"] == expected
+
+        # Between Vault's versions, the format stays.
+        moved_up = await node.transit(f"rewrap/{name}", **items[0])
+        assert (moved_up["key_version"], len(raw(moved_up))) == (2, len(raw(samples[0])))
+        again = await node.transit(f"encrypt/{name}", key_version=1, **without(samples[0], "ciphertext"))
+        assert (again["ciphertext"] == samples[0]["ciphertext"]) == (case["mode"] == "convergent")
+
+        await node.transit(f"keys/{name}/rotate")
+        rewrapped = (await node.transit(f"rewrap/{name}", batch_input=items))["batch_results"]
+        assert [len(raw(new)) - len(raw(old)) for new, old in zip(rewrapped, samples, strict=True)] == [49] * 3
+        await node.transit(f"keys/{name}/config", min_decryption_version=3)
+        native = [item | {"ciphertext": new["ciphertext"]} for item, new in zip(items, rewrapped, strict=True)]
+        assert (await node.transit(f"decrypt/{name}", batch_input=native))["batch_results"] == expected
+        assert "VERSION_TOO_OLD" in await refusal(node, f"decrypt/{name}", **items[0])
+        again = await node.transit(f"encrypt/{name}", **without(samples[2], "ciphertext"))
+        assert (again["ciphertext"] == rewrapped[2]["ciphertext"]) == (case["mode"] == "convergent")
+
+
+async def test_context_of_a_moved_plain_key_stays_ignored(node):
+    name = "aes256-gcm96-plain"
+    sample = (await move_in(node, name))[0]
+    await node.transit(f"keys/{name}/rotate")
+    for sent in ({}, {"context": A}):
+        rewrapped = await node.transit(f"rewrap/{name}", ciphertext=sample["ciphertext"], **sent)
+        for later in ({}, {"context": A}, {"context": B}):
+            assert await decrypt(node, name, rewrapped, **later) == sample["plaintext"]
+    response = await node.vault(f"transit/encrypt/{name}", plaintext=HI, context=A)
+    assert "context is ignored" in response.json()["warnings"][0]
+
+
+async def test_convergent_version_from_vault_never_encrypts_with_associated_data(node):
+    name = "aes256-gcm96-convergent"
+    sample = without((await move_in(node, name))[2], "plaintext")
+    bound = {"context": A, "associated_data": B}
+    assert "reuse a nonce" in await refusal(node, f"encrypt/{name}", plaintext=HI, **bound)
+    assert "reuse a nonce" in await refusal(node, f"datakey/wrapped/{name}", **bound)
+    assert "reuse a nonce" in await refusal(node, f"rewrap/{name}", key_version=1, **sample)
+    assert "context: is missing" in await refusal(node, f"decrypt/{name}", **without(sample, "context"))
+
+
+async def test_grpc_reads_vaults_format_but_never_writes_it(node):
+    name, admin = "aes256-gcm96-derived", node.admin
+    sample = (await move_in(node, name))[0]
+    context = {"context": sample["context"]}
+    await admin.update_key(name, allow_leases=True)
+    found = await admin.decrypt(name, raw(sample), context=context, version=1)
+    assert found.plaintext == b64decode(sample["plaintext"])
+    with pytest.raises(QkmsError, match="the only pair"):
+        await admin.decrypt(name, raw(sample), context=context | {"tenant": "7"}, version=1)
+
+    native_header = b"\x01" + (1).to_bytes(4, "big") + bytes(72)
+    calls = (
+        lambda: admin.encrypt(name, b"", context=context),
+        lambda: admin.generate_data_key(name, context=context),
+        lambda: admin.derive_key(name, context=context),
+        lambda: admin.derive_key(name, context=context, version=1),
+        lambda: admin.decrypt(name, native_header, context=context),
+        lambda: admin.rewrap(name, native_header, context=context),
+        lambda: lease(node, name, context),
+    )
+    for call in calls:
+        with pytest.raises(Exception, match=r"Vault's format.*rotate the key"):
+            await call()
+    await node.transit(f"keys/{name}/rotate")
+    made = await admin.encrypt(name, b"hi", context=context)
+    assert await decrypt(node, name, {"ciphertext": f"vault:v3:{encode(made.ciphertext)}"}, **context) == HI
+    assert len((await lease(node, name, context)).key) == 32
+
+
+async def lease(node, name, context):
+    request = crypto_pb2.LeaseKeyRequest(name=f"keys/{name}", context=context)
+    return await crypto_pb2_grpc.CryptoServiceStub(node.rpc).LeaseKey(request)
+
+
+async def test_native_convergent_key_converges_on_every_listener(node):
+    first = await node.transit("encrypt/index", plaintext=HI, context=A, convergent_encryption=True)
+    items = [{"plaintext": HI, "context": A} | change for change in ({}, {"context": B}, {"associated_data": A})]
+    results = (await node.transit("encrypt/index", batch_input=items))["batch_results"]
+    assert results[0]["ciphertext"] == first["ciphertext"]
+    assert len({raw(result)[5:29] for result in results}) == 3
+    assert (await node.admin.encrypt("index", b"hi", context={"context": A})).ciphertext == raw(first)
+    assert "context" in await refusal(node, "encrypt/index", plaintext=HI)
+
+
+@pytest.mark.parametrize(
+    ("settings", "why"),
+    [({"convergent_encryption": True}, "is convergent"), ({"type": "chacha20-poly1305"}, "CHACHA20_POLY1305")],
+)
+async def test_keys_that_a_service_would_misuse_are_not_leased(node, settings, why):
+    await node.transit("encrypt/index", plaintext=HI, context=A, **settings)
+    with pytest.raises(Exception, match=why):  # noqa: PT012
+        await node.admin.update_key("index", allow_leases=True)
+        await lease(node, "index", {"context": A})
+
+
+async def test_keys_of_other_apis_bind_the_context(node):
+    await node.admin.create_key("orders")
+    made = await node.transit("encrypt/orders", plaintext=HI, context=A)
+    assert (await node.admin.decrypt("orders", raw(made), context={"context": A})).plaintext == b"hi"
+    for wrong in ({}, {"context": B}):
+        assert "CIPHERTEXT_REJECTED" in await refusal(
+            node, "decrypt/orders", ciphertext=made["ciphertext"], **wrong
+        )
+
+
+async def test_context_that_grpc_bound_stays_bound(node):
+    await node.transit("keys/letters")
+    made = await node.admin.encrypt("letters", b"hi", context={"context": A})
+    await node.transit("keys/letters/rotate")
+    rewrapped = await node.transit("rewrap/letters", ciphertext=f"vault:v1:{encode(made.ciphertext)}", context=A)
+    assert await decrypt(node, "letters", rewrapped, context=A) == HI
+    assert "CIPHERTEXT_REJECTED" in await refusal(node, "decrypt/letters", **rewrapped)
+
+
+async def test_ignored_context_satisfies_no_policy(tmp_path):
+    async with frontend_node(tmp_path, (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)) as node:
+        await node.admin.create_policy("bob", [Rule(("keys.*",)), Rule(("crypto.*",), context_keys=("context",))])
+        await node.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
+        for name, derived, status in (("plain", False, 403), ("derived", True, 200)):
+            await node.transit(f"keys/{name}", derived=derived)
+            batch = [{"plaintext": HI, "context": A}] * 2
+            assert (await node.vault(f"transit/encrypt/{name}", batch_input=batch)).status_code == status
+
+
+async def test_key_version_encrypts_down_to_the_minimum(node):
+    await node.transit("keys/letters")
+    for _ in range(3):
+        await node.transit("keys/letters/rotate")
+    latest = await node.transit("encrypt/letters", plaintext=HI)
+    requests = {
+        "encrypt": {"plaintext": HI},
+        "rewrap": {"ciphertext": latest["ciphertext"]},
+        "datakey/wrapped": {},
+    }
+    await node.transit("keys/letters/config", min_encryption_version=2)
+    await node.admin.disable_version("letters", 3)
+    for path, body in requests.items():
+        made = await node.transit(f"{path}/letters", key_version="2", **body)
+        assert (made["key_version"], made["ciphertext"][:9]) == (2, "vault:v2:")
+        assert await decrypt(node, "letters", made)
+        for version, code in ((1, "VERSION_TOO_OLD"), (3, "VERSION_DISABLED"), (5, "VERSION_NOT_FOUND")):
+            assert code in await refusal(node, f"{path}/letters", key_version=version, **body)
+    assert await node.transit("rewrap/letters", ciphertext=latest["ciphertext"]) == latest
+    assert "does not verify" in await refusal(
+        node, "rewrap/letters", ciphertext=latest["ciphertext"], associated_data=A
+    )
+
+
+async def test_rsa_keys_encrypt_rewrap_and_make_data_keys(node):
+    made = await node.transit("encrypt/rsa", plaintext=HI, type="rsa-2048", padding_scheme="oaep")
+    key = await node.transit("datakey/plaintext/rsa", bits=512)
+    await node.transit("keys/rsa/rotate")
+    for old, plaintext in ((made, HI), (key, key["plaintext"])):
+        new = await node.transit("rewrap/rsa", ciphertext=old["ciphertext"], decrypt_padding_scheme="oaep")
+        assert (new["key_version"], len(raw(new)), await decrypt(node, "rsa", new)) == (2, 256, plaintext)
+    assert "padding oracle" in await refusal(node, "decrypt/rsa", padding_scheme="pkcs1v15", **made)
+    assert "is not supported" in await refusal(node, "encrypt/rsa", plaintext=HI, associated_data=A)
+    assert "the limit is 190" in await refusal(node, "encrypt/rsa", plaintext=encode(bytes(191)))
+
+
+async def test_refused_upserts_create_nothing(node):
+    for body in (
+        {"plaintext": "!"},
+        {"type": "ed25519"},
+        {"convergent_encryption": True},
+        {"key_version": 2},
+        {"nonce": "A" * 16},
+        {"padding_scheme": "pkcs1v15"},
+        {"padding_scheme": "oaep"},
+        {"type": "rsa-2048", "associated_data": A},
+        {"batch_input": [{"plaintext": HI}, {"plaintext": HI, "context": A}]},
+        {"batch_input": [{"plaintext": HI}], "convergent_encryption": "true"},
+        {"batch_input": [{"plaintext": HI}], "partial_failure_response_code": "x"},
+    ):
+        await refusal(node, "encrypt/new", **{"plaintext": HI} | body)
+    assert (await node.vault("transit/keys/new", "GET")).status_code == 404
+
+
+async def test_batches_report_each_item(node):
+    made = await node.transit("encrypt/letters", plaintext="")
+    items = [{"ciphertext": made["ciphertext"], "reference": "good"}, {"ciphertext": "x"}, {}]
+    for path, body, status in (
+        ("rewrap", {}, 200),
+        ("decrypt", {}, 400),
+        ("decrypt", {"partial_failure_response_code": 207}, 207),
+        ("decrypt", {"partial_failure_response_code": 100}, 400),
+    ):
+        response = await node.vault(f"transit/{path}/letters", batch_input=items, **body)
+        results = response.json()["data"]["batch_results"]
+        assert response.status_code == status
+        assert [(each["reference"], "error" in each) for each in results] == [
+            ("good", False),
+            ("", True),
+            ("", True),
+        ]
+    assert "KEY_NOT_FOUND" in await refusal(node, "rewrap/missing", batch_input=items)
+
+    items = [{"plaintext": HI}, {"plaintext": HI, "nonce": "A" * 16}, {"plaintext": HI, "context": A}]
+    response = await node.vault(
+        "transit/encrypt/letters", batch_input=items, key_version=1, convergent_encryption=1
+    )
+    assert ["error" in each for each in response.json()["data"]["batch_results"]] == [False, True, False]
+    for warned in ("[key_version]", "is not convergent", "in all items"):
+        assert warned in " ".join(response.json()["warnings"])
+
+
+async def test_requests_of_ceph(node):
+    """RGW sends the object's ARN as context, and its token twice. S3 allows names of 1,024 bytes."""
+    context = encode(json.dumps({"aws:s3:arn": "arn:aws:s3:::bucket/" + "\u00e4" * 512}).encode())
+
+    async def post(path, **body):
+        headers = [("X-Vault-Token", node.token)] * 2
+        url = node.url("vault", f"v1/transit/{path}")
+        response = await node.plain.post(url, content=json.dumps(body), headers=headers)
+        assert response.status_code == 200, response.text
+        return response.json()["data"]
+
+    await post("keys/sse-kms")
+    await post("keys/sse-s3", type="chacha20-poly1305", derived=True)
+    for key in ("sse-kms", "sse-s3"):
+        made = await post(f"datakey/plaintext/{key}", context=context)
+        assert len(b64decode(made["plaintext"])) == 32
+        found = await post(f"decrypt/{key}", context=context, ciphertext=made["ciphertext"])
+        assert found == {"plaintext": made["plaintext"]}
+    assert "does not verify" in await refusal(node, "decrypt/sse-s3", ciphertext=made["ciphertext"], context=A)
+
+
+async def test_the_largest_request_can_be_rewrapped_and_decrypted(tmp_path):
+    async with frontend_node(tmp_path, limits=sections.LimitsSection(max_buffered_mib=64)) as node:
+        plaintext = encode(bytes(MAX_PLAINTEXT_BYTES))
+        bound = {"context": encode(bytes(32_766)), "associated_data": encode(bytes(65_536))}
+        made = await node.transit("encrypt/files", plaintext=plaintext, **bound)
+        await node.transit("keys/files/rotate")
+        made = await node.transit("rewrap/files", ciphertext=made["ciphertext"], **bound)
+        assert await decrypt(node, "files", made, **bound) == plaintext
+        for name, size in (("plaintext", MAX_PLAINTEXT_BYTES), ("context", 32_766), ("associated_data", 65_536)):
+            body = {"plaintext": "", "context": A, name: encode(bytes(size + 1))}
+            assert str(size) in await refusal(node, "encrypt/files", **body)
+
+
+async def test_data_that_earlier_nodes_cannot_decrypt_waits_for_the_upgrade(node, monkeypatch):
+    await node.admin.create_key("orders")
+    monkeypatch.setattr(Versions, "read_cluster_version", lambda _: 8)
+    await node.transit("encrypt/orders", plaintext=encode(bytes(65_536)), context=encode(bytes(192)))
+    for body in ({"plaintext": encode(bytes(65_537))}, {"plaintext": "", "context": encode(bytes(193))}):
+        assert "cluster version 9" in await refusal(node, "encrypt/orders", **body)
+
+
+async def test_a_null_plaintext_in_a_batch_is_not_encrypted(node):
+    response = await node.vault("transit/encrypt/letters", batch_input=[{"plaintext": None}, {"plaintext": ""}])
+    assert ["error" in each for each in response.json()["data"]["batch_results"]] == [True, False]
