@@ -1,4 +1,4 @@
-"""Tokens, KMIP's Revoke and exports while nodes of a0bb15a and of this release share a cluster, and afterwards."""
+"""Tokens, KMIP and exports while nodes of a0bb15a and of this release share a cluster, and afterwards."""
 
 import tomllib
 from contextlib import nullcontext
@@ -14,9 +14,10 @@ from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tests.integration.conftest import MakeWorld
+from tests.integration.shared_cluster.test_kmip_clients import named
 
 import released
-from pykmip import KmipOperationFailure, ProxyKmipClient, enums
+from pykmip import KmipOperationFailure, ProxyKmipClient, SymmetricKey, enums
 from qkms.crypto.clouds import Cloud
 from qkms_client import Client, VersionState, errors, load_profile
 from qkms_dev.cluster.driver import Cluster
@@ -82,11 +83,14 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
         def log_in(address: str) -> str:
             return connect(address).adapter.post("/v1/auth/cert/login")["auth"]["client_token"]
 
-        def revoke_over_kmip() -> VersionState:
+        def connect_kmip(node: int = 0) -> ProxyKmipClient:
             (empty := tmp_path / "pykmip.conf").touch()
-            host, _, port = kmip["address"].rpartition(":")
+            host, _, port = kmip["addresses"][node].rpartition(":")
             files = {"ca": kmip["ca"], "cert": kmip["certificate"], "key": kmip["private_key"]}
-            with ProxyKmipClient(host, int(port), config_file=str(empty), **files) as client:
+            return ProxyKmipClient(host, int(port), config_file=str(empty), **files)
+
+        def revoke_over_kmip() -> VersionState:
+            with connect_kmip() as client:
                 uid = client.create(enums.CryptographicAlgorithm.AES, 256)
                 client.activate(uid)
                 client.revoke(enums.RevocationReasonCode.SUPERSEDED, uid)
@@ -94,6 +98,17 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
                     client.activate(uid)
             return next(iter(world.payments.list_versions(uid))).state
 
+        with connect_kmip() as at_new, connect_kmip(2) as at_old:
+            disks = {
+                "old": at_old.create(enums.CryptographicAlgorithm.AES, 256, name="old"),
+                "new": at_new.register(
+                    SymmetricKey(enums.CryptographicAlgorithm.AES, 256, bytes(range(32)), name="new")
+                ),
+            }
+            materials = {name: at_new.get(uid).value for name, uid in disks.items()}
+            assert materials == {
+                name: at_old.get(*at_old.locate(attributes=[named(name)])).value for name in disks
+            }
         periodic = world.operator.create_token(SERVICE, ttl=10 * MINUTE).token
         logins = [log_in(new), log_in(old)]
         for token in (periodic, *logins):
@@ -123,4 +138,8 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
             assert connect(old, token).auth.token.lookup_self()["data"]["explicit_max_ttl"] == 0
         assert connect(new, log_in(old)).auth.token.lookup_self()["data"]["explicit_max_ttl"] > 0
         assert revoke_over_kmip() is VersionState.DEACTIVATED
+        with connect_kmip(2) as client:
+            for name, uid in disks.items():
+                client.modify_attribute(uid, attribute=named(f"{name} disk"))
+                assert client.get(*client.locate(attributes=[named(f"{name} disk")])).value == materials[name]
         observer.wait_agreement()

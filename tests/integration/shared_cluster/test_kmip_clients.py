@@ -92,6 +92,9 @@ def test_a_disk_key_from_its_creation_to_its_end(client_of, healthy, version):
         assert client.locate(attributes=[named(name)]) == [heir]
         assert client.get(heir).value != material
         client.revoke(enums.RevocationReasonCode.CESSATION_OF_OPERATION, uid)
+        for each, expected in ((uid, "Deactivation Date"), (heir, "Name")):
+            decoded = {attribute.attribute_name.value for attribute in client.get_attributes(each)[1]}
+            assert {expected, "Digest", "Lease Time"} <= decoded <= set(client.get_attribute_list(each))
         client.destroy(uid)
         assert refusal(lambda: client.get(uid)) is enums.ResultReason.ITEM_NOT_FOUND
 
