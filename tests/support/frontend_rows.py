@@ -15,7 +15,7 @@ import grpc.aio
 from google.protobuf.message_factory import GetMessageClass
 from google.rpc import error_details_pb2, status_pb2
 
-from kmip_node import SYMMETRIC, creation, named
+from kmip_node import SYMMETRIC, attribute, creation, named
 from kmip_requests import fields as build_fields
 from kmip_requests import template
 from local_node import ALICE, BOB
@@ -363,6 +363,11 @@ def _list_kmip_rows():
         block = structure(Tag.KEY_BLOCK, [Item(Tag.KEY_FORMAT_TYPE, Type.ENUMERATION, RAW), value])
         return [SYMMETRIC, creation(named(str(uuid4())))[2], structure(Tag.SYMMETRIC_KEY, [block])]
 
+    def with_uid(field):
+        return lambda subject: [kmip_uid(subject), field]
+
+    custom, one_unit = attribute("x-disk", "7"), Item(Tag.USAGE_LIMITS_COUNT, Type.LONG, 1)
+    reference = structure(Tag.ATTRIBUTE_REFERENCE, custom.value[:1])
     compromise = structure(
         Tag.REVOCATION_REASON, [Item(Tag.REVOCATION_REASON_CODE, Type.ENUMERATION, KEY_COMPROMISE)]
     )
@@ -370,12 +375,20 @@ def _list_kmip_rows():
     return [
         row(Operation.CREATE, "CreateKey", "keys.create", lambda _: creation(named(str(uuid4())))[1:]),
         row(Operation.REGISTER, "CreateKey", "keys.create", register),
-        row(Operation.REGISTER, "UpdateKey", "keys.update", register, label="REGISTER, last step"),
+        row(Operation.REGISTER, "CreateKey", "keys.import", register, label="REGISTER, import"),
         row(Operation.REKEY, "CreateKey", "keys.create"),
         row(Operation.LOCATE, "ListKeys", "keys.list", lambda _: []),
         row(Operation.GET, "ExportVersion", "keys.export", use=PROCESS),
         row(Operation.GET_ATTRIBUTES, "GetKey", "keys.get"),
         row(Operation.GET_ATTRIBUTE_LIST, "GetKey", "keys.get"),
+        row(Operation.CHECK, "GetKey", "keys.get"),
+        row(Operation.OBTAIN_LEASE, "GetKey", "keys.get"),
+        row(Operation.GET_USAGE_ALLOCATION, "UpdateKey", "keys.export", with_uid(one_unit)),
+        row(Operation.ADD_ATTRIBUTE, "UpdateKey", "keys.update", with_uid(custom)),
+        row(Operation.MODIFY_ATTRIBUTE, "UpdateKey", "keys.update", with_uid(custom)),
+        row(Operation.SET_ATTRIBUTE, "UpdateKey", "keys.update", with_uid(structure(Tag.NEW_ATTRIBUTE, [custom]))),
+        row(Operation.DELETE_ATTRIBUTE, "UpdateKey", "keys.update", with_uid(reference)),
+        row(Operation.ADJUST_ATTRIBUTE, "UpdateKey", "keys.update", with_uid(reference)),
         row(Operation.ACTIVATE, "UpdateKey", "keys.update"),
         row(Operation.REVOKE, "DeactivateVersion", "keys.disable"),
         row(

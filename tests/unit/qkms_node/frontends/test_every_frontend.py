@@ -12,26 +12,31 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 from tests.unit.qkms_node.api.test_outdated_ledger import isolate, lag
 
 from frontend_node import frontend_node
 from frontend_rows import ALGORITHMS, DATA, PROCESS, PROTECT, TEXT, UNTOLD, Subject, kmip_uid, list_rows
 from kmip_node import attribute
+from kmip_objects import registration
 from ledger_world import request
 from local_node import ALICE, BOB
 from qkms.access_patterns import ACTIONS
 from qkms.v1 import key_pb2, key_pb2_grpc
 from qkms_client import RateLimit, Rule
 from qkms_node.api import pipeline
+from qkms_node.api.caller import Caller
 from qkms_node.audit import refusals
 from qkms_node.audit.chain_files import ChainFiles
 from qkms_node.config import sections
 from qkms_node.config.listeners import list_listeners
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip.names import Operation, Tag
+from qkms_node.frontends.kmip.objects import Objects
 from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.frontends.vault.api import ROUTES
 from qkms_node.ledger import commands
+from qkms_node.ledger.kmip.records import Usage
 
 EVERYTHING = Rule(("*",))
 MAX_CALLS = 4
@@ -184,12 +189,45 @@ async def pre_active(node, subject):
     return lambda row: row.use and ("VERSION_STAGED" if row.names_version else "NO_PRIMARY_VERSION")
 
 
+async def restrict(node, subject, **restrictions):
+    """Gives the object attributes that would have kept it from making the subject's ciphertexts."""
+
+    def change(one):
+        return replace(one.record, restrictions=replace(one.record.restrictions, **restrictions))
+
+    await Objects(node.api).change(Caller("kmip", ALICE.uri), subject.keys["aes"], change)
+
+
 async def pre_active_in_kmip(node, subject):
-    key = await node.admin.get_key(subject.keys["aes"])
-    await node.admin.update_key(key, labels={**key.labels, "kmip-activated": str(int(time.time()) + 3_600)})
-    return lambda row: (
-        "VERSION_STAGED" if row.label.endswith(REWRAPS) else by_use("VERSION_STAGED", "OK", "aes")(row)
-    )
+    await restrict(node, subject, activate_s=int(time.time()) + 3_600)
+    return lambda row: row.action != "keys.export" and by_use("VERSION_STAGED", "VERSION_STAGED", "aes")(row)
+
+
+async def past_protect_stop_date(node, subject):
+    await restrict(node, subject, protect_stop_s=1)
+    refused = "VERSION_DISABLED"
+    return lambda row: refused if row.label.endswith(REWRAPS) else by_use(refused, "OK", "aes")(row)
+
+
+async def usage_mask_only_to_sign(node, subject):
+    await restrict(node, subject, usage=int(Usage.SIGN))
+    refused = "ALGORITHM_UNSUITABLE"
+    return lambda row: by_use(refused, "OK" if row.action == "keys.export" else refused, "aes")(row)
+
+
+async def not_extractable(node, subject):
+    await restrict(node, subject, extractable=False)
+    return lambda row: by_use("OK", "NOT_EXPORTABLE" if row.action == "keys.export" else "OK", "aes")(row)
+
+
+async def sensitive(node, subject):
+    await restrict(node, subject, sensitive=True)
+
+    def expect(row):
+        is_refused = row.label == "GET" or "/export/" in row.label
+        return by_use("OK", "NOT_EXPORTABLE" if is_refused else "OK", "aes")(row)
+
+    return expect
 
 
 async def revoked_in_kmip(node, subject):
@@ -243,9 +281,17 @@ REWRAPS = ("Rewrap", "rewrap/KEY")
 """These process, and then protect."""
 NEED_NO_PERMISSION_FOR_THEIR_OWN = ("ListGrants", "RevokeGrant")
 PER_ACTION = (only_its_own_action_allowed, denied, rate_limited)
+OF_OBJECTS = (
+    pre_active_in_kmip,
+    revoked_in_kmip,
+    past_protect_stop_date,
+    usage_mask_only_to_sign,
+    not_extractable,
+    sensitive,
+)
 CONDITIONS = (
     *(allowed, *PER_ACTION, concurrency_limit, tenant_quota, expired_credential, audit_failure, sealed, stale),
-    *(pre_active, pre_active_in_kmip, revoked_in_kmip, disabled_key, disabled_version, compromised),
+    *(pre_active, *OF_OBJECTS, disabled_key, disabled_version, compromised),
     *(compromised_but_decrypting, minimum_version, missing_context, witness),
 )
 BEFORE_THE_HANDLER = (concurrency_limit, expired_credential, audit_failure)
@@ -291,7 +337,7 @@ async def test_frontends_agree(node, condition, monkeypatch):
     monkeypatch.setattr(
         audit, "write", lambda records, **how: node.recorded.extend(records) or write(records, **how)
     )
-    is_object = condition in (pre_active_in_kmip, revoked_in_kmip)
+    is_object = condition in OF_OBJECTS
     uid = (await node.kmip.create(attribute("Activation Date", 1, Type.TIME))).value if is_object else ""
     subject, rows = await create_subject(node, "team.", uid), list_rows(node.api)
     groups = [(rows, ())]
@@ -338,6 +384,9 @@ async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
     await node.admin.update_policy("bob", [Rule(("keys.*", "crypto.*"))])
     for row in sorted(rows, key=lambda row: row.frontend != "kmip"):
         await row.send(node, subject)
+    with monkeypatch.context() as patch:  # as before cluster version 9
+        patch.setattr(node.api.objects, "keeps_records", lambda: False)
+        await node.kmip.call(*registration())
     await node.xks("health")
     await node.vault("auth/token/lookup-self", by_token=True)
     await node.transit("keys/derived", type="ed25519", derived=True, exportable=True)
@@ -368,7 +417,7 @@ async def test_policies_that_sufficed_for_kmip_and_vault_still_do(node):
         await node.admin.update_policy("bob", [Rule((action,))])
         served = {str(row) for row in rows if row.use and await row.send(node, subject) == "OK"}
         implied = {str(row) for row in rows if row.use and sufficed(row)}
-        own = {str(row) for row in rows if row.action == action and "export/" not in row.label}
+        own = {str(row) for row in rows if row.use and row.action == action and "export/" not in row.label}
         assert implied
         assert served == implied | own
 
