@@ -176,6 +176,11 @@ def test_vaults_command_line_manages_keys(run, new_key_id):
     )
     assert key in run(vault, "list", "transit/keys")
 
+    encrypt = f'echo hi | base64 | "$0" write -field=ciphertext transit/encrypt/{key} key_version=1 plaintext=-'
+    ciphertext = run("sh", "-c", encrypt, vault)
+    assert ciphertext.startswith("vault:v1:")
+    assert run(vault, "write", "-field=plaintext", f"transit/decrypt/{key}", f"ciphertext={ciphertext}") == "aGkK"
+
 
 def test_sops_encrypts_files(run, faces, new_key_id, tmp_path):
     sops, key, secrets = program("sops"), new_key_id(), tmp_path / "secrets.json"
