@@ -267,7 +267,10 @@ async def minimum_version(node, subject):
     for key in subject.keys.values():
         await node.admin.rotate_key(key)
         await node.admin.update_key(key, min_decrypt_version=2, min_encrypt_version=2)
-    return lambda row: by_use("VERSION_TOO_OLD" if row.names_version else "OK", "VERSION_TOO_OLD")(row)
+    named = {"vault": "VERSION_TOO_OLD", "kmip": "VERSION_CONFLICT"}  # only Vault's API protects with old versions
+    return lambda row: by_use(
+        named[row.listener] if row.names_version and row.use == PROTECT else "OK", "VERSION_TOO_OLD"
+    )(row)
 
 
 async def missing_context(node, subject):
