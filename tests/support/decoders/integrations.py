@@ -14,7 +14,7 @@ from qkms_node.frontends.vault import api as vault_api
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.xks import credentials, signature
 from qkms_node.frontends.xks import requests as xks
-from qkms_node.ledger.kmip import labels
+from qkms_node.ledger.kmip import index, labels
 from qkms_node.service.crypto import xks as cipher
 from signed_by_aws import CALLER
 
@@ -59,8 +59,11 @@ DECODERS = (
     ),
     Decoder(
         "labels of a KMIP object",
-        ("qkms_node.ledger.kmip.labels",),
-        lambda raw: labels.decode_labels({f"{labels.METADATA}-0": raw.decode("latin-1")}),
+        ("qkms_node.ledger.kmip.labels", "qkms_node.ledger.kmip.index"),
+        lambda raw: [
+            list(index.list_terms(each))
+            for each in labels.decode_labels({f"{labels.METADATA}-0": raw.decode("latin-1")}).attributes
+        ],
         b"QgElAQAAABBCAFYHAAAAAWEAAAAAAAAA",
         (labels.DamagedLabels,),
     ),

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
+from qkms_node.api.convert.kmip_objects import KmipRecord, ManagedObject, Shape, compute_own_state
 from qkms_node.api.handlers.kmip_objects import Lookup
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
@@ -16,11 +17,8 @@ from qkms_node.frontends.kmip.key_formats import digest_input
 from qkms_node.frontends.kmip.names import SHA_256, Operation, Reason, State, Tag, Version
 from qkms_node.frontends.kmip.objects import require_undestroyed
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
-from qkms_node.frontends.kmip.states import compute_own_state
 from qkms_node.frontends.kmip.templates import DATES, define, set_instances
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, structure
-from qkms_node.ledger.kmip.records import KmipRecord, Shape
-from qkms_node.service.kmip.objects import ManagedObject
 
 INCREMENT, DECREMENT, NEGATE = 1, 2, 3
 _RANGES = {

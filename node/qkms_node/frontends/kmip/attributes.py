@@ -7,12 +7,12 @@ converted to the second form.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from qkms_node.api.convert.kmip_objects import KmipRecord
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, NAME
 from qkms_node.frontends.kmip.fields import check_fields, format_tag
 from qkms_node.frontends.kmip.names import NAME_TYPES, TEXT_NAME, Tag, Version
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode, structure
-from qkms_node.ledger.kmip.records import KmipRecord
 
 _TAGS = {format_tag(tag): tag for tag in Tag if tag not in (Tag.ATTRIBUTE, Tag.CUSTOM_ATTRIBUTE)}
 

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from qkms.key_ids import join_object_id, tenant_of
 from qkms_node.api.call import new_id
+from qkms_node.api.convert.kmip_objects import KmipRecord, Restrictions, Shape, is_object
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.description import list_labelled
@@ -16,8 +17,6 @@ from qkms_node.frontends.kmip.objects import require_undestroyed
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.templates import DATES, build_record, fill_record, read_value, set_instances
 from qkms_node.frontends.kmip.ttlv import Item, Type, encode
-from qkms_node.ledger.kmip.labels import is_object
-from qkms_node.ledger.kmip.records import KmipRecord, Restrictions, Shape
 
 _ATTRIBUTES = (Tag.TEMPLATE_ATTRIBUTE, Tag.ATTRIBUTES)
 _STORAGE = {Tag.PROTECTION_STORAGE_MASKS: "is not supported: all objects are stored alike"}

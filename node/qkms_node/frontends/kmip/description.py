@@ -3,16 +3,13 @@
 from collections.abc import Callable
 from typing import Any
 
+from qkms_node.api.convert.kmip_objects import CUSTOM, DEFAULT_USAGE, GROUP, ManagedObject, compute_state
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, Setter
 from qkms_node.frontends.kmip.attributes import Id, build_custom, build_link, build_name, group, list_stored
 from qkms_node.frontends.kmip.enumerations import LinkType, ObjectType
 from qkms_node.frontends.kmip.names import State, Tag
-from qkms_node.frontends.kmip.states import compute_state
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode
-from qkms_node.keys.grade import Grade
-from qkms_node.ledger.kmip.labels import CUSTOM, DEFAULT_USAGE, GROUP
-from qkms_node.service.kmip.objects import ManagedObject
 
 LEASE_S = 3600
 """How long a client should use an object before it asks about it again."""
@@ -46,7 +43,7 @@ def list_instances(one: ManagedObject, key: Id, now_s: float) -> list[Item]:
         stored = list_stored(one.record, key)
     except Malformed as error:
         raise _damaged(one, error) from None
-    if key == Tag.ORIGINAL_CREATION_DATE and not stored and _is_generated(one):
+    if key == Tag.ORIGINAL_CREATION_DATE and not stored and one.is_generated:
         return [Item(Tag.ORIGINAL_CREATION_DATE, Type.TIME, one.key.create_ms // 1000)]
     if key == Tag.LINK:
         links = {
@@ -70,10 +67,6 @@ def list_labelled(one: ManagedObject) -> list[Item]:
 
 def _damaged(one: ManagedObject, error: Malformed) -> InvalidField:
     return InvalidField(one.uid, f"has damaged labels ({error}); ask an operator to repair them")
-
-
-def _is_generated(one: ManagedObject) -> bool:
-    return one.record.of_new_pair or (one.version is not None and one.version.grade is not Grade.IMPORTED)
 
 
 def _read_usage(one: ManagedObject) -> int | None:
@@ -146,6 +139,6 @@ _VALUES: dict[int, Callable[[ManagedObject], Any]] = {
     Tag.DESTROY_DATE: lambda one: one.record.destroy_s,
     Tag.REVOCATION_REASON: _read_revocation,
     Tag.LEASE_TIME: lambda _: LEASE_S,
-    Tag.RANDOM_NUMBER_GENERATOR: lambda one: UNSPECIFIED_RNG if _is_generated(one) else None,
+    Tag.RANDOM_NUMBER_GENERATOR: lambda one: UNSPECIFIED_RNG if one.is_generated else None,
 }
 """For each attribute with one instance: its value, or None."""

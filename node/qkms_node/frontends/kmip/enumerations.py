@@ -43,12 +43,6 @@ class Reason(IntEnum):
     GENERAL_FAILURE = 0x100
 
 
-class State(IntEnum):
-    """States of an object."""
-
-    PRE_ACTIVE, ACTIVE, DEACTIVATED, COMPROMISED, DESTROYED, DESTROYED_COMPROMISED = range(1, 7)
-
-
 class ObjectType(IntEnum):
     """Types of objects."""
 

@@ -2,6 +2,7 @@
 
 import time
 
+from qkms_node.api.convert.kmip_objects import Shape
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes, key_formats, wrapping
 from qkms_node.frontends.kmip.description import describe
@@ -11,7 +12,6 @@ from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, ser
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.templates import build_record, read_value
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
-from qkms_node.ledger.kmip.records import Shape
 
 OBJECT_TYPES = (
     *(ObjectType.SYMMETRIC_KEY, ObjectType.PUBLIC_KEY, ObjectType.PRIVATE_KEY),

@@ -13,13 +13,13 @@
 
 from msgspec.structs import replace
 
+from qkms_node.api.convert.kmip_objects import Shape
 from qkms_node.api.convert.mechanisms import HMAC_KEY_SIZES, encode_pkcs1, parse_rsa_key
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, ObjectType, Reason
 from qkms_node.frontends.kmip.fields import Failure, check_fields, declare, format_name
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
-from qkms_node.ledger.kmip.records import Shape
 
 STORED = "SECRET_DATA"
 TRANSPARENT = declare("Key Material of a Transparent Symmetric Key", Tag.KEY)

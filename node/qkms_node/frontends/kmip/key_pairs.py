@@ -4,6 +4,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from qkms_node.api.convert.kmip_objects import KmipRecord, Shape
 from qkms_node.api.convert.mechanisms import RSA_BITS
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.kmip import attributes
@@ -13,7 +14,6 @@ from qkms_node.frontends.kmip.operations import Payload, Request, serve
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.templates import build_record, read_value
 from qkms_node.frontends.kmip.ttlv import Item, Type
-from qkms_node.ledger.kmip.records import KmipRecord, Shape
 
 _COMMON = (Tag.COMMON_TEMPLATE_ATTRIBUTE, Tag.COMMON_ATTRIBUTES)
 _PRIVATE = (Tag.PRIVATE_KEY_TEMPLATE_ATTRIBUTE, Tag.PRIVATE_KEY_ATTRIBUTES)

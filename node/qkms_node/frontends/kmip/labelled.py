@@ -10,9 +10,9 @@ from qkms.v1 import key_pb2 as pb
 from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
+from qkms_node.api.convert.kmip_objects import NAME, REPLACES
 from qkms_node.api.handlers.kmip_objects import Material
 from qkms_node.errors import QkmsError
-from qkms_node.ledger.kmip.labels import NAME, REPLACES
 
 MIN_STALENESS = Duration(nanos=1_000_000)
 

@@ -2,6 +2,7 @@
 
 import time
 
+from qkms_node.api.convert.kmip_objects import Revocation, Usage, compute_state
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.description import LEASE_S, list_instances
 from qkms_node.frontends.kmip.enumerations import RevocationReason
@@ -9,9 +10,7 @@ from qkms_node.frontends.kmip.fields import Failure, check_fields, declare
 from qkms_node.frontends.kmip.names import Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.objects import require_protecting, require_undestroyed
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
-from qkms_node.frontends.kmip.states import compute_state
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
-from qkms_node.ledger.kmip.records import Revocation, Usage
 
 MAX_MESSAGE = 1_024
 REASON = declare("Revocation Reason", Tag.REVOCATION_REASON_CODE, Tag.REVOCATION_MESSAGE)

@@ -4,6 +4,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from qkms_node.api.convert.kmip_objects import Candidates, ManagedObject, compute_state, list_terms
 from qkms_node.api.handlers.kmip_objects import Search
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes
@@ -12,10 +13,7 @@ from qkms_node.frontends.kmip.attributes import Id
 from qkms_node.frontends.kmip.description import list_instances
 from qkms_node.frontends.kmip.names import NAME_TYPES, Operation, State, Tag
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
-from qkms_node.frontends.kmip.states import compute_state
 from qkms_node.frontends.kmip.ttlv import Item, Type, encode
-from qkms_node.ledger.kmip.index import list_terms
-from qkms_node.service.kmip.objects import Candidates, ManagedObject
 
 ONLINE, DESTROYED = 1, 4
 """Bits of the Storage Status Mask. Nothing is ever archived."""

@@ -1,8 +1,8 @@
 """KMIP's tags and enumerations under one import, and a few of its other numbers."""
 
+from qkms_node.api.convert.kmip_objects import State as State
 from qkms_node.frontends.kmip.enumerations import Operation as Operation
 from qkms_node.frontends.kmip.enumerations import Reason as Reason
-from qkms_node.frontends.kmip.enumerations import State as State
 from qkms_node.frontends.kmip.tags import Tag as Tag
 
 Version = tuple[int, int]

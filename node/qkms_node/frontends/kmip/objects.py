@@ -16,6 +16,17 @@ from qkms.v1 import key_pb2 as pb
 from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.catalog import Api
+from qkms_node.api.convert.kmip_objects import (
+    ACTIVATED,
+    DEACTIVATED,
+    KmipRecord,
+    ManagedObject,
+    Revocation,
+    compute_own_state,
+    compute_state,
+    encode_labels,
+    is_object,
+)
 from qkms_node.api.handlers.kmip_objects import Change, Creation, Lookup
 from qkms_node.api.operations import Operation
 from qkms_node.errors import QkmsError
@@ -23,10 +34,6 @@ from qkms_node.frontends.kmip.enumerations import RevocationReason
 from qkms_node.frontends.kmip.fields import Failure
 from qkms_node.frontends.kmip.labelled import LabelledObjects
 from qkms_node.frontends.kmip.names import BYTES, Reason, State
-from qkms_node.frontends.kmip.states import compute_own_state, compute_state
-from qkms_node.ledger.kmip.labels import ACTIVATED, DEACTIVATED, encode_labels, is_object
-from qkms_node.ledger.kmip.records import KmipRecord, Revocation
-from qkms_node.service.kmip.objects import ManagedObject
 
 COMPROMISES = (RevocationReason.KEY_COMPROMISE, RevocationReason.CA_COMPROMISE)
 
@@ -143,6 +150,8 @@ class Objects:
         require_undestroyed(one)
         if compute_own_state(one, time.time()) is State.ACTIVE:
             raise QkmsError("ILLEGAL_TRANSITION", f"{uid} is active; revoke it first")
+        if one.key.deletion_protection:  # or the object would stay disabled
+            raise Failure(Reason.PERMISSION_DENIED, f"{uid} is protected from deletion; ask an operator")
         await self.erase(caller, uid)
         if self._has_record(one):
             await self._note(caller, uid, "keys.destroy", destroy_s=int(time.time()))

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Any, TypeVar
 
+from qkms_node.api.convert.kmip_objects import KmipRecord
 from qkms_node.api.convert.mechanisms import (
     OAEP_HASHES,
     PKCS1V15,
@@ -24,7 +25,6 @@ from qkms_node.frontends.kmip.enumerations import Algorithm, Hashing, Mode, Padd
 from qkms_node.frontends.kmip.fields import check_fields, declare, format_name, format_tag
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, structure
-from qkms_node.ledger.kmip.records import KmipRecord
 
 T = TypeVar("T")
 Name = TypeVar("Name", bound=IntEnum)

@@ -5,14 +5,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from qkms_node.api.convert.kmip_objects import MAX_NAME, KmipRecord, Name, Shape, UsageLimits
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.attribute_table import DEFINITIONS, SETTABLE, USAGE_LIMITS, Definition
 from qkms_node.frontends.kmip.attributes import Id, build_name, format_id, group, identify
 from qkms_node.frontends.kmip.fields import check_fields
 from qkms_node.frontends.kmip.names import BYTES, MESSAGES, TEXT_NAME, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, encode
-from qkms_node.ledger.kmip.labels import MAX_NAME
-from qkms_node.ledger.kmip.records import KmipRecord, Name, Shape, UsageLimits
 
 MAX_NAMES = 16
 MAX_METADATA_BYTES = 8_192

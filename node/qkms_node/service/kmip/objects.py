@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from qkms_node.access.guard import Guard
 from qkms_node.errors import InvalidField, QkmsError
+from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import ChangeObject, CreateKey, Request
 from qkms_node.ledger.keys.numbers import first_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
@@ -44,6 +45,11 @@ class ManagedObject:
     def uid(self) -> str:
         """The Unique Identifier."""
         return self.key.key_id
+
+    @property
+    def is_generated(self) -> bool:
+        """Whether the cluster made the material."""
+        return self.record.of_new_pair or (self.version is not None and self.version.grade is not Grade.IMPORTED)
 
 
 @dataclass(frozen=True)

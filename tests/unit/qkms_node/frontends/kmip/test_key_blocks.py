@@ -36,9 +36,8 @@ from qkms_node.frontends.kmip.enumerations import (
     ObjectType,
     Operation,
     Reason,
-    State,
 )
-from qkms_node.frontends.kmip.names import CONTINUE
+from qkms_node.frontends.kmip.names import CONTINUE, State
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, structure
 from qkms_node.ledger.kmip.records import Usage

@@ -23,8 +23,8 @@ from qkms_node.frontends.kmip.enumerations import (
     Padding,
     Reason,
     RevocationReason,
-    State,
 )
+from qkms_node.frontends.kmip.names import State
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.ledger.kmip.records import Usage
 

@@ -110,6 +110,13 @@ async def test_state_follows_disable_and_enable(kmip, whole_key):
     assert await kmip.attempt(*refused[:2]) == [None, None]
 
 
+async def test_refused_destroy_leaves_a_protected_object_usable(kmip):
+    uid = await kmip.create()
+    await kmip.sdk.update_key(uid.value, deletion_protection=True)
+    results = await kmip.attempt((Operation.DESTROY, uid), (Operation.GET, uid), option=CONTINUE)
+    assert results == [Reason.PERMISSION_DENIED, None]
+
+
 async def test_compromised_object_is_served_only_by_get_and_is_destroyed_once(kmip):
     uid = await kmip.create(ACTIVE)
     sealed = await kmip.sdk.encrypt(uid.value, b"data")

@@ -1,9 +1,16 @@
 """Derives the State of an object from its key, its version and its dates. Pure."""
 
-from qkms_node.frontends.kmip.names import State
+from enum import IntEnum
+
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.kmip.objects import ENDED
 from qkms_node.service.kmip.objects import ManagedObject
+
+
+class State(IntEnum):
+    """States of an object."""
+
+    PRE_ACTIVE, ACTIVE, DEACTIVATED, COMPROMISED, DESTROYED, DESTROYED_COMPROMISED = range(1, 7)
 
 
 def compute_state(one: ManagedObject, now_s: float) -> State:
