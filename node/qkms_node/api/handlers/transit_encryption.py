@@ -6,7 +6,9 @@ from qkms_node.api.caller import Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
-from qkms_node.service.crypto.transit_encryption import Item, Result, TransitEncryption
+from qkms_node.service.crypto.transit_encryption import Item as Item
+from qkms_node.service.crypto.transit_encryption import Result as Result
+from qkms_node.service.crypto.transit_encryption import TransitEncryption
 
 MAX_CONTEXT_BYTES = 32_766
 """A multiple of 3, so that the length in base64 tells."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from qkms_node.api.handlers.transit_encryption import ItemRequest
+from qkms_node.api.handlers.transit_encryption import Item, ItemRequest, Result
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
@@ -15,7 +15,6 @@ from qkms_node.frontends.vault.items import PARTIAL_STATUS, Items, Results
 from qkms_node.frontends.vault.keys import create_key
 from qkms_node.frontends.vault.responses import Envelope
 from qkms_node.frontends.vault.routes import WRITE, Route, VaultRequest
-from qkms_node.service.crypto.transit_encryption import Item, Result
 
 DATA_KEY_BITS = (128, 256, 512)
 UPSERT_TYPES = ("aes256-gcm96", "aes128-gcm96", "chacha20-poly1305", "rsa-2048", "rsa-3072", "rsa-4096")
