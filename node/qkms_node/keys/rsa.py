@@ -48,6 +48,8 @@ from qkms_node.keys.secret import VersionSecret
 HASH_BYTES = 32
 
 _PKCS1V15_OVERHEAD = 11
+_MAX_DIGEST_INFO_BYTES = 83
+"""That of SHA-512; less than a third of any modulus."""
 _COSTS_MS = {
     2048: {"sign": 0.8, "decrypt": 0.8, "draw": 100.0, "import": 250.0},
     3072: {"sign": 2.5, "decrypt": 2.5, "draw": 300.0, "import": 600.0},
@@ -172,6 +174,16 @@ class RsaGeneral(RsaPss, RsaOaep):
 
     _verifies_any_salt = True
     operations = ("sign", "verify", "encrypt", "decrypt", "get public key")
+
+    def check_to_sign(self, message: bytes, manner: SignatureOptions) -> None:
+        """Whoever chooses half of the signed block can decrypt with two signatures (De Jonge and Chaum, 1985)."""
+        super().check_to_sign(message, manner)
+        if manner.hash_name == NO_HASH and len(message) > _MAX_DIGEST_INFO_BYTES:
+            raise InputRefused(
+                "digest",
+                f"has {len(message)} bytes; a key that also decrypts signs up to {_MAX_DIGEST_INFO_BYTES} without "
+                "a hash, because longer inputs let the signer decrypt; hash the data first",
+            )
 
 
 def _build_oaep(oaep: Oaep) -> padding.OAEP:

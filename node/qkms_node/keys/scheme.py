@@ -166,6 +166,10 @@ class SignatureScheme(Scheme):
         if manner.raw and not self.has_raw:
             raise InputRefused("encoding", "P1363 is supported for ECDSA only")
 
+    def check_to_sign(self, message: bytes, manner: SignatureOptions) -> None:
+        """Like `check`, for a caller who may name NO_HASH: some inputs may be verified, but not signed."""
+        self.check(message, manner)
+
 
 class KemScheme(Scheme):
     """Key encapsulation."""

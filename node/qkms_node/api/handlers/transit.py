@@ -12,6 +12,7 @@ from qkms_node.keys.hashes import HASHES, compute_hash
 from qkms_node.keys.transit_signatures import TransitOptions as TransitOptions
 from qkms_node.service.crypto.exportable import ExportableKeys
 from qkms_node.service.crypto.macs import Macs
+from qkms_node.service.crypto.signing import Signed as Signed
 from qkms_node.service.crypto.signing import Signing
 
 _RSA = {name for name in algorithms.ALGORITHMS if name.startswith("RSA_")}  # in Vault, these sign and encrypt
@@ -71,8 +72,7 @@ class TransitHandlers(Handlers):
         return self._macs.verify_transit(*_select(caller, request), request.data, request.proof, request.hash_name)
 
     @read("crypto.sign", name="CryptoService/Sign")
-    def sign(self, caller: Caller, request: Message) -> tuple[bytes, int, bytes]:
-        """Also returns the public key, if it is derived."""
+    def sign(self, caller: Caller, request: Message) -> Signed:
         return self._signing.sign_transit(
             *_select(caller, request), request.data, request.options, request.derivation
         )

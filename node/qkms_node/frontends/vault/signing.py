@@ -4,7 +4,7 @@ import re
 from base64 import urlsafe_b64encode
 from typing import Any
 
-from qkms_node.api.handlers.transit import HASH_NAMES, Message, TransitOptions
+from qkms_node.api.handlers.transit import HASH_NAMES, Message, Signed, TransitOptions
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.fields import Body
@@ -18,6 +18,10 @@ _SALT = re.compile(r"[+-]?[0-9]{1,9}")
 _URL_SAFE = str.maketrans("-_", "+/")
 _OF_THE_KEY = ("ALGORITHM_UNSUITABLE",)
 _OF_THE_VERSION = ("VERSION_NOT_FOUND", "VERSION_TOO_OLD")
+_IGNORED_SALT = (
+    "salt_length is ignored until every node is upgraded, because older nodes could not verify the signature; "
+    "the salt is as long as the hash"
+)
 
 
 async def sign(call: VaultRequest) -> Envelope:
@@ -31,8 +35,10 @@ async def sign(call: VaultRequest) -> Envelope:
         data = read_input(item) if is_batch else fields.read_bytes(item, "input")
         return Message(name, version, data, options=options, derivation=fields.read_bytes(item, "context"))
 
-    def encode(response: tuple[bytes, int, bytes]) -> dict[str, Any]:
-        signature, number, public_key = response
+    def encode(made: Signed) -> dict[str, Any]:
+        signature, number, public_key = made.signature, made.version, made.public_key
+        if made.ignored_salt and _IGNORED_SALT not in call.warnings:
+            call.warnings.append(_IGNORED_SALT)
         text = (
             urlsafe_b64encode(signature).decode().rstrip("=") if options.jws else fields.encode_base64(signature)
         )
@@ -173,10 +179,10 @@ _NOTES = {
     "as Vault does. ML-DSA and SLH-DSA take only the default",
     "algorithm": "as in Vault, signatures use it only if `hash_algorithm` is given and empty; otherwise a warning",
     "prehashed": "a digest is refused if it is empty, longer than 64 bytes for ECDSA, or not that of the named "
-    "hash for RSA. For ML-DSA it is mu",
+    "hash for RSA. With `none`, an RSA key that also decrypts signs up to 83 bytes. For ML-DSA it is mu",
     "signature_algorithm": "only RSA uses it, as in Vault",
     "salt_length": "only PSS uses it, as in Vault; empty means the default. Below cluster version 9, the salt of "
-    "a new signature is always as long as the hash",
+    "a new signature is as long as the hash, with a warning",
     "marshaling_algorithm": "empty means the default",
 }
 _BATCH = {

@@ -17,6 +17,7 @@ from qkms_node.keys.transit_signatures import DEFAULT_HASH
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.crypto.encryption import require_context
+from qkms_node.service.crypto.formats import has_vault_format
 from qkms_node.service.keys.versions import Selection, Usable
 from qkms_node.service.ledger.freshness import Consistency
 
@@ -25,33 +26,20 @@ class Macs(KeyUseCases):
     """Computes and verifies MACs. `hash_name`: one of HASHES; empty: that of the key. Methods raise QkmsError."""
 
     def mac(
-        self,
-        principal: str,
-        key_id: str,
-        number: int,
-        data: bytes,
-        wanted: Consistency | None,
-        hash_name: str = "",
+        self, principal: str, key_id: str, number: int, data: bytes, wanted: Consistency | None
     ) -> tuple[bytes, VersionRecord, Consistency]:
         """Computes a MAC with the primary version, which must be `number` unless that is 0."""
         selection, effective = self._admit(principal, "crypto.mac", key_id, number, wanted)
         used = self._versions.to_protect(selection, MACS, "mac")
-        return _compute_mac(used, data, hash_name), used.version, effective
+        return _compute_mac(used, data, ""), used.version, effective
 
     def verify(
-        self,
-        principal: str,
-        key_id: str,
-        number: int,
-        data: bytes,
-        mac: bytes,
-        wanted: Consistency | None,
-        hash_name: str = "",
+        self, principal: str, key_id: str, number: int, data: bytes, mac: bytes, wanted: Consistency | None
     ) -> tuple[bool, VersionRecord, Consistency]:
         """Verifies a MAC by a version."""
         selection, effective = self._admit(principal, "crypto.verify_mac", key_id, number, wanted)
         used = self._versions.to_process(selection, MACS, "verify mac")
-        return _verify_mac(used, data, mac, hash_name), used.version, effective
+        return _verify_mac(used, data, mac, ""), used.version, effective
 
     def mac_transit(
         self, principal: str, key_id: str, number: int, data: bytes, hash_name: str, former_hash: str
@@ -75,10 +63,12 @@ class Macs(KeyUseCases):
         return _verify_mac(self._versions.to_process(selection, WITH_HMAC_KEY, "verify mac"), data, mac, hash_name)
 
     def _admit_transit(self, principal: str, action: str, key_id: str, number: int) -> Selection:
-        key = self._versions.select(key_id, number).key
-        if key is not None and key.algorithm not in SYMMETRIC:
+        selection = self._versions.select(key_id, number)
+        if selection.key is not None and selection.key.algorithm not in SYMMETRIC:
             return self._admit(principal, action, key_id, number, None)[0]
-        return self._admit(principal, action, key_id, number, None, HMAC_CONTEXT, implied_by="crypto.derive")[0]
+        # Nothing can be derived from a version in Vault's format.
+        implied_by = "" if selection.version and has_vault_format(selection.version) else "crypto.derive"
+        return self._admit(principal, action, key_id, number, None, HMAC_CONTEXT, implied_by)[0]
 
 
 def read_hmac_key(used: Usable[Scheme]) -> bytes:

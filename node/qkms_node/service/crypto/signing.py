@@ -6,11 +6,12 @@ version. Signing therefore returns the version that it used, and callers pass it
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from qkms_node.errors import InvalidField
 from qkms_node.keys.algorithms import SIGNATURES, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import InputRefused
+from qkms_node.keys.hashes import HASHES
 from qkms_node.keys.pkcs8 import subject_public_key
 from qkms_node.keys.scheme import SignatureOptions, SignatureScheme
 from qkms_node.keys.secret import VersionSecret
@@ -21,6 +22,16 @@ from qkms_node.ledger.members.cluster_version import INTEGRATIONS
 from qkms_node.service.crypto.admission import KeyUseCases
 from qkms_node.service.keys.versions import Usable
 from qkms_node.service.ledger.freshness import Consistency
+
+
+@dataclass(frozen=True, slots=True)
+class Signed:
+    """`public_key`: raw, if it is derived. `ignored_salt`: the salt is as long as the hash, despite the request."""
+
+    signature: bytes
+    version: int
+    public_key: bytes
+    ignored_salt: bool
 
 
 class Signing(KeyUseCases):
@@ -77,20 +88,26 @@ class Signing(KeyUseCases):
 
     def sign_transit(
         self, principal: str, key_id: str, number: int, message: bytes, asked: TransitOptions, context: bytes
-    ) -> tuple[bytes, int, bytes]:
-        """Returns the signature, the number of the version, and the raw public key if it is derived."""
+    ) -> Signed:
+        """Signs with any version that may protect."""
         selection, _ = self._admit(principal, "crypto.sign", key_id, number, None)
         used = self._versions.to_protect_with(selection, SIGNATURES, "sign")
-        if asked.salt is not None and self._versions.read_cluster_version() < INTEGRATIONS:
-            asked = replace(asked, salt=None)  # older nodes would report any other salt as a forgery
         with _in_vaults_terms():
             manner = choose_to_sign(used.scheme, asked, vault_defaults=bool(used.key.transit))
-            used.scheme.check(message, manner)
+            used.scheme.check_to_sign(message, manner)
+        # Older nodes would report any other salt as a forgery.
+        ignored_salt = (
+            manner.salt is not None
+            and manner.salt != HASHES[manner.hash_name or used.scheme.hash_name].digest_size
+            and self._versions.read_cluster_version() < INTEGRATIONS
+        )
+        if ignored_salt:
+            manner = replace(manner, salt=None)
         derived = _derive(used, context)
         material = derived or used.material
         signature = self._compute(principal, used, "sign", used.scheme.sign, material, message, manner)
         public_key = subject_public_key(used.scheme.public_key(derived)) if derived else b""
-        return signature, used.version.version, public_key
+        return Signed(signature, used.version.version, public_key, ignored_salt)
 
     def verify_transit(
         self,

@@ -6,14 +6,18 @@ from datetime import timedelta
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.asymmetric.utils import NoDigestInfo
 from cryptography.hazmat.primitives.hashes import SHA256, SHA384
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from frontend_node import frontend_node
-from qkms_client import errors
+from local_node import ALICE, BOB
+from qkms_client import Rule, errors
 from qkms_dev.cluster.waits import patient
+from qkms_node.config import sections
 from qkms_node.keys.version import CHECK_KEY_INPUT
 from qkms_node.ledger.members.cluster_version import RECOVERY
+from vault_backups import make_backup
 
 MESSAGE = b"attack at dawn"
 INPUT = b64encode(MESSAGE).decode()
@@ -138,7 +142,34 @@ async def test_salt_stays_verifiable_by_older_nodes_during_an_upgrade(tmp_path, 
     monkeypatch.setattr("qkms_node.service.cluster.versions.SUPPORTED", RECOVERY)
     async with frontend_node(tmp_path) as node:
         await node.admin.create_key("releases", algorithm="RSA_3072_PSS_SHA256", timeout=patient(60))
-        for salt in ("auto", 20):
-            signature = unwrap((await node.transit("sign/releases", input=INPUT, salt_length=salt))["signature"])
+        for salt, warnings in (("auto", 1), (20, 1), ("hash", 0), (32, 0), (None, 0)):
+            made = (await node.vault("transit/sign/releases", input=INPUT, salt_length=salt)).json()
+            assert ["salt_length is ignored" in each for each in made["warnings"] or ()] == [True] * warnings
+            signature = unwrap(made["data"]["signature"])
             assert await node.admin.verify("releases", MESSAGE, signature, version=1)
             assert await is_valid(node, "releases", signature, salt_length=salt)
+
+
+async def test_key_that_also_decrypts_signs_no_more_than_a_digest_info(node):
+    """The signatures of two blocks whose quotient is a ciphertext would give its plaintext."""
+    private = rsa.generate_private_key(65537, 2048)
+    await import_pem(node, "both", "RSA_2048", private)
+    unhashed = {"hash_algorithm": "none", "prehashed": True, "signature_algorithm": "pkcs1v15"}
+    longest, too_long = (b64encode(bytes(size)).decode() for size in (83, 84))
+    await node.transit("sign/both", input=longest, **unhashed)
+    refused = await node.vault("transit/sign/both", input=too_long, **unhashed)
+    assert (refused.status_code, "let the signer decrypt" in refused.text) == (400, True)
+
+    by_vault = f"vault:v1:{b64encode(private.sign(bytes(84), padding.PKCS1v15(), NoDigestInfo())).decode()}"
+    assert (await node.transit("verify/both", input=too_long, signature=by_vault, **unhashed))["valid"]
+
+
+async def test_permission_to_derive_gives_no_use_of_vaults_hmac_key(tmp_path):
+    async with frontend_node(tmp_path, (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)) as node:
+        await node.admin.create_policy("bob", [Rule(("crypto.derive",))])
+        await node.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
+        await node.admin.import_vault_backup("moved", make_backup())
+        assert (await node.vault("transit/hmac/moved", input=INPUT)).status_code == 403
+        await node.admin.rotate_key("moved")
+        await node.transit("hmac/moved", input=INPUT)
+        assert (await node.vault("transit/hmac/moved", input=INPUT, key_version=1)).status_code == 403
