@@ -30,7 +30,8 @@ HEALTH = Declaration(
     (*_CODES, *_STANDBY_CODES, *_STANDBY_FLAGS),
     notes={
         "uninitcode": "for a node without the active root; default: sealedcode",
-        "haunhealthycode": "for a node that has been without a quorum for longer than the staleness bound",
+        "haunhealthycode": "for a node that has had no quorum for longer than the default staleness bound; "
+        "default: sealedcode if that is given, else 474",
         **dict.fromkeys((*_STANDBY_CODES, *_STANDBY_FLAGS), "has no effect: no node is in that state"),
     },
 )
@@ -48,8 +49,8 @@ class NodeStatus:
 
 def serve_public(path: str, request: Request, node: NodeStatus) -> Response:
     """Serves one of PUBLIC. Raises InvalidField."""
-    if request.method not in ("GET", "HEAD"):
-        return encode_errors(405, f"{path} has only GET and HEAD")
+    if request.method not in ("GET", "HEAD", "OPTIONS"):  # HAProxy checks with OPTIONS by default
+        return encode_errors(405, f"{path} has only GET, HEAD and OPTIONS")
     return PUBLIC[path](node, request)
 
 
@@ -61,8 +62,10 @@ def _report_health(node: NodeStatus, request: Request) -> Response:
         status = codes.get("sealedcode", 503)
     elif not node.ready:
         status = codes.get("uninitcode") or codes.get("sealedcode", 503)
+    elif not node.has_quorum:  # a probe that accepts a sealed node must not restart this one
+        status = codes.get("haunhealthycode") or codes.get("sealedcode", 474)
     else:
-        status = codes.get("activecode", 200) if node.has_quorum else codes.get("haunhealthycode", 474)
+        status = codes.get("activecode", 200)
     content = {
         "initialized": node.ready or node.sealed,
         "standby": False,

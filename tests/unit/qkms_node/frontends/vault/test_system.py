@@ -37,6 +37,11 @@ def test_health_has_the_status_that_the_client_chooses(sealed, ready, has_quorum
     assert (ask_health(node), ask_health(node, standbyok="true", standbycode="429", **CODES)) == (default, chosen)
 
 
+@pytest.mark.parametrize(("ready", "has_quorum"), [(False, True), (True, False)])
+def test_liveness_probe_that_accepts_a_sealed_node_accepts_every_state(ready, has_quorum):
+    assert ask_health(NodeStatus("c", False, ready, has_quorum), sealedcode="204") == 204
+
+
 @pytest.mark.parametrize("query", [{"activecode": "x"}, {"standbycode": "100"}, {"perfstandbyok": "x"}])
 def test_health_refuses_invalid_parameters(query):
     with pytest.raises(InvalidField):
@@ -47,8 +52,8 @@ async def test_probes_of_clients(tmp_path):
     async with frontend_node(tmp_path, RULES) as front:
         for path in PUBLIC:
             url = front.url("vault", f"v1/{path}")
-            found = [await front.plain.request(method, url) for method in ("GET", "HEAD", "POST")]
-            assert [each.reason_phrase for each in found] == ["OK", "OK", "Method Not Allowed"]
+            found = [await front.plain.request(method, url) for method in ("GET", "HEAD", "OPTIONS", "POST")]
+            assert [each.reason_phrase for each in found] == ["OK", "OK", "OK", "Method Not Allowed"]
         version = (await front.vault("sys/seal-status", "GET")).json()["version"]
         assert re.fullmatch(r"2\.0\.1\+qkms(\.[0-9A-Za-z-]+)+", version), "Terraform panics on anything but SemVer"
         assert (await front.vault("sys/version-history", "LIST")).json()["data"]["keys"] == [version]
