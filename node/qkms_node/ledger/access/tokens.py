@@ -73,7 +73,7 @@ def renew_token(state: State, command: RenewToken) -> Outcome:
 def revoke_token(state: State, command: RevokeToken) -> Outcome:
     """Ends a token."""
     record = find_token(state, command.token_id)
-    _drop(state, record)
+    drop_with_descendants(state, record)
     return Outcome(state.revision + 1, changed=True, token=record)
 
 
@@ -98,7 +98,7 @@ def expire_due(state: State, token_id: str, due_ms: int) -> bool:
     token = state.tokens.get(token_id)
     if token is None or token.expire_ms > due_ms:
         return False
-    _drop(state, token)
+    drop_with_descendants(state, token)
     return True
 
 
@@ -131,6 +131,15 @@ def is_live(state: State, token: TokenRecord, now_ms: int) -> bool:
     return min((each.expire_ms for each in list_lineage(state, token)), default=0) > now_ms
 
 
+def drop_with_descendants(state: State, token: TokenRecord) -> None:
+    """Deletes a token and its descendants."""
+    del state.tokens[token.token_id]
+    if state.tokens.counts["parent"][token.token_id]:
+        logins = [state.tokens[name] for _, name in state.tokens.logins.get(token.principal, ())]
+        for name in [each.token_id for each in logins if not list_lineage(state, each)]:
+            del state.tokens[name]
+
+
 def _inherit(state: State, child: TokenRecord) -> TokenRecord:
     """Limits a new child to what its parent has."""
     parent = find_token(state, child.parent)
@@ -146,15 +155,6 @@ def _inherit(state: State, child: TokenRecord) -> TokenRecord:
         ca=parent.ca,
         certificate=parent.certificate if parent.is_login else UNSET,
     )
-
-
-def _drop(state: State, token: TokenRecord) -> None:
-    """Deletes a token and its descendants."""
-    del state.tokens[token.token_id]
-    if state.tokens.counts["parent"][token.token_id]:
-        logins = [state.tokens[name] for _, name in state.tokens.logins.get(token.principal, ())]
-        for name in [each.token_id for each in logins if not list_lineage(state, each)]:
-            del state.tokens[name]
 
 
 def _require_room(token: TokenRecord, own: int, total: int) -> None:
@@ -175,7 +175,7 @@ def _make_room(state: State, new: TokenRecord) -> None:
         _, principal = state.tokens.by_logins[-1]
     spared = {each.token_id for each in list_lineage(state, new)}
     if token_id := next((name for _, name in logins[principal] if name not in spared), ""):
-        _drop(state, state.tokens[token_id])
+        drop_with_descendants(state, state.tokens[token_id])
         record_eviction(state, token_id)
 
 

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from qkms_node.ledger.access.audit import record_effect
 from qkms_node.ledger.access.records import TokenRecord
+from qkms_node.ledger.access.tokens import list_lineage
 from qkms_node.ledger.certificates.inventory import find_member_certificate, forget_revoked
 from qkms_node.ledger.certificates.matching import any_covers, find_revocation, key_of, node_principal
 from qkms_node.ledger.certificates.records import RevocationRecord, Selector
@@ -73,10 +74,10 @@ def list_ended_logins(state: State, selectors: Mapping[str, Selector]) -> list[s
     are_lineages = all(each.serial and each.principal for each in selectors.values())
 
     def is_ended(token: TokenRecord) -> bool:
-        # Logins from before cluster version 8 do not name their certificate.
-        return (
-            any_covers(state, selectors, token.certificate) if token.certificate else token.principal in principals
-        )
+        if token.certificate:
+            return any_covers(state, selectors, token.certificate)
+        # Logins from before cluster version 8 do not name their certificate; children of issued tokens have none.
+        return token.principal in principals and all(each.is_login for each in list_lineage(state, token))
 
     owners = sorted(principals if are_lineages else logins)
     return [name for owner in owners for _, name in logins.get(owner, ()) if is_ended(state.tokens[name])]

@@ -77,7 +77,8 @@ class CredentialReplay:
     def _end(self, record: Mutation) -> None:
         self._lost.pop(record.resource, None)
         if record.resource.startswith("tokens/"):
-            token = self._state.tokens.pop(record.resource_id, None)
+            if token := self._state.tokens.get(record.resource_id):
+                tokens.drop_with_descendants(self._state, token)
             holder = token.principal if token else ""
         else:
             grant = self._state.grants.pop(record.resource_id, None)

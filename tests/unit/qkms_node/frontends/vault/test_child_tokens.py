@@ -16,6 +16,8 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import tokens
 from qkms_node.ledger.access.records import TokenOptions
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, required_version
+from qkms_node.service.restore.replay.credentials import CredentialReplay
+from qkms_node.service.restore.replay.records import Mutation
 
 RULES = (Rule(principals=(ALICE.uri,), actions=("*",)), Rule(principals=(BOB.uri,), actions=("crypto.random",)))
 TERRAFORM = {
@@ -120,6 +122,12 @@ async def test_tokens_end_with_the_certificate_that_they_descend_from(vault, ver
     assert not await vault.is_valid(child)
 
 
+async def test_child_of_an_issued_token_depends_on_no_certificate(vault):
+    child = (await vault.create(vault.parent))["client_token"]
+    await vault.front.admin.revoke_certificates(CertificateSelector(principal=BOB.uri), force=True)
+    assert [await vault.is_valid(vault.parent), await vault.is_valid(child)] == [True, True]
+
+
 async def test_principal_that_may_not_log_in_gets_no_child(vault):
     await vault.front.admin.create_policy("no", [PolicyRule(("auth.login",), allow=False)])
     await vault.front.admin.create_role("no", principals=[BOB.uri], policies=["no"])
@@ -191,9 +199,17 @@ def test_child_ends_when_a_renewal_shortens_its_parent(world):
 
 def test_later_token_with_the_id_of_the_parent_revives_no_child(world):
     child = create(world, "1", "0").token
-    del world.state.tokens["0"]  # as a restore does when it replays a revocation
+    del world.state.tokens["0"]
     create(world, "0")
     assert not tokens.is_live(world.state, child, world.time_ms)
+
+
+def test_restore_replays_a_revocation_for_the_descendants_too(world):
+    create(world, "1", "0")
+    create(world, "2", "1")
+    replay = CredentialReplay(world.state, world.time_ms)
+    replay.apply(Mutation(1, world.time_ms, "bob", "revoke_token", "tokens/1"))
+    assert list(world.state.tokens) == ["0"]
 
 
 def test_eviction_spares_the_parent_of_the_new_token(world, monkeypatch):
