@@ -92,6 +92,9 @@ def check_key(pattern: str) -> str:
     if pattern.lower().startswith(PAIRS.lower()):
         return _describe(pattern, "SAE pair", f"write {PAIRS}MASTER/SLAVE, with %2F for a / in an SAE id")
     parts = [_repair_key(part) for part in _split(pattern)]
+    if "*" in parts and DEFAULT_MOUNT in pattern.lower():
+        advice = f"the ids of keys in {DEFAULT_MOUNT} have no prefix, and '*' also covers all other mounts"
+        return _describe(pattern, "key", advice)
     if parts and all(map(_find_scope, parts)):
         return _describe(pattern, "key", _suggest(parts))
     return _describe(pattern, "key", f"a key id is {KEY_ID_RULE}; * is the only wildcard")

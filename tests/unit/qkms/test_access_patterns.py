@@ -86,6 +86,8 @@ def test_patterns_that_match_something_pass(action, key, pair, principal):
         ("*", "transit:Orders", "mean 'Orders'?"),
         ("*", "Transit:orders", "mean 'orders'?"),
         ("*", "transit/keys/pay*", "mean 'pay*'?"),
+        ("*", "transit:*", "all other mounts"),
+        ("*", "transit/encrypt/*", "all other mounts"),
         ("*", "team/prod/encrypt/orders", "mean 'team:prod:orders'?"),
         ("*", "team/*", "mean 'team:*'?"),
         ("*", "team::orders", "MOUNT:NAME"),
