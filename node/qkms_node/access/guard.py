@@ -17,9 +17,9 @@ from contextlib import AbstractContextManager, nullcontext
 
 import structlog
 
+from qkms.key_ids import split_key_id
 from qkms_node.access.pattern_index import PatternIndex
 from qkms_node.access.policy import (
-    FILTERED,
     Call,
     Decision,
     Explanation,
@@ -37,6 +37,7 @@ from qkms_node.audit.trail import NotedDecision, Trail, trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.command import Ownership
 from qkms_node.ledger.keys.records import KeyRecord
+from qkms_node.ledger.mounts.rules import find_mount
 from qkms_node.ledger.state import State
 
 log = structlog.get_logger(__name__)
@@ -61,8 +62,12 @@ def _primary_grade(state: State, key_id: str) -> int:
     return int(version.grade) if version else 0
 
 
-def _creator(key: KeyRecord | None) -> str | None:
-    return None if key is None else key.creator or ""
+def _find_creator(state: State, key_id: str, key: KeyRecord | None = None) -> str | None:
+    """Of a key, or of the mount `MOUNT:`; empty if it has none, None if it does not exist."""
+    if (key := key or state.keys.get(key_id)) is not None:
+        return key.creator or ""
+    mount = find_mount(state, split_key_id(key_id)[0]) if key_id.endswith(":") else None
+    return None if mount is None else mount.creator
 
 
 class Guard:
@@ -193,7 +198,7 @@ class Guard:
             if state.access_revision != self._revision:
                 self._compile(state)
             grade = grade or _primary_grade(state, key_id)
-            creator = _creator(key or state.keys.get(key_id)) if self._has_owners else None
+            creator = _find_creator(state, key_id, key) if self._has_owners else None
             now_ms = state.time_ms
         relevant = self._conditions.intersection(context) if self._conditions else _NO_KEYS
         question = (principal, action, key_id, relevant, grade, implied_by, creator)
@@ -215,6 +220,8 @@ class Guard:
             )
         if not decision.allowed:
             target = f" on keys/{key_id}" if key_id else ""
+            if creator is not None and self._evaluate((*question[:-1], None), now_ms)[0].allowed:
+                target += ", only on its own keys and mounts"
             raise QkmsError(
                 "PERMISSION_DENIED",
                 f"{principal} may not {action}{target}; an operator can see why with `qkms policy explain`",
@@ -256,10 +263,7 @@ class Guard:
             if state.access_revision != self._revision:
                 self._compile(state)
             grade, now_ms = call.grade or _primary_grade(state, call.key_id), state.time_ms
-            key = state.keys.get(call.key_id)
-            if key is None and call.action in FILTERED:
-                key = state.tombstones.get(call.key_id)
-        creator = _creator(key) if call.creator is None else call.creator
+            creator = _find_creator(state, call.key_id) if call.creator is None else call.creator
         completed = Call(call.principal, call.action, call.key_id, call.context_keys, grade, creator)
         return self._of(call.principal), completed, now_ms
 

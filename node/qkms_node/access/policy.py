@@ -260,12 +260,12 @@ def _by_rules(rules: Rules, call: Call) -> Decision:
         if rule_mismatch(rule, call):
             continue
         if rule.rate is None:
-            return Decision(True, Reason.ALLOWED, rule.name, owned=_claim(rule, call))
+            return Decision(True, Reason.ALLOWED, rule.name, owned=_claim(rules, rule, call))
         if not by_default or call.action in rule.actions:
             limited.append(rule)
     if limited:
-        first = limited[0]
-        return Decision(True, Reason.ALLOWED, first.name, tuple(limited), call.principal, _claim(first, call))
+        owned = _claim(rules, limited[0], call)
+        return Decision(True, Reason.ALLOWED, limited[0].name, tuple(limited), call.principal, owned)
     if by_default:
         return Decision(True, Reason.DEFAULT, "default")
     return Decision(False, Reason.NO_RULE)
@@ -283,8 +283,14 @@ def _as_grantor(call: Call, grant: Grant) -> Call:
     return replace(call, principal=grant.grantor)
 
 
-def _claim(rule: Rule, call: Call) -> Ownership | None:
-    return Ownership(call.key_id, call.principal, rule.creators) if rule.own_keys and call.key_id else None
+def _claim(rules: Rules, rule: Rule, call: Call) -> Ownership | None:
+    """A key that is missing here may exist by the time of the change. Then any rule that is as good will do."""
+    if not (rule.own_keys and call.key_id):
+        return None
+    others = rules.near(call, allow=True) if call.creator is None else ()
+    alike = (each for each in others if each.rate is None and not rule_mismatch(each, call))
+    creators = dict.fromkeys(pattern for each in (rule, *alike) for pattern in each.creators)
+    return Ownership(call.key_id, call.principal, tuple(creators))
 
 
 def _condition_unmet(rule: Rule, call: Call) -> str:
@@ -298,10 +304,9 @@ def _condition_unmet(rule: Rule, call: Call) -> str:
 
 
 def _ownership_unmet(rule: Rule, call: Call) -> str:
-    claim = _claim(rule, call)
-    if claim is None or call.key_id.startswith(PAIRS):
+    if not call.key_id or call.key_id.startswith(PAIRS):
         return "" if call.action in FILTERED else f"is for own keys, and {call.action} concerns no key"
-    if call.creator is None or is_owner(claim, call.creator):
+    if call.creator is None or is_owner(Ownership(call.key_id, call.principal, rule.creators), call.creator):
         return ""
     others = f" and those of {', '.join(rule.creators)}" if rule.creators else ""
     origin = f"was created by {call.creator}" if call.creator else "has no creator"

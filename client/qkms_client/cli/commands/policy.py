@@ -133,7 +133,7 @@ def explain(
     """Explain whether a call is allowed, and why.
 
     Shows whether PRINCIPAL may perform ACTION on KEY, and which rule decides. The exit code is 3 if not.
-    For the actions of encryptors, KEY is saePairs/MASTER/SLAVE.
+    For the actions of encryptors, KEY is saePairs/MASTER/SLAVE; for a mount of Vault's API, MOUNT: with a colon.
     """
     warn_about_context_keys("--context-key", context_keys)
     with settings.client() as client:

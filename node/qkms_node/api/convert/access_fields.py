@@ -6,10 +6,12 @@ from collections.abc import Sequence
 from msgspec import UNSET
 
 from qkms import access_patterns
+from qkms.key_ids import is_mount, split_key_id
 from qkms.v1 import policy_pb2 as pb
 from qkms_node.api.convert import fields
 from qkms_node.errors import InvalidField
 from qkms_node.ledger.access.records import RuleRecord
+from qkms_node.ledger.mounts.rules import resource_of
 
 MAX_RULES = 64
 MAX_PATTERNS = 32
@@ -105,11 +107,14 @@ def action(field: str, value: str) -> str:
 
 
 def parse_target(action: str, value: str) -> str:
-    """Returns the key_id or SAE pair on which a node would decide `action`; empty if it involves neither."""
+    """Returns the key_id, `MOUNT:` or SAE pair on which a node would decide `action`; empty if it needs none."""
     if not value or action in access_patterns.KEYLESS_ACTIONS:
         return ""
     if action in access_patterns.KEY_ACTIONS:
-        return fields.key_name("key", value)
+        target = value.removeprefix("keys/")
+        mount, name = split_key_id(target)
+        names_mount = not name and is_mount(mount) and target == resource_of(mount)
+        return target if names_mount else fields.key_name("key", value)
     if not value.startswith(access_patterns.PAIRS) or "*" in value or access_patterns.check_key(value):
         raise InvalidField("key", f"is {value[:80]!r}; {action} needs {access_patterns.PAIRS}MASTER/SLAVE")
     return value

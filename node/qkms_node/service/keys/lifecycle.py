@@ -150,7 +150,11 @@ class Keys:
             with self._store.view() as state:
                 seen = scan(state, passing, after, limit)
             # Outside the view: the guard reads the ledger itself.
-            visible += (key for key in seen.keys if self._guard.allows(principal, "keys.list", key.key_id))
+            visible += (
+                key
+                for key in seen.keys
+                if self._guard.allows(principal, "keys.list", key.key_id, creator=key.creator or "")
+            )
             if len(visible) >= limit or not seen.after:
                 return visible[:limit]
             after = seen.after

@@ -5,9 +5,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from frontend_node import frontend_node
+from local_node import BOB
 from qkms_client import AuditChain, errors
 from qkms_client import Rule as PolicyRule
 from qkms_node.access.policy import Call, Rule, Rules, decide
+from qkms_node.frontends.kmip.names import Operation, Tag
+from qkms_node.frontends.kmip.ttlv import Item, Type
 
 LONGEST = "Team:" + "x" * 250
 
@@ -43,6 +46,37 @@ def test_pairs_of_saes_keep_their_case_and_colons():
     pair, action = "saePairs/sae:A/sae:b", "northbound.draw"
     assert is_allowed(pair, "saePairs/*", deny="saePairs/sae:a/*", action=action)
     assert not is_allowed(pair, "saePairs/*", deny="saePairs/sae:A/*", action=action)
+
+
+async def test_no_other_name_of_a_key_gets_past_a_deny(tmp_path):
+    async with frontend_node(tmp_path) as front:
+        await front.transit("keys/pay", exportable=True)
+        await front.transit("keys/pay/config", deletion_allowed=True)
+        assert (await front.vault("transit/keys/pay", "DELETE")).is_success
+        [deleted] = (await front.vault("transit/deleted-keys", "LIST")).json()["data"]["keys"]
+        await front.transit("keys/pay", exportable=True)
+
+        async def attempt(name):
+            responses = [
+                await front.vault(f"transit/export/encryption-key/{name}", "GET"),
+                await front.vault(f"transit/keys/{name}", "GET"),
+                await front.xks(f"keys/{name}/metadata"),
+            ]
+            uid = Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, name)
+            reasons = [
+                await front.kmip.attempt((each, uid), caller=BOB)
+                for each in (Operation.GET, Operation.GET_ATTRIBUTES)
+            ]
+            return [each.is_success for each in responses] + [each == [None] for each in reasons]
+
+        assert all(await attempt("pay"))
+        await front.admin.create_policy("p", [PolicyRule(("*",), ("pay",), allow=False)])
+        await front.admin.create_role("r", principals=[BOB.uri], policies=["p"])
+        for name in ("pay", "PAY", "%70ay", "transit:pay", ":pay", "keys/pay", "pay/versions/1", deleted):
+            assert not any(await attempt(name)), name
+        for verb, method in (("/recover", "POST"), ("", "DELETE")):
+            assert (await front.vault(f"transit/deleted-keys/{deleted}{verb}", method)).status_code == 403
+        assert (await front.vault("transit/deleted-keys", "LIST")).status_code == 404
 
 
 async def test_policies_and_the_audit_log_name_every_key(tmp_path):

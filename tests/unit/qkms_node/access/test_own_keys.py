@@ -9,6 +9,7 @@ from uuid import uuid4
 import grpc
 import pytest
 from msgspec.structs import replace
+from tests.unit.qkms_node.service.restore.test_replay import catch_up, save, texts
 
 from frontend_node import frontend_node
 from kmip_node import creation
@@ -27,6 +28,7 @@ from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import PolicyRecord, RuleRecord
 from qkms_node.ledger.command import Ownership
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, required_version
+from qkms_node.service.keys.listing import scan
 from qkms_node.service.keys.object_ids import choose_object_id
 from qkms_node.service.keys.versions import Versions
 from qkms_node.service.restore.replay.narrowing import narrow_policy
@@ -131,6 +133,26 @@ def test_ledger_checks_what_a_stale_node_has_allowed(creator, code):
     assert leader.world.state.keys["k"].disabled == (not code)
 
 
+@pytest.mark.parametrize(
+    ("winner", "code"),
+    [("db-2", "KEY_EXISTS"), ("web-1", "PERMISSION_DENIED"), ("cache-1", "PERMISSION_DENIED")],
+)
+def test_loser_of_a_race_for_a_name_is_judged_by_all_its_rules(winner, code):
+    stale, leader = Cluster(), Cluster()
+    stale.give(
+        OWN,
+        replace(OWN, creators=("db-*",)),
+        replace(OWN, creators=("web-*",), actions=("keys.get",)),
+        replace(OWN, creators=("cache-*",), per_minute=1, burst=1),
+    )
+    leader.create("k", winner)
+    context = trail.set(Trail())
+    stale.guard.require("db-1", "keys.create", "k")
+    claimed = replace(request(principal="db-1"), owned=stale.guard.confirm())
+    trail.reset(context)
+    assert leader.world.do(c.CreateKey(claimed, "k", "AES_256_GCM", 0, 0, {}, new(1))).code == code
+
+
 def test_unconditional_rule_is_preferred_so_that_the_ledger_does_not_refuse():
     cluster = Cluster()
     cluster.give(OWN, RuleRecord(("*",)))
@@ -162,6 +184,18 @@ def test_older_members_never_see_the_condition(command):
 )
 def test_restore_never_widens_a_rule(old, later, kept):
     assert narrow_policy(*(PolicyRecord("p", "", (rule,), 0, 0, 0) for rule in (old, later))).rules == kept
+
+
+def test_restore_replays_a_new_owner_and_a_new_condition():
+    cluster = Cluster()
+    cluster.give(RuleRecord(("*",)))
+    cluster.create("k", "thief")
+    backup, shared = save(cluster.world), replace(OWN, creators=("db-*",))
+    cluster.do(c.UpdateKey(request(), "k", c.KeyChanges(creator="bob")))
+    cluster.do(c.UpdatePolicy(request(), "p", 0, "", (shared,)))
+    restored, findings = catch_up(backup, cluster.world)
+    assert (restored.keys["k"].creator, restored.policies["p"].rules) == ("bob", (shared,))
+    assert texts(findings.applied)["keys/k"] == 'creator = "bob"'
 
 
 @pytest.mark.parametrize(
@@ -271,7 +305,7 @@ async def test_every_listener_keeps_callers_to_their_own_keys(front):
     assert rule.mismatch == f"is for own keys, and hers was created by {CAROL.uri}"
     await front.admin.update_key("hers", creator=BOB.uri)
     await bob.encrypt("hers", b"x")
-    with pytest.raises(errors.PermissionDenied):
+    with pytest.raises(errors.PermissionDenied, match="only on its own keys"):
         await carol.encrypt("hers", b"x")
 
 
@@ -301,6 +335,28 @@ async def test_read_is_refused_if_the_key_changes_hands_while_it_runs(front, mon
     monkeypatch.setattr(Versions, "to_protect", hand_over)
     with pytest.raises(errors.PermissionDenied):
         await front.bob.encrypt("k", b"x")
+
+
+async def test_listing_hides_the_key_of_another_that_is_deleted_while_it_runs(front, monkeypatch):
+    await front.carol.create_key("hers")
+
+    def scan_and_delete(state, *arguments):
+        page = scan(state, *arguments)
+        state.keys.pop("hers", None)
+        return page
+
+    monkeypatch.setattr("qkms_node.service.keys.lifecycle.scan", scan_and_delete)
+    assert not [key async for key in front.bob.list_keys()]
+
+
+async def test_explanation_and_audit_know_who_owns_a_mount(front):
+    assert (await front.vault("sys/mounts/team/prod", type="transit")).is_success
+    assert (await front.admin.explain_policy(BOB.uri, "keys.delete", "team:prod:")).allowed
+    [rule] = (await front.admin.explain_policy(CAROL.uri, "keys.delete", "keys/team:prod:")).considered
+    assert rule.mismatch == f"is for own keys, and team:prod: was created by {BOB.uri}"
+    assert not (await front.admin.explain_policy(BOB.uri, "keys.update", "transit:")).allowed
+    assert (await front.vault("sys/mounts/transit/tune", description="mine")).status_code == 403
+    assert [decision[2] for decision in front.records()[-1]["decisions"]] == [False]
 
 
 async def test_older_clients_can_neither_drop_the_condition_nor_store_it_as_a_deny(front):

@@ -21,7 +21,7 @@ from kmip_node import attribute
 from kmip_objects import registration
 from ledger_world import request
 from local_node import ALICE, BOB
-from qkms.access_patterns import ACTIONS
+from qkms.access_patterns import ACTIONS, KEY_ACTIONS
 from qkms.v1 import key_pb2, key_pb2_grpc
 from qkms_client import RateLimit, Rule
 from qkms_node.api import pipeline
@@ -102,6 +102,26 @@ async def only_its_own_action_allowed(node, subject, action):
 async def denied(node, subject, action):
     await node.admin.update_policy("bob", [EVERYTHING, Rule((action,), allow=False)])
     return lambda row: "PERMISSION_DENIED" if row.label not in NEED_NO_PERMISSION_FOR_THEIR_OWN else None
+
+
+async def keys_of_another(node, subject):
+    await node.admin.update_policy("bob", [Rule(("*",), own_keys=True)])
+    on_one_key = KEY_ACTIONS - {"keys.create", "keys.list", "keys.watch"}
+    on_new_keys = "NEW", "ImportKey", "wrapping_key", "REGISTER"
+    refused_at_an_earlier_step = "/export/", "DELETE transit/deleted-keys", "ACTIVATE", "DESTROY"
+
+    def expect(row):
+        is_left_out = any(word in row.label for word in (*on_new_keys, *refused_at_an_earlier_step))
+        return row.action in on_one_key and not is_left_out and "PERMISSION_DENIED"
+
+    return expect
+
+
+async def own_keys(node, subject):
+    await keys_of_another(node, subject)
+    for key in subject.keys.values():
+        await node.admin.update_key(key, creator=BOB.uri)
+    return by_use("OK", "OK")
 
 
 async def rate_limited(node, subject, action):
@@ -294,6 +314,7 @@ OF_OBJECTS = (
 )
 CONDITIONS = (
     *(allowed, *PER_ACTION, concurrency_limit, tenant_quota, expired_credential, audit_failure, sealed, stale),
+    *(keys_of_another, own_keys),
     *(pre_active, *OF_OBJECTS, disabled_key, disabled_version, compromised),
     *(compromised_but_decrypting, minimum_version, missing_context, witness),
 )
