@@ -13,8 +13,9 @@ takes material of any length, in particular RSA keys.
 
 `purpose` binds the wrapped material to its resource: material wrapped for one import cannot
 be unwrapped for another import or an export. The RSA methods have no label, so that HSMs and
-openssl can produce them; there, each wrapping key is used for one import only. RSA does not
-resist quantum computers: material that is recorded today can be unwrapped with one later.
+openssl can produce them; there, each wrapping key is used for one import only, except in Vault's
+API. RSA does not resist quantum computers: material that is recorded today can be unwrapped with
+one later.
 
 `generate` and `wrap` generate randomness, because the library offers no other way. Unwrapped
 material is a bytes object and cannot be wiped.

@@ -27,4 +27,4 @@ def test_moved_keys_survive_a_restore_and_move_into_a_new_history(monkeypatch):
                 assert rotated > 1000
                 assert [each.version for each in kms.list_versions(key)] == [4, 5, 6, rotated]
                 assert kms.decrypt(key, b64decode(encrypt(4, b"old").split(":")[2]), version=4).plaintext == b"old"
-    assert len(wrapping_keys) == 1
+    assert len(wrapping_keys) == 2  # the lost machines, and the backup, have the first

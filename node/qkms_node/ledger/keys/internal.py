@@ -1,4 +1,22 @@
-"""The cluster's own keys: they are stored like any other, but no request can name, list or watch them."""
+"""The cluster's own keys: they are stored like any other, but no request can name, list or watch them.
 
-INTERNAL = "@"
-"""Begins their ids, which no valid id does."""
+No valid key id begins with @.
+"""
+
+from qkms_node.ledger.keys.records import KeyRecord
+from qkms_node.ledger.state import State
+
+WRAPPING_RSA = "@wrapping-key-rsa"
+WRAPPING_ML_KEM = "@wrapping-key-ml-kem"
+INTERNAL = (WRAPPING_RSA, WRAPPING_ML_KEM)
+
+
+def count_keys(state: State) -> int:
+    """The number of keys, without the cluster's own."""
+    return len(state.keys) - sum(key_id in state.keys for key_id in INTERNAL)
+
+
+def is_exposed(state: State, key: KeyRecord) -> bool:
+    """Whether a removed member, or the machines of an earlier history, may know the primary version of one."""
+    removals = (former.revision for former in state.former_members.values() if not former.witness)
+    return key.revision < max((*removals, *state.histories), default=0)

@@ -20,7 +20,7 @@ from qkms_node.ledger.certificates.revocations import add_revocation, revoke_pre
 from qkms_node.ledger.commands import FinishRestore, Outcome, RestorePart
 from qkms_node.ledger.history.records import HistoryCause
 from qkms_node.ledger.history.rules import start_history
-from qkms_node.ledger.keys.internal import INTERNAL
+from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.members.cluster_version import RESTORES, cluster_version
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.path import drop_path
@@ -61,14 +61,13 @@ _IN_USE = frozenset({EpochState.ACTIVE, EpochState.RETIRED})
 
 def require_empty(state: State) -> None:
     """Refuses with CLUSTER_NOT_EMPTY if the cluster has keys or sessions, or has had keys."""
-    held = state.sae_keys.counts["epoch"].total()
-    has_keys = any(not key_id.startswith(INTERNAL) for key_id in state.keys)
-    if has_keys or state.sessions or state.tombstones or held:
+    keys, held = count_keys(state), state.sae_keys.counts["epoch"].total()
+    if keys or state.sessions or state.tombstones or held:
         raise Refusal(
             "CLUSTER_NOT_EMPTY",
-            f"this cluster has {len(state.keys)} keys, {len(state.sessions)} sessions and {held} SAE keys, which "
+            f"this cluster has {keys} keys, {len(state.sessions)} sessions and {held} SAE keys, which "
             "a backup would replace; restore into a new cluster",
-            key_count=len(state.keys),
+            key_count=keys,
         )
 
 

@@ -25,6 +25,7 @@ from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.backups.rules import find_last_backup_ms
 from qkms_node.ledger.commands import ReportBackup
+from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.recovery import present_set
 from qkms_node.ledger.state import State
@@ -141,7 +142,7 @@ class Backup:
             roots = self._encode_roots([root for root in state.roots.values() if root.state in IN_USE])
             rows = snapshot(state)
             header.revision, header.history = state.revision, state.history_id
-            header.active_epoch, header.key_count = state.active_epoch, len(state.keys)
+            header.active_epoch, header.key_count = state.active_epoch, count_keys(state)
         header.create_time.FromMilliseconds(self._now_ms())
         file_key = secrets.token_bytes(FILE_KEY_BYTES)
         try:

@@ -10,6 +10,7 @@ from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica, ReplicaStatus
 from qkms_node.consensus.raft.clocks import AGREE_MS
 from qkms_node.ledger.history.records import HistoryRecord
+from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.ledger.roots.records import EpochState, RootRecord
 from qkms_node.ledger.roots.recovery import present_set
@@ -94,7 +95,7 @@ class StatusReporter:
         with self._store.view() as state:
             # Before the first epoch is active, show the last attempt.
             root = state.roots.get(state.active_epoch) or state.roots.get(state.last_epoch)
-            key_count = len(state.keys)
+            key_count = count_keys(state)
             recovery_set, history = present_set(state), state.history
             ledger_ms, common_version = state.time_ms, cluster_version(state)
         status = self._replica.status()

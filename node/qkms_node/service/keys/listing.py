@@ -43,7 +43,7 @@ def scan(state: State, wanted: KeyFilter, after: str, limit: int) -> Scan:
     found: list[KeyRecord] = []
     for number, name in enumerate(table.after(after, wanted.prefix), start=1):
         key = table[name]
-        if wanted.matches(key) and not name.startswith(INTERNAL) and (wanted.deleted or not key.delete_ms):
+        if wanted.matches(key) and name not in INTERNAL and (wanted.deleted or not key.delete_ms):
             found.append(key)
         if len(found) == limit or number == MAX_SCANNED:
             return Scan(found, name)

@@ -205,6 +205,6 @@ class Watch:
         if event.type is EventType.MEMBER_CHANGED:
             return not key_id and self._guard.allows(principal, "cluster.status")
         name = event.name.removeprefix("keys/")
-        if (key_id and name != key_id) or name.startswith(INTERNAL):
+        if (key_id and name != key_id) or name in INTERNAL:
             return False
         return self._guard.allows(principal, "keys.watch", name, creator=event.creator or "")

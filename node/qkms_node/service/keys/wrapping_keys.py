@@ -1,7 +1,8 @@
 """The cluster's long-lived wrapping keys, to which callers wrap a key that does not exist here yet.
 
 Each is a key in the ledger, created on first use. So it is the same at every node, and is rewrapped and backed
-up like any other. Its id is not a valid one, so no request can name it.
+up like any other. Its id is not a valid one, so no request can name it. Operators cannot rotate it either, so its
+first use after the removal of a member, or after a restore, does.
 """
 
 import asyncio
@@ -14,8 +15,8 @@ from qkms.crypto.wrapping import OAEP_HASHES, Method, WrappingPrivateKey
 from qkms_node.access.guard import Guard
 from qkms_node.errors import QkmsError
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.ledger.commands import CreateKey
-from qkms_node.ledger.keys.internal import INTERNAL
+from qkms_node.ledger.commands import CreateKey, RotateKey
+from qkms_node.ledger.keys.internal import WRAPPING_ML_KEM, WRAPPING_RSA, is_exposed
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.import_export import UNWRAP_MS
 from qkms_node.service.keys.key_material import Materials
@@ -25,10 +26,7 @@ from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.work.queue import WorkQueue
 
 PRINCIPAL = "qkms:wrapping-keys"
-KEY_IDS = {
-    Method.MLKEM768_AES_KWP: f"{INTERNAL}wrapping-key-ml-kem",
-    Method.RSA_OAEP_SHA256_AES_KWP: f"{INTERNAL}wrapping-key-rsa",
-}
+KEY_IDS = {Method.MLKEM768_AES_KWP: WRAPPING_ML_KEM, Method.RSA_OAEP_SHA256_AES_KWP: WRAPPING_RSA}
 _ALGORITHMS = {Method.MLKEM768_AES_KWP: "ML_KEM_768", Method.RSA_OAEP_SHA256_AES_KWP: "RSA_4096_OAEP_SHA256"}
 
 
@@ -49,8 +47,8 @@ class WrappingKeys:
         """Returns the public key to a principal that may import `key_id`; if that is empty, some key."""
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.import", key_id)
         async with self._creating[method]:
-            if not self._exists(method):
-                await self._create(principal, method)
+            if not self._is_usable(method):
+                await self._renew(principal, method)
         with self._open(method) as material:
             return _load(method, material).public
 
@@ -59,7 +57,7 @@ class WrappingKeys:
     ) -> bytes:
         """Unwraps what was wrapped for `key_id`. Secret. Raises WrappingRejected too."""
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.import", key_id)
-        if not self._exists(method):
+        if not self._is_usable(method):
             raise QkmsError(
                 "WRAPPING_REJECTED", "the material was wrapped to another key; get this cluster's wrapping key"
             )
@@ -68,9 +66,10 @@ class WrappingKeys:
         digest = digest or OAEP_HASHES["SHA256"]
         return await self._work.run(principal, UNWRAP_MS, private.unwrap, wrapped, f"keys/{key_id}", digest)
 
-    def _exists(self, method: Method) -> bool:
+    def _is_usable(self, method: Method) -> bool:
         with self._store.view() as state:
-            return KEY_IDS[method] in state.keys
+            key = state.keys.get(KEY_IDS[method])
+            return key is not None and not is_exposed(state, key)
 
     def _open(self, method: Method) -> VersionSecret:
         with self._store.view() as state:
@@ -79,12 +78,17 @@ class WrappingKeys:
             root = state.roots[version.epoch]
         return self._materials.open(key, version, root)
 
-    async def _create(self, principal: str, method: Method) -> None:
+    async def _renew(self, principal: str, method: Method) -> None:
         key_id, algorithm = KEY_IDS[method], _ALGORITHMS[method]
         request = make_request(str(uuid.uuid4()), PRINCIPAL, "create wrapping key", key_id.encode())
         creation = CreateKey(request, key_id, algorithm, 0, 0, {}, None, deletion_protection=True)
+        with self._store.view() as state:
+            old = state.keys.get(key_id)
 
-        async def propose() -> CreateKey:
+        async def propose() -> CreateKey | RotateKey:
+            if old is not None:
+                new = await self._materials.generate(principal, key_id, algorithm)
+                return RotateKey(request, key_id, old.primary, new)
             return replace(creation, new=await self._materials.generate(principal, key_id, algorithm, creation))
 
         try:
@@ -94,7 +98,7 @@ class WrappingKeys:
                 raise QkmsError(
                     "NOT_COMMITTED", "the wrapping key is not ready; retry", retry_after_s=0.2
                 ) from None
-            if error.code != "KEY_EXISTS":  # another node was faster
+            if error.code not in ("KEY_EXISTS", "VERSION_CONFLICT"):  # another node was faster
                 raise
 
 

@@ -17,6 +17,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_node.access.guard import Guard
 from qkms_node.config.node import Config
 from qkms_node.ledger.commands import FinishRestore, Request, RestorePart
+from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.members.cluster_version import RECOVERY, cluster_version
 from qkms_node.ledger.roots.restore import assemble_backup, require_empty
 from qkms_node.ledger.store.references import missing_record
@@ -167,7 +168,7 @@ class Restore:
 
     def _result(self, next_offset: int) -> Restored:
         with self._store.view() as state:
-            return Restored(next_offset, 0, len(state.keys), tuple(sorted(state.roots)))
+            return Restored(next_offset, 0, count_keys(state), tuple(sorted(state.roots)))
 
 
 def _find_missing(parts: list[bytes]) -> str:

@@ -14,6 +14,7 @@ from qkms_node.config.node import Config
 from qkms_node.ledger.access.tokens import expiry_after
 from qkms_node.ledger.certificates.matching import any_covers, find_revocation, format_name, key_of
 from qkms_node.ledger.certificates.records import CertificateId, Selector
+from qkms_node.ledger.keys.internal import count_keys
 from qkms_node.ledger.keys.records import VersionState
 from qkms_node.ledger.members.cluster_version import RECOVERY
 from qkms_node.ledger.roots.recovery import present_set
@@ -27,7 +28,7 @@ MAX_LISTED = 10_000
 """Findings in each list of a report."""
 MAX_LISTED_BYTES = 4 * 1024 * 1024
 
-_COUNTED = ("keys", "policies", "roles", "tenants", "grants", "tokens", "revocations")
+_COUNTED = ("policies", "roles", "tenants", "grants", "tokens", "revocations")
 NEVER_RESTORED = ("members", "sites and links", "node.toml", "audit logs", "keys for encryptors")
 
 
@@ -62,7 +63,7 @@ def plan_restore(
         cluster_id=header.cluster_id,
         revision=backup.revision,
         backup_time=header.create_time,
-        restored={name: len(getattr(backup, name)) for name in _COUNTED},
+        restored={"keys": count_keys(backup)} | {name: len(getattr(backup, name)) for name in _COUNTED},
         versions={state.name: count for state, count in backup.versions.counts["state"].items()},
         recovery_set_id=present_set(backup),
         never_restored=NEVER_RESTORED,

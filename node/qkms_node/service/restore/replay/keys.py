@@ -19,6 +19,7 @@ from qkms.audit import AuditBroken
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.keys import discarding, rules, staging, transit, versions
+from qkms_node.ledger.keys.internal import INTERNAL
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step
@@ -101,6 +102,8 @@ class KeyReplay:
     def apply(self, record: Mutation) -> None:
         """Raises Refusal if the record does not fit the key's state; AuditBroken."""
         state, key_id = self._state, record.resource_id
+        if key_id in INTERNAL:  # it is replaced after every restore
+            return
         if record.method == "create_key":
             self._created[key_id] = record.time_ms
         elif record.method == "import_key" and key_id not in state.keys:

@@ -8,6 +8,7 @@ from tests.unit.qkms_node.service.restore.test_replay import catch_up, save, tex
 
 from ledger_world import request
 from qkms_node.ledger import commands as c
+from qkms_node.ledger.keys.internal import WRAPPING_ML_KEM, WRAPPING_RSA
 
 
 def change(world, draw):
@@ -79,3 +80,13 @@ def test_imports_after_the_backup_are_reported_as_lost():
     assert set(restored.keys) == set(world.state.keys) - {"new", "replaced"}
     assert set(texts(findings.lost)) == {"keys/new", "keys/replaced", "keys/extended/versions/3"}
     assert "primary version is lost" in texts(findings.unapplied)["keys/extended"]
+
+
+def test_wrapping_keys_are_neither_reported_nor_left_to_the_operator_to_rotate():
+    world = upgraded()
+    world.do(creation(WRAPPING_RSA))
+    backup = save(world)
+    assert world.rotate(1, key_id=WRAPPING_RSA).changed
+    assert world.do(creation(WRAPPING_ML_KEM)).changed
+    _, findings = catch_up(backup, world)
+    assert (findings.lost, findings.applied, findings.rotations) == ([], [], {})
