@@ -13,8 +13,14 @@ from qkms_node.ledger.state import State
 VERSIONS_SINCE_S = 1_767_225_600  # 2026-01-01
 MAX_BY_CLOCK = 900_000_000
 """Version numbers have at most nine digits, so a clock in the far future must not use them up."""
+IMPORTED_AHEAD = 100_000_000
 SKIPPED_VERSIONS = 1_000
 SKIPPED_REVISIONS = 1_000_000
+
+
+def find_highest_importable(state: State) -> int:
+    """The next history starts above every key's numbers, so one import must not use up those of the clock."""
+    return max(state.first_version, state.time_ms // 1000 - VERSIONS_SINCE_S) + IMPORTED_AHEAD
 
 
 def start_history(state: State, cause: HistoryCause, now_ms: int, base_revision: int, base_ms: int) -> None:

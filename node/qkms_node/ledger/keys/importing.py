@@ -1,7 +1,8 @@
 """The rule that imports a key with all its versions at once.
 
 The versions have protected data elsewhere, so they keep their numbers and are usable at once. The voters confirm
-them afterwards, as they do a staged version that is already active.
+the last one afterwards, as they do a staged version that is already active. As after a rotation, nobody waits for
+the superseded ones: that would take a log entry for each version and voter.
 """
 
 from itertools import pairwise
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 from qkms_node.keys.grade import Grade
 from qkms_node.keys.origin import Format, Origin
 from qkms_node.ledger.commands import CreateKey, ImportedVersion, ImportKey, Outcome, WhenPresent
+from qkms_node.ledger.history.rules import find_highest_importable
 from qkms_node.ledger.keys.conditions import (
     PROPOSAL_STALE,
     public,
@@ -43,6 +45,8 @@ def import_key(state: State, command: ImportKey) -> Outcome:
         require_none_staged(key)
     if command.numbered_here and missing[0].version != (expected := next_number(state, command.key_id)):
         raise Refusal(PROPOSAL_STALE, f"the next version of keys/{command.key_id} is {expected}")
+    if missing[-1].version > (limit := find_highest_importable(state)):
+        raise Refusal("INVALID_FIELD", f"version {missing[-1].version} is above the limit of {limit} for imports")
     records = _build_records(state, command, key or command.key, missing)
     if key is None:
         if command.when_present is WhenPresent.REPLACE and command.key_id in state.keys:
@@ -51,7 +55,7 @@ def import_key(state: State, command: ImportKey) -> Outcome:
         key = replace(state.keys[command.key_id], min_decrypt=command.min_decrypt, min_encrypt=command.min_encrypt)
     for record in records:
         state.versions[key.key_id, record.version] = record
-        state.unconfirmed[key.key_id, record.version] = state.revision + 1
+    state.unconfirmed[key.key_id, records[-1].version] = state.revision + 1
     for new in missing:
         if new.chain:
             state.chains[key.key_id, new.version] = new.chain
@@ -136,7 +140,12 @@ def _build_records(
             create_ms=(create_ms := min(new.create_ms or now_ms, now_ms)),
             activate_ms=create_ms,
             staging=StagingRecord(
-                state.revision + 1, now_ms, now_ms, command.voters, validate_ms=now_ms, origin=new.origin or UNSET
+                state.revision + 1,
+                now_ms,
+                now_ms,
+                command.voters if new is versions[-1] else (),
+                validate_ms=now_ms,
+                origin=new.origin or UNSET,
             ),
             public_key=new.public_key,
             relayed=seen.relayed,

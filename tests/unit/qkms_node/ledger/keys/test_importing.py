@@ -11,6 +11,7 @@ from qkms_node.keys.grade import Grade
 from qkms_node.keys.origin import Format, Origin
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.history.rules import MAX_BY_CLOCK, start_history
 from qkms_node.ledger.keys.numbers import iterate_numbers, next_number
 from qkms_node.ledger.keys.records import TransitRecord, VersionState
 from qkms_node.ledger.store.references import missing_record
@@ -86,8 +87,21 @@ def test_versions_keep_their_times_and_await_the_voters():
     assert (key.primary, key.min_decrypt, key.next_rotation_ms) == (5, 5, 1005 + HOUR_MS)
     version = world.state.versions[KEY, 4]
     assert (version.grade, version.origin, version.create_ms) == (Grade.IMPORTED, VAULT, 1004)
-    world.witness(4, *NODES)
     assert list(world.state.unconfirmed) == [(KEY, 5)]
+    world.witness(5, *NODES)
+    assert not world.state.unconfirmed
+
+
+@pytest.mark.parametrize("number", [50_000_000, MAX_BY_CLOCK])
+def test_no_import_makes_two_restores_of_a_backup_use_the_same_numbers(number):
+    firsts = set()
+    for later_ms in (HOUR_MS, 2 * HOUR_MS):
+        world = seeded()
+        assert world.do(importing([number])).code == ("INVALID_FIELD" if number == MAX_BY_CLOCK else "")
+        state = world.state
+        start_history(state, HistoryCause.BACKUP_RESTORED, state.time_ms + later_ms, state.revision, state.time_ms)
+        firsts.add(state.first_version)
+    assert len(firsts) == 2
 
 
 @pytest.mark.parametrize(
