@@ -9,7 +9,7 @@ from qkms_node.keys.algorithms import MACS
 from qkms_node.keys.origin import Format
 from qkms_node.ledger.keys.records import TransitRecord
 from qkms_node.service.keys.key_exports import KeyBackup
-from qkms_node.service.keys.key_imports import ForeignVersion
+from qkms_node.service.keys.key_imports import ForeignVersion, check_count
 
 MAX_HMAC_KEY_BYTES = 512
 _FLAGS = ("derived", "convergent", "allow_plaintext_backup", "imported", "allow_rotation")
@@ -33,6 +33,7 @@ def read_settings(bundle: pb.KeyBundle, key_id: str, request_id: str) -> tuple[p
 
 def read_versions(bundle: pb.KeyBundle) -> list[ForeignVersion]:
     """Raises InvalidField."""
+    check_count(len(bundle.versions))
     return [_read_version(bundle, version) for version in bundle.versions]
 
 

@@ -149,11 +149,13 @@ class ImportExport:
 def require_exportable(key: KeyRecord) -> None:
     """Raises QkmsError NOT_EXPORTABLE."""
     if not key.exportable:
-        raise QkmsError(
-            "NOT_EXPORTABLE",
-            f"keys/{key.key_id} was not created exportable, and that cannot be changed; its material stays here",
-            name=f"keys/{key.key_id}",
+        name = f"keys/{key.key_id}"
+        why = (
+            "is not exportable; set exportable in its config in Vault's API, which cannot be undone"
+            if key.transit
+            else "was not created exportable, and that cannot be changed; its material stays here"
         )
+        raise QkmsError("NOT_EXPORTABLE", f"{name} {why}", name=name)
 
 
 def _generation_ms(method: Method) -> float:

@@ -16,6 +16,7 @@ from qkms_node.keys.data import ContextKeys
 from qkms_node.keys.importing import encode_material
 from qkms_node.keys.origin import Format, Origin, unwrap_hmac_key
 from qkms_node.keys.secret import VersionSecret
+from qkms_node.ledger.commands import ImportedVersion
 from qkms_node.ledger.keys.conditions import require_enabled
 from qkms_node.ledger.keys.numbers import iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
@@ -23,7 +24,7 @@ from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.keys.usage import Use, version_for
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.import_export import WRAP_MS, require_exportable
-from qkms_node.service.keys.key_imports import PER_TURN, ForeignVersion, check_size
+from qkms_node.service.keys.key_imports import PER_TURN, ForeignVersion, check_count, check_entry_size, check_size
 from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.kmip.restrictions import find_restrictions, require_permitted
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
@@ -69,11 +70,14 @@ class KeyExports:
             records = [state.versions[key_id, number] for number in iterate_numbers(state, key_id)]
             chains = {each.version: state.chains.get((key_id, each.version), "") for each in records}
         usable = [each for each in records if each.state in DECRYPTS]
+        # A backup that cannot be restored is worse than none.
+        check_count(len(usable))
+        check_entry_size([_predict_import(key, each, chains[each.version]) for each in usable])
         versions = [
             _describe(key, record, material, chains[record.version])
             async for record, material in self._open_each(principal, key, usable)
         ]
-        check_size(versions)  # a backup that cannot be restored is worse than none
+        check_size(versions)
         withheld = (VersionState.SUSPENDED, VersionState.COMPROMISED)
         return KeyBackup(key, versions, [each.version for each in records if each.state in withheld])
 
@@ -137,6 +141,15 @@ class KeyExports:
         with self._store.view() as state:
             if state.key(key.key_id).revision != key.revision:
                 raise QkmsError("NOT_COMMITTED", f"keys/{key.key_id} changed meanwhile; retry", retry_after_s=0.2)
+
+
+def _predict_import(key: KeyRecord, record: VersionRecord, chain: str) -> ImportedVersion:
+    """A version that is as large as this one when it is restored under another name."""
+    # A native version with a public key travels in Vault's format, which has a separate HMAC key.
+    origin = record.origin or Origin(Format.NATIVE, key.key_id, bytes(48 if record.public_key else 0))
+    return ImportedVersion(
+        record.version, record.wrapped, record.check_value, record.public_key, record.create_ms, origin, chain
+    )
 
 
 def _describe(key: KeyRecord, record: VersionRecord, material: VersionSecret, chain: str) -> ForeignVersion:

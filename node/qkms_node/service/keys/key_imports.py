@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import pairwise
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from qkms_node.access.guard import Guard
@@ -17,14 +18,7 @@ from qkms_node.keys.errors import InputRefused, MaterialRejected
 from qkms_node.keys.importing import decode_material
 from qkms_node.keys.origin import Format, Origin, wrap_hmac_key
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.ledger.commands import (
-    CreateKey,
-    ImportedVersion,
-    ImportKey,
-    Outcome,
-    WhenPresent,
-    encode_command,
-)
+from qkms_node.ledger.commands import CreateKey, ImportedVersion, ImportKey, Outcome, WhenPresent
 from qkms_node.ledger.history.rules import MAX_BY_CLOCK
 from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.keys.records import KeyRecord
@@ -40,7 +34,8 @@ MAX_VERSIONS = 3_700
 """Ten years of daily rotations."""
 MAX_MATERIAL_BYTES = 256 * 1024
 """Of all versions together: about 100 of RSA-4096."""
-MAX_COMMAND_BYTES = 760 * 1024
+MAX_ENTRY_BYTES = 750 * 1024
+"""Of all versions as the log has them. The rest of Raft's limit is for the key's settings."""
 PER_TURN = 16
 """Versions to handle before other calls get the event loop."""
 
@@ -131,7 +126,11 @@ class KeyImports:
             key.request, key, 0, (), (), when_present, numbered_here, min_decrypt, min_encrypt, wrapping_key_id
         )
         with ExitStack() as secrets_held:
-            decoded = [secrets_held.enter_context(await self._decode(key, version)) for version in versions]
+            decoded = []
+            for count, version in enumerate(versions, start=1):
+                decoded.append(secrets_held.enter_context(await self._decode(key, version)))
+                if count % PER_TURN == 0:
+                    await asyncio.sleep(0)
 
             async def propose() -> ImportKey:
                 command = await self._wrap(draft, versions, decoded)
@@ -144,8 +143,6 @@ class KeyImports:
             return await self._materials.submit(propose)
 
     async def _decode(self, key: CreateKey, version: ForeignVersion) -> VersionSecret:
-        if version.number % PER_TURN == PER_TURN - 1:
-            await asyncio.sleep(0)
         principal, cost_ms = key.request.principal, ALGORITHMS[key.algorithm].cost_ms("import")
         try:
             return await self._work.run(
@@ -173,16 +170,25 @@ class KeyImports:
             )
             if count % PER_TURN == 0:
                 await asyncio.sleep(0)
-        command = replace(draft, epoch=epoch, versions=tuple(wrapped), voters=self._voters.list_asked())
-        if len(encode_command(command)) > MAX_COMMAND_BYTES:
-            raise _too_many(f"they take more than {MAX_COMMAND_BYTES // 1024} KiB in the ledger")
-        return command
+        check_entry_size(wrapped)
+        return replace(draft, epoch=epoch, versions=tuple(wrapped), voters=self._voters.list_asked())
+
+
+def check_count(count: int) -> None:
+    """Raises InvalidField if one import cannot take so many versions."""
+    if count > MAX_VERSIONS:
+        raise _too_many(f"there are {count}, and the limit is {MAX_VERSIONS}")
+
+
+def check_entry_size(versions: Sequence[ImportedVersion]) -> None:
+    """Raises InvalidField if one log entry cannot take these versions."""
+    if len(msgpack.encode(versions)) > MAX_ENTRY_BYTES:
+        raise _too_many(f"they take more than {MAX_ENTRY_BYTES // 1024} KiB in the ledger")
 
 
 def check_size(versions: Sequence[ForeignVersion]) -> None:
     """Raises InvalidField if one import cannot take all these versions."""
-    if len(versions) > MAX_VERSIONS:
-        raise _too_many(f"there are {len(versions)}, and the limit is {MAX_VERSIONS}")
+    check_count(len(versions))
     if sum(len(version.material) for version in versions) > MAX_MATERIAL_BYTES:
         raise _too_many(f"they have more than {MAX_MATERIAL_BYTES // 1024} KiB of key material")
 

@@ -12,12 +12,12 @@ from frontend_node import frontend_node
 from local_node import ALICE, BOB
 from qkms.crypto.wrapping import OAEP_HASHES, Method, wrap, wrap_rsa_aes
 from qkms.v1 import key_pb2, key_pb2_grpc
-from qkms.vault_backup import decode_backup
+from qkms.vault_backup import decode_backup, encode_backup
 from qkms_client import Grade, VersionFormat, errors
 from qkms_client.types import access
 from qkms_node.config.sections import Rule
 from qkms_node.service.keys.key_imports import MAX_VERSIONS
-from vault_backups import encrypt, make_backup, secret, text
+from vault_backups import encode, encrypt, make_backup, secret, text
 
 DATA = text(b"data")
 
@@ -71,6 +71,25 @@ async def test_ten_years_of_daily_rotation(node):
     backup = await node.transit("backup/orders", method="GET")
     assert len(decode_backup(backup["backup"]).versions) == MAX_VERSIONS
     assert "the limit is 3700" in await post(node, "restore/more", 400, backup=make_backup(MAX_VERSIONS + 1))
+
+
+async def test_versions_are_counted_before_they_are_read(node):
+    bundle = key_pb2.KeyBundle(algorithm=key_pb2.AES_256_GCM, versions=[{}] * (MAX_VERSIONS + 1))
+    backup = encode({"policy": {}, "qkms_key_bundle": text(bundle.SerializeToString())})
+    assert "the limit is 3700" in await post(node, "restore/many", 400, backup=backup)
+
+
+async def test_no_backup_is_made_that_is_too_large_to_restore(node):
+    def make(numbers):
+        fields = {"format": key_pb2.VERSION_FORMAT_NATIVE, "bound_key_id": "large"}
+        versions = [key_pb2.BundledVersion(version=n, material=secret(n), **fields) for n in numbers]
+        settings = {"algorithm": key_pb2.ML_DSA_87, "exportable": True, "allow_plaintext_backup": True}
+        return encode_backup(key_pb2.KeyBundle(versions=versions, **settings))
+
+    await node.admin.import_vault_backup("large", make(range(1, 261)), exportable=True)
+    await post(node, "restore/copy", **await node.transit("backup/large", method="GET"))
+    await node.admin.import_vault_backup("large", make(range(260, 301)))
+    assert "KiB in the ledger" in await post(node, "backup/large", 400, method="GET")
 
 
 @pytest.mark.parametrize(
@@ -163,6 +182,7 @@ async def test_import_with_every_hash_and_without_rotation(node):
         assert await decrypt(node, "own", encrypt(number, b"same")) == b"same"
     assert "does not allow rotation" in await post(node, "keys/own/rotate", 400)
     assert [key.key_id async for key in node.admin.list_keys()] == ["own"]
+    assert (await node.admin.status()).key_count == 1
     await post(node, "keys/@wrapping-key-rsa", 400, method="GET")
 
 
@@ -188,7 +208,9 @@ async def test_public_key_serves_only_as_a_destination(node):
     assert "only a public key" in await post(node, "keys/other/import", 200, type="rsa-4096", public_key=pem)
     await post(node, "encrypt/other", 400, plaintext=DATA)
     await node.transit("keys/closed")
-    assert "NOT_EXPORTABLE" in await post(node, "byok-export/other/closed", 400, method="GET")
+    refusal = await post(node, "byok-export/other/closed", 400, method="GET")
+    assert "NOT_EXPORTABLE" in refusal
+    assert "set exportable" in refusal
     await post(node, "restore", backup=make_backup(3, min_decryption_version=2))
     wrapped = (await node.transit("byok-export/other/orders", method="GET"))["keys"]
     assert list(wrapped) == ["2", "3"]
