@@ -15,7 +15,7 @@ def import_backup(settings: Settings, key: str, source: str, *, exportable: bool
     """Imports the backup in the file `source`, and says what to do next."""
     backup = read_secret_file(source, "backup")
     try:
-        read_bundle(backup)
+        theirs = read_bundle(backup)
     except InvalidInput as error:
         raise click.UsageError(f"the input {error}") from None
     effects().retry_advice = "run the same command again; it will not import twice"
@@ -30,6 +30,10 @@ def import_backup(settings: Settings, key: str, source: str, *, exportable: bool
     show_keys(settings, [done.key])
     versions = f"version {last}" if first == last else f"versions {first} to {last}"
     click.echo(f"{key_id} has {versions} of the backup{'; nothing changed' * done.already_imported}.", err=True)
+    if theirs.exportable and not (done.key.exportable or exportable):
+        click.echo(f"Unlike in Vault, {key_id} is not exportable and allows no plaintext backup.", err=True)
+    if theirs.imported and not (theirs.allow_rotation or done.already_imported):
+        click.echo(f"Unlike in Vault, where it lacks allow_rotation, {key_id} can be rotated.", err=True)
     if done.key.rotation_period:
         warn(f"{key_id} rotates automatically; turn that off in Vault, or both will use the same version numbers")
     if done.key.primary_version == last:

@@ -328,6 +328,14 @@ def test_vault_backup_is_checked_before_it_is_sent(qkms, key):
     assert "nothing changed" in again
 
 
+def test_move_says_which_settings_differ_from_vaults(qkms, key):
+    said = qkms("import", key, "--vault-backup", "-", data=make_backup(Imported=True).encode()).stderr
+    assert "is not exportable" in said
+    assert "can be rotated" in said
+    said = qkms("import", f"{key}2", "--vault-backup", "-", "--exportable", data=make_backup().encode()).stderr
+    assert "Unlike in Vault" not in said
+
+
 def test_unused_options_of_import_and_export_print_a_warning(
     qkms: Run, key: str, cloud_key: tuple[rsa.RSAPrivateKey, str], tmp_path: Path
 ) -> None:
