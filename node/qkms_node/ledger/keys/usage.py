@@ -7,10 +7,12 @@ already protected.
 
 from enum import Enum
 
+from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.keys.conditions import require_enabled, require_primary
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS
 from qkms_node.ledger.kmip.labels import is_object
+from qkms_node.ledger.roots.provenance import require_version, requirements_of
 from qkms_node.ledger.state import Refusal, State
 
 
@@ -49,6 +51,23 @@ def require_recent(key: KeyRecord, version: VersionRecord, use: Use) -> None:
             f"the least version that may {use.value}",
             least=least,
         )
+
+
+def require_demands_met(state: State, key: KeyRecord, version: VersionRecord) -> None:
+    """For a superseded version that is to protect: a key's stricter demands are checked only against its primary.
+
+    Refuses with GRADE_TOO_LOW, RELAYS_REFUSED or QBER_TOO_HIGH.
+    """
+    name = f"keys/{key.key_id}"
+    if key.required_grade and not satisfies(version.grade, required := Grade(key.required_grade)):
+        raise Refusal(
+            "GRADE_TOO_LOW",
+            f"{name} requires grade {required.name}, and its version {version.version} has {version.grade.name}; "
+            "use the latest version",
+            grade=version.grade.name,
+            required=required.name,
+        )
+    require_version(state, name, version, requirements_of(key))
 
 
 def _require_state(key: KeyRecord, version: VersionRecord, use: Use) -> None:

@@ -26,7 +26,7 @@ from qkms_node.service.ledger.freshness import Consistency
 
 @dataclass(frozen=True, slots=True)
 class Signed:
-    """`public_key`: raw, if it is derived. `ignored_salt`: the salt is as long as the hash, despite the request."""
+    """`public_key`: raw, if it is derived. `ignored_salt`: it is as long as the hash, despite the request."""
 
     signature: bytes
     version: int

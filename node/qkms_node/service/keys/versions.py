@@ -12,14 +12,14 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
 from qkms_node.errors import InvalidField, QkmsError
-from qkms_node.keys.algorithms import ALGORITHMS
+from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC
 from qkms_node.keys.data import ContextKeys
 from qkms_node.keys.scheme import Scheme
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import VersionBinding, check_version, unwrap_version
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS
-from qkms_node.ledger.keys.usage import Use, require_recent, version_for
+from qkms_node.ledger.keys.usage import Use, require_demands_met, require_recent, version_for
 from qkms_node.ledger.kmip.records import Restrictions
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.service.kmip.restrictions import RETRIEVALS, find_restrictions, require_permitted
@@ -183,8 +183,10 @@ class Versions:
         if version.version >= key.primary:
             return self.to_protect(selection, family, operation)
         scheme = self.scheme(selection, family, operation)
-        with self._store.view():
+        with self._store.view() as state:
             require_recent(key, version, Use.PROTECT)
+            if operation != "mac" or key.algorithm not in SYMMETRIC:  # as DeriveKey, which gives out that key
+                require_demands_met(state, key, version)
         used = self._usable(selection, scheme, operation, protects=False)
         if used.restrictions is not None:
             require_permitted(used.key, used.restrictions, operation, time.time(), protects=True)

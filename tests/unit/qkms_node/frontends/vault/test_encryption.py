@@ -309,3 +309,16 @@ async def test_data_that_earlier_nodes_cannot_decrypt_waits_for_the_upgrade(node
 async def test_a_null_plaintext_in_a_batch_is_not_encrypted(node):
     response = await node.vault("transit/encrypt/letters", batch_input=[{"plaintext": None}, {"plaintext": ""}])
     assert ["error" in each for each in response.json()["data"]["batch_results"]] == [True, False]
+
+
+async def test_key_version_never_protects_below_the_required_grade(node):
+    name = "aes256-gcm96-plain"
+    sample = (await move_in(node, name))[0]
+    grade = (await node.admin.rotate_key(name)).version.grade
+    await node.admin.update_key(name, required_grade=grade)
+    old = {"plaintext": HI, "ciphertext": sample["ciphertext"], "key_version": 2}
+    for path in ("encrypt", "rewrap", "datakey/wrapped"):
+        body = without(old, "plaintext") if "datakey" in path else old
+        assert "GRADE_TOO_LOW" in await refusal(node, f"{path}/{name}", **body)
+    assert await decrypt(node, name, sample) == sample["plaintext"]
+    await node.transit(f"hmac/{name}", input=HI, key_version=2)
