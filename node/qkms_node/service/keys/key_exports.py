@@ -26,7 +26,7 @@ from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.import_export import WRAP_MS, require_exportable
 from qkms_node.service.keys.key_imports import PER_TURN, ForeignVersion, check_count, check_entry_size, check_size
 from qkms_node.service.keys.key_material import Materials
-from qkms_node.service.kmip.restrictions import find_restrictions, require_permitted
+from qkms_node.service.keys.restrictions import find_restrictions, require_permitted
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.work.queue import WorkQueue

@@ -22,7 +22,7 @@ from qkms_node.ledger.keys.transitions import DECRYPTS
 from qkms_node.ledger.keys.usage import Use, require_demands_met, require_recent, version_for
 from qkms_node.ledger.kmip.records import Restrictions
 from qkms_node.ledger.members.cluster_version import cluster_version
-from qkms_node.service.kmip.restrictions import RETRIEVALS, find_restrictions, require_permitted
+from qkms_node.service.keys.restrictions import RETRIEVALS, find_restrictions, require_permitted
 from qkms_node.service.ledger.freshness import LINEARIZABLE, STALE_OK, Consistency, Freshness, Level, bounded
 from qkms_node.service.ledger.store import LedgerStore
 from qkms_node.service.root_store.roots import RootStore
