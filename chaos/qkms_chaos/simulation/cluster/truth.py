@@ -47,7 +47,7 @@ class Truth:
         self._positions: dict[LedgerStore, tuple[int, int]] = {}
         self.history = [Facts(0, -inf, {}, {}, False, frozenset())]
         self._newest, self._is_losing = (0, 0), False
-        self._materials: dict[tuple[str, int], bytes] = {}
+        self._materials: dict[tuple[str, int, int], bytes] = {}
         self.events: list[EventRecord] = []
         self.effects: dict[str, int] = {}
         """The revision at which each request changed the ledger, by request id."""
@@ -156,7 +156,9 @@ class Truth:
     def _check_numbers(self, facts: Facts) -> None:
         if facts.history != self.latest.history and facts.revision <= max(one.revision for one in self.history):
             self._runtime.breach("histories-differ", f"a history begins at the old revision {facts.revision}")
-        for at, version in facts.versions.items():
+        for (key_id, number), version in facts.versions.items():
+            key = facts.keys[key_id]
+            at = key_id, number, key.create_ms if key.transit else 0  # Vault's API frees the name of a key
             if version.check_value and self._materials.setdefault(at, version.check_value) != version.check_value:
                 self._runtime.breach("histories-differ", f"keys/{at[0]}/versions/{at[1]} has other material now")
 
