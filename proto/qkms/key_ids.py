@@ -23,10 +23,12 @@ KEY_ID_RULE = (
 
 _PART = r"[A-Za-z0-9_](?:[A-Za-z0-9._-]*[A-Za-z0-9_])?"
 _KEY_ID = re.compile(rf"(?!(?i:{DEFAULT_MOUNT}):[^:]*$){_PART}(?::{_PART})*")
-_MOUNT = re.compile(rf"(?!(?:sys|auth|identity|cubbyhole)(?:/|$)){_PART}(?:/{_PART})*")
+_MOUNT = re.compile(
+    rf"{DEFAULT_MOUNT}|(?!(?i:{DEFAULT_MOUNT})$|(?:sys|auth|identity|cubbyhole)(?:/|$)){_PART}(?:/{_PART})*"
+)
 _BASIC = re.compile(BASIC_NAME)
 _TENANT = re.compile(r"([^.:]*)[.:]")
-_OBJECT = re.compile(rf"(?:[^.:]+\.)?{OBJECT_PREFIX}[^:]*")
+_OBJECT = re.compile(rf"(?:[^.:]+\.)?{OBJECT_PREFIX}[^:~]*")
 
 
 def is_key_id(text: str) -> bool:

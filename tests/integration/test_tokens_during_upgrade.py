@@ -1,4 +1,4 @@
-"""Tokens, KMIP and exports while nodes of a0bb15a and of this release share a cluster, and afterwards."""
+"""Tokens, Vault's keys, KMIP and exports while nodes of a0bb15a share the cluster, and afterwards."""
 
 import tomllib
 from contextlib import nullcontext
@@ -49,6 +49,23 @@ def move_keys_with_an_old_node(world, profile):
                 export()
             with pytest.raises(errors.UpgradeRequired):
                 client.import_vault_backup("moved", make_backup(), timeout=patient(2))
+
+
+def manage_vault_keys(name, here, there):
+    """A key that one node creates and changes is the same at the other, as it was before the upgrade."""
+    here, there = here.secrets.transit, there.secrets.transit
+    sealed = here.encrypt_data(name, "AA==", context="AQ==")["data"]["ciphertext"]
+    here.encrypt_data(name, "AA==")
+    assert there.decrypt_data(name, sealed, context="AQ==")["data"]["plaintext"] == "AA=="
+    name += "-signing"
+    here.create_key(name, key_type="ecdsa-p256", exportable=True, auto_rotate_period="24h")
+    here.rotate_key(name)
+    here.update_key_configuration(name, min_decryption_version=2, deletion_allowed=True)
+    ours, theirs = (each.read_key(name)["data"] for each in (here, there))
+    assert list(ours.pop("keys")) == list(theirs.pop("keys")) == ["2"]
+    assert ours == theirs
+    assert here.export_key(name, "signing-key")["data"] == there.export_key(name, "signing-key")["data"]
+    assert here.list_keys()["data"] == there.list_keys()["data"]
 
 
 def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp_path: Path) -> None:
@@ -126,6 +143,8 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
             with Client(only) as client, pytest.raises(errors.NotCommitted, match=problem):
                 client.create_token(SERVICE, ttl=MINUTE, max_ttl=MINUTE, timeout=patient(2))
         move_keys_with_an_old_node(world, profile)
+        for name, here, there in (("by-new", new, old), ("by-old", old, new)):
+            manage_vault_keys(name, connect(here), connect(there))
         observer.wait_agreement()
         assert MINUTE not in [token.expire_time - token.create_time for token in world.operator.list_tokens()]
 
@@ -138,6 +157,8 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
             assert connect(old, token).auth.token.lookup_self()["data"]["explicit_max_ttl"] == 0
         assert connect(new, log_in(old)).auth.token.lookup_self()["data"]["explicit_max_ttl"] > 0
         assert revoke_over_kmip() is VersionState.DEACTIVATED
+        with pytest.raises(hvac.exceptions.InvalidRequest, match="before cluster version 9"):
+            connect(new).secrets.transit.delete_key("by-new-signing")
         with connect_kmip(2) as client:
             for name, uid in disks.items():
                 client.modify_attribute(uid, attribute=named(f"{name} disk"))

@@ -87,6 +87,6 @@ def _read_path(name: str) -> str:
         raise InvalidField(
             "path",
             f'cannot mount "{path[:80]}/": a mount has up to 128 letters, digits and . _ - /, with no . or - '
-            "at the ends of a part, and is not below sys, auth, identity or cubbyhole",
+            "at the ends of a part; it is not below sys, auth, identity or cubbyhole, nor transit with capitals",
         )
     return path

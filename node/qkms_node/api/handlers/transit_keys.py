@@ -84,8 +84,8 @@ class TransitKeyHandlers(Handlers):
         self._limits = limits
 
     @write("keys.create", name="KeyService/CreateKey")
-    async def create(self, caller: Caller, request: NewKey) -> KeyView | None:
-        """Succeeds if the key exists, and changes nothing then."""
+    async def create(self, caller: Caller, request: NewKey) -> tuple[KeyView | None, bool]:
+        """Succeeds if the key exists, and changes nothing then. See `TransitKeys.create`."""
         return await self._keys.create(build_creation(caller, request, self._limits), is_upsert=request.is_upsert)
 
     @read("keys.get", name="KeyService/GetKey")

@@ -20,6 +20,7 @@ _MANAGED = dict.fromkeys(
     ("managed_key_id", "managed_key_name", "external_key_ref"),
     "is not supported: the cluster holds every key itself",
 )
+_PERMANENT = ("exportable", "allow_plaintext_backup")
 _PERIOD = {"auto_rotate_period": "may be under an hour, down to `limits.min_rotation_period_ms`"}
 
 
@@ -43,8 +44,8 @@ def read_new_key(call: VaultRequest, body: Body) -> NewKey:
     return NewKey(general.key_id, general.request_id, general, settings)
 
 
-async def create_key(call: VaultRequest, body: Body, *, is_upsert: bool = False) -> KeyView | None:
-    """Creates the request's key with the settings in `body`, unless it exists.
+async def create_key(call: VaultRequest, body: Body, *, is_upsert: bool = False) -> tuple[KeyView | None, bool]:
+    """Creates the request's key with the settings in `body`, unless it exists. Returns it, and whether it did.
 
     `is_upsert`: for `encrypt`; raises QkmsError KEY_NOT_FOUND if the mount has `disable_upsert`.
     """
@@ -53,8 +54,9 @@ async def create_key(call: VaultRequest, body: Body, *, is_upsert: bool = False)
 
 async def create(call: VaultRequest) -> Envelope:
     """Creates a key, or shows the one that there is."""
-    view = await create_key(call, call.body)
-    return Envelope(None if view is None else await describe_changed(call, view))
+    view, has_existed = await create_key(call, call.body)
+    warnings = [f"key {fields.text(call.body, 'name')} already existed"] if has_existed else None
+    return Envelope(None if view is None else await describe_changed(call, view), warnings=warnings)
 
 
 async def read(call: VaultRequest) -> Envelope:
@@ -114,11 +116,14 @@ async def configure(call: VaultRequest) -> Envelope:
     if "min_decryption_version" in body and not key.min_decrypt_version:
         call.warnings.append("since Vault 0.3, transit key numbering starts at 1; forcing minimum to 1")
     general = pb.UpdateKeyRequest(request_id=new_id(), key=key, update_mask=FieldMask(paths=paths))
-    flags = fields.flag(body, "exportable"), fields.flag(body, "allow_plaintext_backup")
-    if not paths and not any(flags):
-        return await read(call)
-    request = Configuration(key.name, general.request_id, general, *flags)
-    return Envelope(await describe_changed(call, await call.call(call.api.transit_keys.configure, request)))
+    flags = {name: fields.flag(body, name) for name in _PERMANENT}
+    if paths or any(flags.values()):
+        request = Configuration(key.name, general.request_id, general, **flags)
+        data = await describe_changed(call, await call.call(call.api.transit_keys.configure, request))
+    else:
+        data = await describe(call, await fetch_view(call))
+    kept = [name for name in _PERMANENT if name in body and data[name] and not flags[name]]
+    return Envelope(data, warnings=[f"{name} stays on: it cannot be turned off" for name in kept])
 
 
 ROUTES = (
@@ -148,8 +153,8 @@ ROUTES = (
         "exportable allow_plaintext_backup",
         notes=_PERIOD
         | dict.fromkeys(
-            ("exportable", "allow_plaintext_backup"),
-            "turning it on needs `keys.export`, and a key with Vault's defaults",
+            _PERMANENT,
+            "turning it on needs `keys.export` and a key with Vault's defaults; as in Vault, it then stays on",
         ),
     ),
 )

@@ -8,6 +8,7 @@ refusal leaves the state untouched. Single versions are handled in
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from qkms.key_ids import split_key_id
 from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import (
     CreateKey,
@@ -38,6 +39,7 @@ from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import Step, next_state
 from qkms_node.ledger.kmip.objects import add_object
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
+from qkms_node.ledger.mounts.rules import require_mount
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.roots.provenance import Requirements, require_root, require_version, requirements_of
@@ -66,6 +68,8 @@ def create_key(state: State, command: CreateKey) -> Outcome:
     require_leases_fit(command.key_id, command.algorithm, command.allow_leases)
     version, number = None, 0
     if command.new is not None:
+        if command.transit:  # or an `encrypt` that is under way would bring a disabled mount back
+            require_mount(state, split_key_id(command.key_id)[0])
         number = initial_number(state, command)
         version = new_version(state, name, command.new, number, command.required_grade, requirements_of(command))
     given = {name: getattr(command, name) for name in _SETTINGS}

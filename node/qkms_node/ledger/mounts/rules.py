@@ -60,8 +60,15 @@ def tune_mount(state: State, command: TuneMount) -> Outcome:
 
 @applies(DisableMount)
 def disable_mount(state: State, command: DisableMount) -> Outcome:
-    """Removes a mount's record, if it has one."""
+    """Removes a mount's record, if it has one. Refuses while keys would keep the mount in existence."""
     _check_owner(state, command)
+    if command.mount_path in state.keys.counts["mount"]:
+        raise Refusal(
+            "KEY_EXISTS",
+            f"{command.mount_path}/ is not disabled: its keys were deleted, but new ones are being created; "
+            "stop its clients, and retry",
+            name=f"mounts/{command.mount_path}",
+        )
     if state.mounts.pop(command.mount_path, None) is None:
         return Outcome(state.revision, note="already disabled")
     return Outcome(state.revision + 1, changed=True)

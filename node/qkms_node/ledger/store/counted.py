@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from qkms.key_ids import is_key_id, is_object_id, split_key_id, tenant_of
+from qkms.key_ids import is_key_id, is_mount, is_object_id, split_key_id, tenant_of
 from qkms_node.ledger.access.records import GrantRecord, TokenRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.kmip.index import ObjectIndex
@@ -127,7 +127,9 @@ class NameTable(CountedTable[str, V]):
 
 def _find_mount(key_id: str, _: KeyRecord) -> str | None:
     """The mount that exists because of a key: not the default one, nor that of a discarded or an internal key."""
-    return split_key_id(key_id)[0] if ":" in key_id and is_key_id(key_id) else None
+    if ":" in key_id and is_key_id(key_id) and is_mount(mount := split_key_id(key_id)[0]):
+        return mount
+    return None
 
 
 class KeyTable(NameTable[KeyRecord]):

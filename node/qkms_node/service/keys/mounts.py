@@ -2,12 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from itertools import islice
+from itertools import count, islice
 
 from msgspec.structs import replace
 
 from qkms.key_ids import DEFAULT_MOUNT, is_key_id, join_key_id, split_key_id
 from qkms_node.access.guard import Guard
+from qkms_node.audit.trail import Trail, trail
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.commands import DisableMount, EnableMount, Request, TuneMount
 from qkms_node.ledger.keys.discarding import original_id, require_discardable
@@ -19,10 +20,11 @@ from qkms_node.service.access.authorization import admit
 from qkms_node.service.keys.deletion import Deletion
 from qkms_node.service.keys.listing import MAX_SCANNED
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
-from qkms_node.service.ledger.proposer import Proposer
+from qkms_node.service.ledger.proposer import Proposer, require_accepted
 from qkms_node.service.ledger.store import LedgerStore
 
 DELETED_AT_ONCE = 32
+DISABLING_ATTEMPTS = 5
 
 
 class Mounts:
@@ -97,25 +99,43 @@ class Mounts:
 
         Everybody shares the default mount, so there only the caller's own keys are deleted.
         """
-        principal, is_shared = request.principal, path == DEFAULT_MOUNT
-        await self._admit(principal, "keys.delete", path)
-        doomed, is_left = [], False
+        await self._admit(request.principal, "keys.delete", path)
+        call = trail.get() or Trail()
+        admitted = call.granted
+
+        async def discard(part: Request, key_id: str) -> None:
+            call.granted = admitted  # or each command would have the decisions on other keys confirmed too
+            try:
+                await self._deletion.discard(part, key_id, with_mount=True)
+            except QkmsError as error:
+                if error.code != "KEY_NOT_FOUND":
+                    raise
+
+        parts = (replace(request, request_id=f"{request.request_id}/{place}") for place in count())
+        for _ in range(DISABLING_ATTEMPTS):  # a client's `encrypt` may create a deleted key again
+            doomed, is_left = await self._list_deletable(request.principal, path)
+            for start in range(0, len(doomed), DELETED_AT_ONCE):
+                await asyncio.gather(*map(discard, parts, doomed[start : start + DELETED_AT_ONCE]))
+            outcome = await self._proposer.submit(DisableMount(request, path))
+            if outcome.code != "KEY_EXISTS":
+                break
+        require_accepted(outcome)
+        return is_left
+
+    async def _list_deletable(self, principal: str, path: str) -> tuple[list[str], bool]:
+        """Returns the ids of the keys that disabling deletes, and whether it leaves others."""
+        doomed, is_left, is_shared = [], False, path == DEFAULT_MOUNT
         async for key in self._iterate_keys(path, "", deleted=False):
             if is_shared and not (key.transit and not key.transit.pinned and key.creator == principal):
                 is_left = True
                 continue
-            if not all(
-                self._guard.allows(principal, each, key.key_id) for each in ("keys.delete", "keys.destroy")
-            ):
-                self._deletion.authorize(principal, key.key_id)
+            self._deletion.authorize(principal, key.key_id)
             with self._store.view():
                 require_discardable(key)
             doomed.append(key.key_id)
-        for start in range(0, len(doomed), DELETED_AT_ONCE):
-            batch = enumerate(doomed[start : start + DELETED_AT_ONCE], start)
-            await asyncio.gather(*(self._discard(request, key_id, place) for place, key_id in batch))
-        await self._proposer.execute(DisableMount(request, path))
-        return is_left
+            if not len(doomed) % DELETED_AT_ONCE:
+                await asyncio.sleep(0)
+        return doomed, is_left
 
     async def _admit(self, principal: str, action: str, path: str) -> None:
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, action, resource_of(path))
@@ -131,14 +151,6 @@ class Mounts:
 
     def _allows(self, principal: str, action: str, record: MountRecord) -> bool:
         return self._guard.allows(principal, action, resource_of(record.path), creator=record.creator)
-
-    async def _discard(self, request: Request, key_id: str, place: int) -> None:
-        part = replace(request, request_id=f"{request.request_id}/{place}")
-        try:
-            await self._deletion.discard(part, key_id, with_mount=True)
-        except QkmsError as error:
-            if error.code != "KEY_NOT_FOUND":
-                raise
 
     async def _iterate_keys(self, path: str, after: str, *, deleted: bool) -> AsyncIterator[KeyRecord]:
         while True:

@@ -93,11 +93,14 @@ class TransitKeys:
         self._materials = materials
         self._keys = keys
 
-    async def create(self, command: CreateKey, *, is_upsert: bool = False) -> KeyView | None:
-        """Creates a key unless it exists. Returns None for one that exists and that the caller may not read."""
+    async def create(self, command: CreateKey, *, is_upsert: bool = False) -> tuple[KeyView | None, bool]:
+        """Creates a key unless it exists. Returns the key, and whether it existed.
+
+        An existing key that the caller may not read is None.
+        """
         principal = command.request.principal
         if not await self._has_integrations():
-            command = _downgrade(command)
+            command = _downgrade(command, is_upsert)
         if is_upsert:
             with self._store.view() as state:
                 mount = find_mount(state, split_key_id(command.key_id)[0])
@@ -106,15 +109,14 @@ class TransitKeys:
                 name = f"keys/{command.key_id}"
                 raise QkmsError("KEY_NOT_FOUND", f"encryption key not found: create {name} first", name=name)
         try:
-            key = (await self._keys.create(command)).key
+            return self._show_changed(principal, (await self._keys.create(command)).key), False
         except QkmsError as error:
             with self._store.view() as state:
                 key = state.keys.get(command.key_id)
             if error.code != "KEY_EXISTS" or key is None:
                 raise
-            if not self._guard.allows(principal, "keys.get", key.key_id):
-                return None
-        return self._show_changed(principal, key)
+        may_read = self._guard.allows(principal, "keys.get", key.key_id)
+        return self._show_changed(principal, key) if may_read else None, True
 
     async def describe(self, principal: str, key_id: str, after: int) -> KeyView:
         """Returns a key with its versions above `after`."""
@@ -213,13 +215,15 @@ class TransitKeys:
         return KeyView(key, usable, numbers[-1] if len(numbers) == PAGE else 0)
 
 
-def _downgrade(command: CreateKey) -> CreateKey:
+def _downgrade(command: CreateKey, is_upsert: bool) -> CreateKey:
     """The key as earlier releases create it, if they can. Otherwise the proposer refuses the command."""
     settings = command.transit or TransitRecord()
     if settings.key_size == 32:
         settings = replace(settings, key_size=0)
     if settings != TransitRecord(derived=bool(command.required_context)):
         return command
+    if is_upsert:  # such a key takes any context, or none
+        command = replace(command, required_context=UNSET)
     return replace(
         command, transit=UNSET, algorithm=_BEFORE_INTEGRATIONS.get(command.algorithm, command.algorithm)
     )

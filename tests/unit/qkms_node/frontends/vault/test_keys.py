@@ -4,6 +4,7 @@ import asyncio
 import time
 from base64 import b64decode, b64encode
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -18,9 +19,10 @@ from qkms_node.config import sections
 from qkms_node.frontends.vault import keys
 from qkms_node.ledger.commands import StartHistory
 from qkms_node.ledger.history.records import HistoryCause
+from qkms_node.ledger.kmip.labels import OWNED
 from qkms_node.ledger.members import cluster_version
 from qkms_node.ledger.store.references import missing_record
-from qkms_node.service.keys import mounts, transit
+from qkms_node.service.keys import deletion, mounts, transit
 
 TEXT = b64encode(b"dear Alice").decode()
 EVERYTHING = Rule(("*",))
@@ -79,6 +81,21 @@ async def test_the_parameter_set_chooses_the_algorithm(node):
     await refused(
         node, "POST transit/keys/k", 400, "parameter_set", type="slh-dsa", parameter_set="slh-dsa-sha2-256s"
     )
+
+
+async def test_settings_that_cannot_apply_any_more_are_warned_of(node):
+    async def warnings(path, **body):
+        return (await node.vault(f"transit/keys/{path}", **body)).json()["warnings"]
+
+    flags = ("exportable", "allow_plaintext_backup")
+    assert await warnings("k") is None
+    assert await warnings("k/config", **dict.fromkeys(flags, False)) is None
+    assert await warnings("k/config", **dict.fromkeys(flags, True)) is None
+    for flag in flags:
+        assert await warnings("k/config", **{flag: False}) == [f"{flag} stays on: it cannot be turned off"]
+    assert await warnings("k", type="ed25519") == ["key k already existed"]
+    await node.admin.update_policy("bob", [Rule(("keys.create",))])
+    assert await warnings("k", type="ed25519") == ["key k already existed"]
 
 
 async def test_changes_need_no_permission_to_read_and_reveal_no_versions(node):
@@ -156,6 +173,8 @@ async def test_below_version_9_keys_are_created_as_before(tmp_path, monkeypatch)
             assert (await node.transit(f"keys/{name}/rotate"))["latest_version"] == 2
         assert (await ok(node, "GET transit/keys/a"))["derived"]
         assert await names(node, "transit/keys") == ["a", "h"]
+        for context in (TEXT, ""):  # a first context does not make it a derived key
+            await node.transit("encrypt/upserted", plaintext=TEXT, context=context)
         with node.node.node.base.store.view() as state:
             assert not any(key.transit for key in state.keys.values())
         for request, body in (
@@ -252,6 +271,22 @@ async def test_a_mount_exists_if_it_is_enabled_or_has_keys(node):
     assert (await ok(node, "GET sys/internal/ui/mounts/seals/keys/unseal"))["path"] == "seals/"
 
 
+async def test_a_path_that_cannot_serve_keys_is_no_mount(node):
+    await refused(node, "POST sys/mounts/Transit", 400, "cannot mount", type="transit")
+    for key_id in ("sys:k", "auth:token:k", f"{'m' * 129}:k"):
+        await node.admin.create_key(key_id)
+    assert list(await ok(node, "GET sys/mounts")) == ["transit/"]
+
+
+async def test_a_deleted_key_is_no_kmip_object(node):
+    await node.transit("keys/kmip-k")
+    await node.admin.update_key("kmip-k", labels=OWNED)
+    await delete(node, "transit/keys/kmip-k")
+    with node.node.node.base.store.view() as state:
+        assert not state.keys.objects.find([])
+        assert not state.keys.counts["object_creator"]
+
+
 async def test_no_spelling_reaches_a_key_past_a_deny(node):
     for key_id in ("k", "team:k", "team:prod:k"):
         await node.admin.create_key(key_id)
@@ -294,6 +329,49 @@ async def test_disabling_a_mount_deletes_its_keys_or_nothing(node, monkeypatch):
     assert await names(node, "team/keys") == []
     assert [name.partition("~")[0] for name in await names(node, "team/deleted-keys")] == list("abc")
     assert await names(node, "team/prod/keys") == ["other"]
+
+
+async def test_disabling_a_mount_takes_a_few_decisions_per_key(node, monkeypatch):
+    await enable(node, "team")
+    await asyncio.gather(*(ok(node, f"POST team/keys/k{number}") for number in range(40)))
+    guard = node.node.node.base.guard
+    monkeypatch.setattr(guard, "_decide", decide := Mock(wraps=guard._decide))
+    await ok(node, "DELETE sys/mounts/team")
+    assert 40 < decide.call_count < 40 * 10
+
+
+async def test_a_rate_limit_does_not_leave_a_mount_half_deleted(node):
+    await enable(node, "team")
+    for name in "abc":
+        await ok(node, f"POST team/keys/{name}")
+    limited = Rule(("keys.destroy",), rate_limit=RateLimit(per_minute=1, burst=2))
+    await node.admin.update_policy("bob", [Rule(("keys.delete", "keys.list")), limited])
+    await refused(node, "DELETE sys/mounts/team", 429, "RATE_LIMITED")
+    assert await names(node, "team/keys") == list("abc")
+
+
+@pytest.mark.parametrize("upserts", [1, 100])
+async def test_a_mount_is_not_called_disabled_while_a_client_creates_its_key_again(node, monkeypatch, upserts):
+    discard, left = deletion.Deletion.discard, iter(range(upserts))
+
+    async def discard_and_encrypt(*arguments, **options):
+        await discard(*arguments, **options)
+        if next(left, None) is not None:
+            await ok(node, "POST team/encrypt/k", plaintext=TEXT)
+
+    monkeypatch.setattr(deletion.Deletion, "discard", discard_and_encrypt)
+    await enable(node, "team")
+    await ok(node, "POST team/keys/k")
+    if upserts > 1:
+        await refused(node, "DELETE sys/mounts/team", 400, "stop its clients")
+    else:
+        await ok(node, "DELETE sys/mounts/team")
+        await refused(node, "POST team/encrypt/k", 404, "no handler", plaintext=TEXT)
+
+
+async def test_a_node_that_has_missed_the_disabling_does_not_bring_the_mount_back(node, monkeypatch):
+    monkeypatch.setattr(mounts.Mounts, "choose", lambda _, paths: paths[0])
+    await refused(node, "POST team/encrypt/k", 400, "No secret engine mount at team/", plaintext=TEXT)
 
 
 async def test_disabling_the_default_mount_deletes_only_the_callers_keys(node):

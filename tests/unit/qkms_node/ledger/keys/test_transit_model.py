@@ -58,6 +58,9 @@ class TransitInAnyOrder(LedgerMachine):
     def __init__(self):
         super().__init__()
         self.keys, self.kept, self.mounts, self.serial = {}, {}, {}, 0
+        self.enable("team")
+        self.create("a")
+        self.discard("a", True)
         self.create("a")
 
     def beginning(self):
@@ -74,7 +77,8 @@ class TransitInAnyOrder(LedgerMachine):
     def create(self, name):
         self.serial += 1
         command = creation(name, deletion_protection=True, rotation_period_ms=100_000 + self.serial)
-        if self.do(command, "KEY_EXISTS" if name in self.keys else "").changed:
+        lacks_mount = name == "team:a" and "team" not in self.mounts
+        if self.do(command, "KEY_EXISTS" if name in self.keys else "INVALID_FIELD" * lacks_mount).changed:
             self.keys[name] = Key(self.serial)
             self.do(c.RotateKey(request(), name, 1, new(2)))
 
@@ -161,7 +165,9 @@ class TransitInAnyOrder(LedgerMachine):
 
     @rule(path=MOUNTS)
     def disable(self, path):
-        self.do(c.DisableMount(request(), path), changes=self.mounts.pop(path, None) is not None)
+        refusal = "KEY_EXISTS" * (f"{path}:a" in self.keys)
+        if self.do(c.DisableMount(request(), path), refusal, changes=path in self.mounts).changed:
+            del self.mounts[path]
 
     @invariant()
     def agrees_with_the_model(self):
@@ -186,7 +192,7 @@ class TransitInAnyOrder(LedgerMachine):
 
 @FEW_AND_MANY
 def test_transit_commands_in_any_order(examples):
-    run(TransitInAnyOrder, examples, only_ever=frozenset({c.DisableMount}))
+    run(TransitInAnyOrder, examples)
 
 
 def test_material_for_a_deleted_key_does_not_join_its_successor():
