@@ -139,15 +139,6 @@ class Mounts:
 
     async def _admit(self, principal: str, action: str, path: str) -> None:
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, action, resource_of(path))
-        with self._store.view() as state:
-            record = find_mount(state, path)
-        if record is not None and not self._allows(principal, action, record):
-            raise QkmsError(
-                "PERMISSION_DENIED",
-                f"{principal} may {action} only on its own mounts, and {path}/ is not one of them",
-                principal=principal,
-                action=action,
-            )
 
     def _allows(self, principal: str, action: str, record: MountRecord) -> bool:
         return self._guard.allows(principal, action, resource_of(record.path), creator=record.creator)
