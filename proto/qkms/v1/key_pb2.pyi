@@ -1956,6 +1956,7 @@ class KeyBundle(_message.Message):
     IMPORTED_FIELD_NUMBER: _builtins.int
     ALLOW_ROTATION_FIELD_NUMBER: _builtins.int
     KEY_SIZE_FIELD_NUMBER: _builtins.int
+    MOVED_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     """The name that the key had."""
     algorithm: Global___KeyAlgorithm.ValueType
@@ -1970,6 +1971,10 @@ class KeyBundle(_message.Message):
     imported: _builtins.bool
     allow_rotation: _builtins.bool
     key_size: _builtins.int
+    moved: _builtins.bool
+    """The key came from Vault, so it ignores a context unless it is derived. A version in
+    Vault's format implies this.
+    """
     @_builtins.property
     def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___BundledVersion]:
         """In ascending order; up to 3,700, with up to 256 KiB of material together."""
@@ -1994,10 +1999,11 @@ class KeyBundle(_message.Message):
         imported: _builtins.bool = ...,
         allow_rotation: _builtins.bool = ...,
         key_size: _builtins.int = ...,
+        moved: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["rotation_period", b"rotation_period"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_plaintext_backup", b"allow_plaintext_backup", "allow_rotation", b"allow_rotation", "convergent", b"convergent", "deletion_allowed", b"deletion_allowed", "derived", b"derived", "exportable", b"exportable", "imported", b"imported", "key_id", b"key_id", "key_size", b"key_size", "min_available_version", b"min_available_version", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "rotation_period", b"rotation_period", "versions", b"versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_plaintext_backup", b"allow_plaintext_backup", "allow_rotation", b"allow_rotation", "convergent", b"convergent", "deletion_allowed", b"deletion_allowed", "derived", b"derived", "exportable", b"exportable", "imported", b"imported", "key_id", b"key_id", "key_size", b"key_size", "min_available_version", b"min_available_version", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "moved", b"moved", "rotation_period", b"rotation_period", "versions", b"versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -58,7 +58,19 @@ DATA_KEY = {
 
 
 def binds_unlike_vault(exchange):
-    return "/rewrap/" in exchange.path or "/datakey/" in exchange.path
+    """Vault makes a data key without the associated data, and so tries to decrypt for a rewrap."""
+    if "/rewrap/" in exchange.path:
+        return exchange.vault_says("message authentication failed") or exchange.node_says("associated_data")
+    return "/datakey/" in exchange.path
+
+
+def binds_context(exchange):
+    """The node refuses a context that Vault ignores: with RSA, or because the ciphertext has another."""
+    if is_shared(exchange.path):
+        return False
+    if exchange.node_says("context: is not supported by"):
+        return any(exchange.values("context"))
+    return exchange.path.endswith("-plain") and exchange.node_says("does not verify")
 
 
 def takes_default(name):
@@ -77,7 +89,9 @@ ACCEPTED = (
     ),
     Accepted("associated_data", lambda e: is_shared(e.path) and e.node_says("would reuse a nonce")),
     Accepted("associated_data", lambda e: binds_unlike_vault(e) and any(e.values("associated_data"))),
-    Accepted("batch_input", lambda e: e.vault.status == 500 and bool(e.items)),
+    Accepted("context", binds_context),
+    Accepted("batch_input", lambda e: e.vault.status == 500 and e.vault_says("failed to parse batch input")),
+    Accepted("batch_input", lambda e: e.vault.status == 500 and bool(e.items) and bool(e.node.problems)),
     Accepted(
         "batch_input",
         lambda e: e.vault_says("key not found") and bool(e.items) and len(e.node.problems) == len(e.items),
@@ -163,8 +177,9 @@ async def upsert(run, key, body):
     made = await produce(run, "encrypt", key, body)
     if made.vault.ok and made.node.ok:
         found = [(await ask("GET", f"transit/keys/{key}")).data for ask in (run.ask_vault, run.ask_node)]
-        settings = [[each.get(name) for name in ("type", "derived", "convergent_encryption")] for each in found]
+        settings = [(each["type"], bool(each.get("convergent_encryption"))) for each in found]
         run.require(settings[0] == settings[1], made, "the new keys differ")
+        run.require(found[1]["derived"] == settings[1][1], made, "only a convergent key is to be derived")
 
 
 async def consume(run, path, key, body):

@@ -12,7 +12,7 @@ from qkms_node.service.keys.key_exports import KeyBackup
 from qkms_node.service.keys.key_imports import ForeignVersion, check_count
 
 MAX_HMAC_KEY_BYTES = 512
-_FLAGS = ("derived", "convergent", "allow_plaintext_backup", "imported", "allow_rotation")
+_FLAGS = ("derived", "convergent", "allow_plaintext_backup", "imported", "allow_rotation", "moved")
 
 
 def read_settings(bundle: pb.KeyBundle, key_id: str, request_id: str) -> tuple[pb.CreateKeyRequest, TransitRecord]:
@@ -28,6 +28,7 @@ def read_settings(bundle: pb.KeyBundle, key_id: str, request_id: str) -> tuple[p
     if bundle.min_available_version > max(1, bundle.min_decrypt_version):
         raise InvalidField("min_available_version", "is above the key's minimum version for decryption")
     flags = {name: getattr(bundle, name) for name in _FLAGS}
+    flags["moved"] |= any(version.format == pb.VERSION_FORMAT_VAULT for version in bundle.versions)
     return general, TransitRecord(**flags, key_size=bundle.key_size, min_available=bundle.min_available_version)
 
 

@@ -37,11 +37,11 @@ async def encrypt(call: VaultRequest) -> Envelope:
             _warn(call, "convergent_encryption is ignored: the key exists, and is not convergent")
         return _encode_ciphertext(call, result)
 
-    is_mixed = _check_contexts(call, _ENCRYPTED)
+    _check_contexts(call, _ENCRYPTED)
     run = partial(_ENCRYPTED.call_each, call, call.api.transit_encryption.encrypt, decode, encode)
     results = await run()
     if _is_key_missing(results):
-        await _upsert(call, kind, convergent=convergent, is_mixed=is_mixed)
+        await _upsert(call, kind, convergent=convergent)
         results = await run()
     return _ENCRYPTED.respond(call, results)
 
@@ -81,23 +81,24 @@ def _is_key_missing(results: Results) -> bool:
     return any(isinstance(result, QkmsError) and result.code == "KEY_NOT_FOUND" for result in results)
 
 
-async def _upsert(call: VaultRequest, kind: str, *, convergent: bool, is_mixed: bool) -> None:
-    """Creates the key, which is derived if the request has a context."""
+async def _upsert(call: VaultRequest, kind: str, *, convergent: bool) -> None:
+    """Creates the key. It binds a context without being derived, so later requests may have none."""
     items = _ENCRYPTED.read(call)
-    derived = bool(items[0].get("context"))
     if kind not in UPSERT_TYPES:
         raise InvalidField("type", f"is {kind[:40]!r}; encrypt creates keys of {', '.join(UPSERT_TYPES)}")
-    if is_mixed:
-        raise InvalidField("context", "must be set in all items or in none, since it decides the kind of the key")
-    if convergent and not derived:
+    if convergent and not all(item.get("context") for item in items):
         raise InvalidField("convergent_encryption", "needs a context")
     if len(items) == 1:  # a request that is sure to fail creates nothing
         item, is_rsa = _read_item(items[0]), kind.startswith("rsa-")
         if item.target > 1:
             raise InvalidField("key_version", f"does not exist: there is no key {call.key_id} yet")
+        if item.context and is_rsa:
+            raise InvalidField("context", f"is not supported by {kind}")
         if item.aad if is_rsa else item.oaep:
             raise InvalidField("associated_data" if is_rsa else "padding_scheme", f"is not supported by {kind}")
-    await create_key(call, {"type": kind, "derived": derived, "convergent_encryption": convergent}, is_upsert=True)
+    await create_key(
+        call, {"type": kind, "derived": convergent, "convergent_encryption": convergent}, is_upsert=True
+    )
 
 
 def _decode_ciphertexts(call: VaultRequest) -> Callable[[Body], ItemRequest]:
@@ -123,12 +124,10 @@ def _read_item(item: Body, source: int = 0) -> Item:
     return Item(fields.context(item), aad, source, fields.number(item, "key_version"), oaep)
 
 
-def _check_contexts(call: VaultRequest, items: Items) -> bool:
-    """Returns whether only some items have a context. Vault refuses that; earlier releases accepted it."""
-    is_mixed = len({bool(item.get("context")) for item in items.read(call)}) > 1
-    if is_mixed:
+def _check_contexts(call: VaultRequest, items: Items) -> None:
+    """Warns if only some items have a context. Vault refuses that; earlier releases accepted it."""
+    if len({bool(item.get("context")) for item in items.read(call)}) > 1:
         _warn(call, "context should be set in all items of a batch or in none")
-    return is_mixed
 
 
 def _encode_ciphertext(call: VaultRequest, result: Result) -> dict[str, Any]:
@@ -141,7 +140,7 @@ def _encode_ciphertext(call: VaultRequest, result: Result) -> dict[str, Any]:
 
 def _report_context(call: VaultRequest, result: Result) -> None:
     if result.ignored_context:
-        _warn(call, "context is ignored, because the key is not derived; to bind data, use associated_data")
+        _warn(call, "context is ignored, because the key is from Vault and not derived; use associated_data")
 
 
 def _warn(call: VaultRequest, warning: str) -> None:
@@ -151,9 +150,13 @@ def _warn(call: VaultRequest, warning: str) -> None:
 
 _ONLY_OAEP = "must be oaep: decryption with pkcs1v15 would be a padding oracle"
 _NONCE = {"nonce": "is not supported: the node chooses nonces, as Vault does for keys made since 0.6.2"}
+_CONTEXT = (
+    "has up to 32,766 bytes. It is bound even if the key is not derived, and RSA keys refuse it; only such keys "
+    "that came from Vault ignore it, with a warning. A key that it creates is derived only if convergent"
+)
+_AS_IN_ENCRYPT = {"context": "is bound as in encrypt"}
 _BINDING = {
-    "context": "has up to 32,766 bytes. Keys that are not derived ignore it with a warning, but keys from other "
-    "APIs or earlier releases bind it",
+    "context": _CONTEXT,
     "associated_data": "has up to 64 KiB. A convergent version from Vault refuses to encrypt with it. With an RSA "
     "key, it causes status 400 in a batch too",
 }
@@ -161,7 +164,7 @@ _PADDING = f"{_ONLY_OAEP}. Empty means oaep"
 _BATCH = {
     "batch_input": "has up to 1,000 items, with the weak types of other fields. Where Vault answers 500 for one "
     "item, that item fails alone. A malformed item fails before its key is looked up. If only some items have a "
-    "context, an existing key warns where Vault refuses"
+    "context, there is a warning where Vault refuses"
 }
 _FAILED_PADDING = f"{_ONLY_OAEP}. An item that fails for it causes status 400, not 200"
 _NO_IV = {"iv": "has no effect, as in Vault with these key types"}
@@ -201,6 +204,7 @@ ROUTES = (
         decrypt,
         f"{_TO_DECRYPT} batch_input {PARTIAL_STATUS}",
         notes={
+            **_AS_IN_ENCRYPT,
             "ciphertext": "causes status 400, not 500, if an RSA key cannot decrypt it",
             "associated_data": "causes status 400 with an RSA key, in a batch too",
             "padding_scheme": _FAILED_PADDING,
@@ -215,6 +219,7 @@ ROUTES = (
         f"{_TO_REWRAP} batch_input {PARTIAL_STATUS}",
         _NONCE,
         {
+            **_AS_IN_ENCRYPT,
             "ciphertext": "is returned unchanged if it has the target version already",
             "associated_data": "is bound as in encrypt; Vault ignores it, and cannot rewrap such data",
             "decrypt_padding_scheme": _ONLY_OAEP,
@@ -230,6 +235,7 @@ ROUTES = (
         "bits context associated_data key_version padding_scheme",
         _NONCE,
         {
+            **_AS_IN_ENCRYPT,
             "bits": "is 256 if null",
             "associated_data": "is bound as in OpenBao; Vault ignores it",
             "padding_scheme": _PADDING,

@@ -82,6 +82,7 @@ class TransitRecord(Record, frozen=True, omit_defaults=True):
     `imported`: created by Vault's `import`; such a key is rotated only with `allow_rotation`.
     `key_size`: the bytes of an HMAC key; 0: the default. `min_available`: versions below it were trimmed.
     `pinned`: an operator has turned on the deletion protection, which Vault's API then cannot take off.
+    `moved`: restored from a backup of Vault, whose ciphertexts are bound to a context only if the key is derived.
     """
 
     derived: bool = False
@@ -92,6 +93,7 @@ class TransitRecord(Record, frozen=True, omit_defaults=True):
     key_size: int = 0
     min_available: int = 0
     pinned: bool = False
+    moved: bool = False
 
 
 class KeyRecord(Record, frozen=True):

@@ -164,16 +164,17 @@ class TransitEncryption(Encryption):
 
 
 def _choose_context(selection: Selection, given: Context) -> Context:
-    """Drops the context where Vault ignores it, so that policies do not count it either.
+    """Drops the context of a key from Vault, whose data was made without it; policies then do not count it.
 
-    Keys from other APIs and from earlier releases bind it, and so do those that require it.
+    All other keys bind it, and so do derived keys and the native versions of keys that require it.
     """
     key, version = selection.key, selection.version
     if not given or key is None or formats.is_derived(key):
         return given
     if version is not None and formats.has_vault_format(version):
         return {}
-    return given if not key.transit or formats.VAULT_PAIR in (key.required_context or ()) else {}
+    is_from_vault = key.transit and (key.transit.moved or key.transit.imported)
+    return {} if is_from_vault and formats.VAULT_PAIR not in (key.required_context or ()) else given
 
 
 def _check_options(used: Usable[Scheme], item: Item) -> None:

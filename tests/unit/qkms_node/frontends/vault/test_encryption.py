@@ -13,6 +13,7 @@ from qkms_client import QkmsError, Rule
 from qkms_node.config import sections
 from qkms_node.service.crypto.transit_encryption import MAX_PLAINTEXT_BYTES
 from qkms_node.service.keys.versions import Versions
+from vault_backups import make_backup
 
 MOVED = {case["title"]: case for case in cases("vault.json")}
 HI, A, B = "aGk=", "YQ==", "Yg=="
@@ -163,11 +164,45 @@ async def test_keys_of_other_apis_bind_the_context(node):
         )
 
 
+async def test_keys_created_here_bind_the_context_but_need_none(node):
+    await node.transit("keys/created")
+    for name in ("created", "upserted"):
+        made = await node.transit(f"encrypt/{name}", plaintext=HI, context=A)
+        key = await node.transit(f"datakey/wrapped/{name}", context=A)
+        await node.transit(f"keys/{name}/rotate")
+        for bound in (made, key, await node.transit(f"rewrap/{name}", ciphertext=made["ciphertext"], context=A)):
+            assert await decrypt(node, name, bound, context=A)
+            for wrong in ({}, {"context": B}):
+                assert "CIPHERTEXT_REJECTED" in await refusal(node, f"decrypt/{name}", **bound, **wrong)
+        assert await decrypt(node, name, await node.transit(f"encrypt/{name}", plaintext=HI)) == HI
+    await node.transit("encrypt/mixed", batch_input=[{"plaintext": HI, "context": A}, {"plaintext": HI}])
+
+
+async def test_backups_keep_whether_a_key_binds_the_context(node):
+    moved = "aes256-gcm96-plain"
+    await move_in(node, moved)
+    await node.transit("keys/created", exportable=True, allow_plaintext_backup=True)
+    for name, status in ((moved, 200), ("created", 400)):
+        latest = (await node.transit(f"keys/{name}/rotate"))["latest_version"]
+        made = await node.transit(f"encrypt/{name}", plaintext=HI, context=A)
+        await node.transit(f"keys/{name}/config", min_decryption_version=latest, min_encryption_version=latest)
+        assert (await node.vault(f"transit/keys/{name}/trim", min_available_version=latest)).is_success
+        backup = await node.transit(f"backup/{name}", method="GET")
+        assert (await node.vault(f"transit/restore/{name}-copy", **backup)).is_success
+        await node.admin.import_vault_backup(f"{name}-sdk", backup["backup"])
+        for copy in (f"{name}-copy", f"{name}-sdk"):
+            assert await decrypt(node, copy, made, context=A) == HI
+            again = await node.transit(f"encrypt/{copy}", plaintext=HI, context=A)
+            assert (await node.vault(f"transit/decrypt/{copy}", **again, context=B)).status_code == status
+
+
 async def test_context_that_grpc_bound_stays_bound(node):
-    await node.transit("keys/letters")
+    await node.vault("transit/restore/letters", backup=make_backup())
+    number = (await node.transit("keys/letters/rotate"))["latest_version"]
     made = await node.admin.encrypt("letters", b"hi", context={"context": A})
     await node.transit("keys/letters/rotate")
-    rewrapped = await node.transit("rewrap/letters", ciphertext=f"vault:v1:{encode(made.ciphertext)}", context=A)
+    ciphertext = f"vault:v{number}:{encode(made.ciphertext)}"
+    rewrapped = await node.transit("rewrap/letters", ciphertext=ciphertext, context=A)
     assert await decrypt(node, "letters", rewrapped, context=A) == HI
     assert "CIPHERTEXT_REJECTED" in await refusal(node, "decrypt/letters", **rewrapped)
 
@@ -176,8 +211,12 @@ async def test_ignored_context_satisfies_no_policy(tmp_path):
     async with frontend_node(tmp_path, (sections.Rule(principals=(ALICE.uri,), actions=("*",)),)) as node:
         await node.admin.create_policy("bob", [Rule(("keys.*",)), Rule(("crypto.*",), context_keys=("context",))])
         await node.admin.create_role("bob", principals=[BOB.uri], policies=["bob"])
-        for name, derived, status in (("plain", False, 403), ("derived", True, 200)):
-            await node.transit(f"keys/{name}", derived=derived)
+        await node.admin.import_vault_backup("moved", make_backup())
+        await node.admin.import_vault_backup("rotated", make_backup())
+        await node.admin.rotate_key("rotated")
+        await node.transit("keys/plain")
+        await node.transit("keys/derived", derived=True)
+        for name, status in (("moved", 403), ("rotated", 403), ("plain", 200), ("derived", 200)):
             batch = [{"plaintext": HI, "context": A}] * 2
             assert (await node.vault(f"transit/encrypt/{name}", batch_input=batch)).status_code == status
 
@@ -228,7 +267,8 @@ async def test_refused_upserts_create_nothing(node):
         {"padding_scheme": "pkcs1v15"},
         {"padding_scheme": "oaep"},
         {"type": "rsa-2048", "associated_data": A},
-        {"batch_input": [{"plaintext": HI}, {"plaintext": HI, "context": A}]},
+        {"type": "rsa-2048", "context": A},
+        {"batch_input": [{"plaintext": HI, "context": A}, {"plaintext": HI}], "convergent_encryption": True},
         {"batch_input": [{"plaintext": HI}], "convergent_encryption": "true"},
         {"batch_input": [{"plaintext": HI}], "partial_failure_response_code": "x"},
     ):
