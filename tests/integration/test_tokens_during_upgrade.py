@@ -68,6 +68,31 @@ def manage_vault_keys(name, here, there):
     assert here.list_keys()["data"] == there.list_keys()["data"]
 
 
+def protect_with_vault(client):
+    """Makes ciphertexts, HMACs and signatures; returns the requests that check them."""
+    bound, made = {"context": "AQ==", "associated_data": "Ag=="}, []
+    signing = [{}, {"salt_length": "auto"}, {"marshaling_algorithm": "jws"}]
+    for kind, verb, field, options in (
+        ("aes256-gcm96", "encrypt", "ciphertext", [{}, bound]),
+        ("aes256-gcm96", "hmac", "hmac", [{}, {"algorithm": "sha3-384"}, {"hash_algorithm": "sha2-512"}]),
+        ("hmac", "hmac", "hmac", [{}]),
+        ("ed25519", "sign", "signature", [{}, {"hash_algorithm": "sha2-512"}]),
+        ("ecdsa-p384", "sign", "signature", [*signing, {"prehashed": True, "input": "A" * 64}]),
+        ("rsa-3072", "sign", "signature", signing[:2]),
+    ):
+        client.write_data(f"transit/keys/{kind}", data={"type": kind})
+        given, check = ("plaintext", "decrypt") if verb == "encrypt" else ("input", "verify")
+        for body in ({given: "AA=="} | each for each in options):
+            result = client.write_data(f"transit/{verb}/{kind}", data=body)["data"][field]
+            made.append((f"transit/{check}/{kind}", body | {field: result}))
+    return made
+
+
+def check_with_vault(client, made):
+    for path, body in made:
+        assert client.write_data(path, data=body)["data"] in ({"valid": True}, {"plaintext": "AA=="}), (path, body)
+
+
 def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp_path: Path) -> None:
     python = released.install(tmp_path, "a0bb15a")
     commands = {}
@@ -145,6 +170,9 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
         move_keys_with_an_old_node(world, profile)
         for name, here, there in (("by-new", new, old), ("by-old", old, new)):
             manage_vault_keys(name, connect(here), connect(there))
+        protected = protect_with_vault(connect(old)) + protect_with_vault(connect(new))
+        for address in (new, old):
+            check_with_vault(connect(address), protected)
         observer.wait_agreement()
         assert MINUTE not in [token.expire_time - token.create_time for token in world.operator.list_tokens()]
 
@@ -152,6 +180,7 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
         cluster.nodes["node-3"].command = commands["new"]
         cluster.start_members(["node-3"])
         wait_version(SUPPORTED)
+        check_with_vault(connect(new), protected)
         for token in (periodic, *logins):
             assert connect(old, token).auth.token.renew_self()["auth"]["lease_duration"] > 500
             assert connect(old, token).auth.token.lookup_self()["data"]["explicit_max_ttl"] == 0

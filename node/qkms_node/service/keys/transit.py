@@ -100,7 +100,7 @@ class TransitKeys:
         """
         principal = command.request.principal
         if not await self._has_integrations():
-            command = _downgrade(command, is_upsert)
+            command = _downgrade(command)
         if is_upsert:
             with self._store.view() as state:
                 mount = find_mount(state, split_key_id(command.key_id)[0])
@@ -215,15 +215,13 @@ class TransitKeys:
         return KeyView(key, usable, numbers[-1] if len(numbers) == PAGE else 0)
 
 
-def _downgrade(command: CreateKey, is_upsert: bool) -> CreateKey:
+def _downgrade(command: CreateKey) -> CreateKey:
     """The key as earlier releases create it, if they can. Otherwise the proposer refuses the command."""
     settings = command.transit or TransitRecord()
     if settings.key_size == 32:
         settings = replace(settings, key_size=0)
     if settings != TransitRecord(derived=bool(command.required_context)):
         return command
-    if is_upsert:  # such a key takes any context, or none
-        command = replace(command, required_context=UNSET)
     return replace(
         command, transit=UNSET, algorithm=_BEFORE_INTEGRATIONS.get(command.algorithm, command.algorithm)
     )
