@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import hvac
@@ -14,15 +15,18 @@ from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tests.integration.conftest import MakeWorld
-from tests.integration.shared_cluster.test_kmip_clients import named
+from tests.integration.shared_cluster.test_kmip_clients import Wire, named
 
 import released
+from kmip_requests import fields
 from pykmip import KmipOperationFailure, ProxyKmipClient, SymmetricKey, enums
 from qkms.crypto.clouds import Cloud
 from qkms_client import Client, VersionState, errors, load_profile
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
+from qkms_node.frontends.kmip.enumerations import Operation
+from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.ledger.members.cluster_version import SUPPORTED
 from vault_backups import make_backup
 
@@ -93,6 +97,27 @@ def check_with_vault(client, made):
         assert client.write_data(path, data=body)["data"] in ({"valid": True}, {"plaintext": "AA=="}), (path, body)
 
 
+def ask_kmip(kmip, node, version, operation, *payload):
+    with Wire({"kmip": kmip | {"address": kmip["addresses"][node]}}, version) as wire:
+        reason, response = wire.ask(operation, *payload)
+    assert reason is None
+    return response
+
+
+def encrypt_over_kmip(kmip, uid):
+    """Returns the responses of a new and an old node, with their versions of KMIP."""
+    return [
+        (version, ask_kmip(kmip, node, version, Operation.ENCRYPT, *request))
+        for node, version, iv in product((0, 2), ((1, 2), (1, 4), (2, 0)), (None, bytes(range(12))))
+        for request in [fields(unique_identifier=uid, data=b"disk", iv_counter_nonce=iv)]
+    ]
+
+
+def check_decryption_over_kmip(kmip, responses):
+    for node, (version, made) in product((0, 2), responses):
+        assert ask_kmip(kmip, node, version, Operation.DECRYPT, *made.members()).get(Tag.DATA).value == b"disk"
+
+
 def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp_path: Path) -> None:
     python = released.install(tmp_path, "a0bb15a")
     commands = {}
@@ -151,6 +176,10 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
             assert materials == {
                 name: at_old.get(*at_old.locate(attributes=[named(name)])).value for name in disks
             }
+            at_old.activate(disks["old"])
+        observer.wait_agreement()
+        encrypted = encrypt_over_kmip(kmip, disks["old"])
+        check_decryption_over_kmip(kmip, encrypted)
         periodic = world.operator.create_token(SERVICE, ttl=10 * MINUTE).token
         logins = [log_in(new), log_in(old)]
         for token in (periodic, *logins):
@@ -192,4 +221,5 @@ def test_tokens_and_revoke_work_throughout_an_upgrade(make_world: MakeWorld, tmp
             for name, uid in disks.items():
                 client.modify_attribute(uid, attribute=named(f"{name} disk"))
                 assert client.get(*client.locate(attributes=[named(f"{name} disk")])).value == materials[name]
+        check_decryption_over_kmip(kmip, encrypted)
         observer.wait_agreement()

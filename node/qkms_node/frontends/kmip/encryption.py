@@ -24,7 +24,8 @@ _FIELDS = (Tag.UNIQUE_IDENTIFIER, Tag.CRYPTOGRAPHIC_PARAMETERS, *_BYTES)
     refused=STREAMING,
     notes={
         Tag.IV_COUNTER_NONCE: "needs `crypto.decrypt` as well, like ECB",
-        Tag.DATA: "before KMIP 1.4, which has a field for it, the tag of GCM follows the ciphertext",
+        Tag.DATA: "before KMIP 1.4, which has a field for it, the tag of GCM follows the ciphertext, except with "
+        "objects from before cluster version 9",
     },
 )
 async def encrypt(request: Request) -> Payload:
@@ -32,11 +33,14 @@ async def encrypt(request: Request) -> Payload:
     objects, message = request.objects, _read_message(request, decrypts=False)
     made = await objects.call(request.caller, objects.api.kmip_crypto.encrypt, message)
     await objects.count_usage(request.caller, request.uid, "crypto.encrypt", len(message.data))
-    data, tag = (made.data, made.tag) if request.version >= (1, 4) else (made.data + made.tag, b"")
+    # Clients and nodes of earlier releases rely on the IV of GCM in each response, and on the field for the tag.
+    iv = made.iv or (request.payload.read(Tag.IV_COUNTER_NONCE, Type.BYTES) if made.tag else b"")
+    has_field = request.version >= (1, 4) or objects.peek(request.uid).restrictions.lenient
+    data, tag = (made.data, made.tag) if has_field else (made.data + made.tag, b"")
     return [
         build_uid(request.uid),
         Item(Tag.DATA, Type.BYTES, data),
-        Item(Tag.IV_COUNTER_NONCE, Type.BYTES, made.iv) if made.iv else None,
+        Item(Tag.IV_COUNTER_NONCE, Type.BYTES, iv) if iv else None,
         Item(Tag.AUTHENTICATED_ENCRYPTION_TAG, Type.BYTES, tag) if tag else None,
     ]
 

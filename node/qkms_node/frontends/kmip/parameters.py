@@ -157,7 +157,8 @@ def choose_cipher(message: Item, decrypts: bool, record: KmipRecord) -> Aes | Oa
         if not iv and not may_draw:
             raise InvalidField("IV/Counter/Nonce", "is missing", attribute="IV/Counter/Nonce")
         iv_bytes = _read_iv_length(fields, iv)
-    fields.finish("this Block Cipher Mode")
+    if mode is not AesMode.GCM or not record.restrictions.lenient:  # earlier releases took a padding, and the like
+        fields.finish("this Block Cipher Mode")
     return Aes(mode, padding, iv, iv_bytes, aad, tag_bytes)
 
 

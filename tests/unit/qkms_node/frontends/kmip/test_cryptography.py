@@ -31,6 +31,7 @@ from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.keys.data import context_hash
 from qkms_node.keys.version import CHECK_KEY_INPUT
 from qkms_node.ledger.kmip.records import Usage
+from vault_backups import make_backup
 
 KEY, IV, DATA = bytes(range(32)), bytes(range(100, 116)), b"sixteen bytes ok"
 CBC = {"block_cipher_mode": Mode.CBC, "padding_method": Padding.PKCS5}
@@ -127,6 +128,36 @@ async def test_ciphertexts_of_earlier_releases_decrypt_with_the_parameters_that_
             assert (await client.fail(Operation.DECRYPT, uid, **asked))[0] is Reason.INVALID_FIELD
 
 
+@pytest.mark.parametrize("version", [(1, 2), (1, 4), (2, 0)])
+async def test_objects_of_earlier_releases_encrypt_as_they_did(client, version):
+    """Their clients read IV and tag from the response, and earlier nodes take the tag only in its field."""
+    await client.kmip.sdk.create_key("kmip-old", exportable=True, labels={"kmip": "object", "kmip-activated": "1"})
+    cipher, sender = AESGCM(await client.get("kmip-old")), client.but(version=version)
+    for given, parameters in ((None, None), (IV, GCM), (IV, GCM | {"padding_method": Padding.PKCS5})):
+        made = await sender.call(
+            Operation.ENCRYPT, "kmip-old", cryptographic_parameters=parameters, data=DATA, iv_counter_nonce=given
+        )
+        _, data, iv, tag = (one.value for one in made.members())
+        assert (iv, len(tag), cipher.decrypt(iv, data + tag, None)) == (given or iv, 16, DATA)
+
+
+async def test_gcm_returns_the_iv_of_the_request(client):
+    """As earlier releases did: a client that stores the response would otherwise lose its data."""
+    made = await client.call(
+        Operation.ENCRYPT, await client.add_key(key_block(KEY)), data=DATA, iv_counter_nonce=IV
+    )
+    assert read(await client.kmip.call(Operation.DECRYPT, *made.members()), Tag.DATA) == DATA
+
+
+async def test_gcm_accepts_no_tag_below_12_bytes(client):
+    uid, whole = await client.add_key(key_block(KEY)), AESGCM(KEY).encrypt(IV, DATA, None)
+    for size in (-4, 0, 4, 11):
+        data, tag = whole[: len(DATA)], whole[len(DATA) :][:size]
+        for form in ({"data": data + tag}, {"data": data, "authenticated_encryption_tag": tag}):
+            asked = {"cryptographic_parameters": GCM | {"tag_length": size}, "iv_counter_nonce": IV, **form}
+            assert (await client.fail(Operation.DECRYPT, uid, **asked))[1].startswith("tag length: ")
+
+
 async def test_no_field_is_dropped(client):
     uid = await client.add_key(key_block(KEY))
     for field, parameters, others in (
@@ -196,6 +227,12 @@ async def test_keys_of_other_protocols_and_kinds_are_not_used_directly(client):
     assert (await client.fail(Operation.MAC, "open", cryptographic_parameters=HMAC, data=DATA))[
         0
     ] is Reason.ILLEGAL_OPERATION
+
+
+async def test_a_version_in_the_format_of_vault_is_not_used_directly(client):
+    await client.kmip.sdk.import_vault_backup("moved", make_backup(), exportable=True)
+    _, message = await client.fail(Operation.DECRYPT, "moved", cryptographic_parameters=ECB, data=DATA)
+    assert "in Vault's format" in message
 
 
 async def test_masks_and_limits_apply(client):
