@@ -48,12 +48,16 @@ class Search:
 
 @dataclass(slots=True, repr=False)
 class Creation:
-    """A new object. `material`: in its external encoding; None to generate it."""
+    """A new object. `material`: in its external encoding; None to generate it.
+
+    `public`: for the private key of a new pair, the identifier and the record that its public key will have.
+    """
 
     name: str
     algorithm: str
     record: KmipRecord
     material: bytes | None
+    public: tuple[str, KmipRecord] | None = None
     request_id: str = field(default_factory=new_id)
 
 
@@ -129,6 +133,8 @@ class ObjectHandlers(Handlers):
         identity = make_request(request.request_id, caller.principal, "kmip/create", request.name.encode())
         uid, staleness_ms = fields.key_name("name", request.name), self._limits.default_max_staleness_ms
         command = CreateKey(identity, uid, request.algorithm, 0, staleness_ms, {}, None, exportable=True)
+        if request.public is not None:
+            await self._objects.names.check_pair(caller.principal, uid, request.record, *request.public)
         await self._objects.create(command, request.record, request.material)
 
     @write(*_CHANGES, *_USES, name="KeyService/UpdateKey")

@@ -1,11 +1,10 @@
 """Create Key Pair. Each key of a pair is an object with its own state and attributes, and links to the other."""
 
-from contextlib import suppress
-
 from msgspec.structs import replace
 
 from qkms_node.api.convert.kmip_objects import KmipRecord, Shape
 from qkms_node.api.convert.mechanisms import RSA_BITS
+from qkms_node.api.handlers.kmip_objects import Creation
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.frontends.kmip import attributes
 from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, LinkType, ObjectType, Operation
@@ -41,14 +40,18 @@ async def create_key_pair(request: Request) -> Payload:
     public = _build_half(request.payload, ObjectType.PUBLIC_KEY, _PUBLIC, private_link)
     if private.shape.bits != public.shape.bits:
         raise InvalidField("Cryptographic Length", "must be the same for both keys")
-    await objects.create(caller, f"RSA_{private.shape.bits}", private, private_uid)
+    creation = Creation(f"keys/{private_uid}", f"RSA_{private.shape.bits}", private, None, (public_uid, public))
+    await objects.call(caller, objects.api.objects.create, creation)
     try:
         version = (await objects.find(caller, private_uid)).version
         assert version is not None
         await objects.create(caller, STORED, replace(public, of_new_pair=True), public_uid, version.public_key)
-    except QkmsError:
-        with suppress(QkmsError):  # the caller may lack the permission
+    except QkmsError as error:
+        try:
             await objects.erase(caller, private_uid)
+        except QkmsError:  # the caller may lack the permission
+            message = f"{error.message}; the private key {private_uid} remains: have it destroyed, and retry"
+            raise QkmsError(error.code, message) from None
         raise
     return [
         Item(Tag.PRIVATE_KEY_UNIQUE_IDENTIFIER, Type.TEXT, private_uid),

@@ -10,10 +10,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import count
 
 from qkms_node.access.guard import Guard
-from qkms_node.errors import QkmsError
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.kmip.labels import REPLACES, read_name
 from qkms_node.ledger.kmip.objects import SHARED_NAMES, exists, list_holders
+from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Freshness
 from qkms_node.service.ledger.store import LedgerStore
 
@@ -42,6 +43,23 @@ class ObjectNames:
                     "KEY_EXISTS", f"another object has the name {name!r}; locate it, or choose another name"
                 )
         return revision
+
+    async def check_pair(
+        self, principal: str, private_uid: str, private: KmipRecord, public_uid: str, public: KmipRecord
+    ) -> None:
+        """Refuses a private key whose public key, which is imported next, would be refused."""
+        for action, uid in (
+            ("keys.create", private_uid),
+            ("keys.get", private_uid),
+            ("keys.create", public_uid),
+            ("keys.import", public_uid),
+        ):
+            self._guard.still(principal, action, uid)
+        names = {name.value for name in public.names} - SHARED_NAMES
+        if any(name.value in names for name in private.names):
+            raise InvalidField("Name", "must differ between the keys of a pair")
+        await self._freshness.ensure(LINEARIZABLE)
+        self.require_free(principal, names)
 
     async def check_labels(self, principal: str, uid: str, labels: Mapping[str, str]) -> list[str]:
         """Like `require_free`, for a new object in labels. Returns the objects that have or had its name."""

@@ -1,5 +1,7 @@
 """Register and Get in every format, wrapped and in clear, and key pairs."""
 
+import time
+
 import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
@@ -26,8 +28,10 @@ from kmip_requests import (
     registration,
     template,
 )
+from ledger_world import request as build_request
 from local_node import BOB
-from qkms_client import Rule
+from qkms_client import HistoryCause, Rule
+from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip.enumerations import (
     Algorithm,
     KeyFormat,
@@ -40,7 +44,9 @@ from qkms_node.frontends.kmip.enumerations import (
 from qkms_node.frontends.kmip.names import CONTINUE, State
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type, decode, structure
+from qkms_node.ledger.commands import StartHistory
 from qkms_node.ledger.kmip.records import Usage
+from qkms_node.service.keys.key_imports import KeyImports
 
 KEY, KEK = bytes(range(32)), bytes(range(50, 82))
 RSA = rsa.generate_private_key(65537, 2048)
@@ -200,6 +206,22 @@ async def test_register_unwraps(client):
     assert await client.locate() == before
 
 
+async def test_only_a_caller_that_may_decrypt_with_the_wrapping_key_unwraps(client):
+    kek = await client.add_key(key_block(KEK), extractable=False)
+    await client.kmip.sdk.create_policy("bob", [Rule(("keys.export", "keys.import", "crypto.encrypt"))])
+    await client.kmip.sdk.create_role("bob", principals=[BOB.uri], policies=["bob"])
+    wrapped, sender = aes_key_wrap(KEK, KEY), client.but(caller=BOB)
+    block = key_block(wrapped, key_wrapping_data=wrapped_by(kek, encoding_option=NO_ENCODING))
+    for operation, values in (
+        (Operation.REGISTER, registration(SYMMETRIC, {"key_block": block})),
+        (
+            Operation.DECRYPT,
+            {"uid": kek, "cryptographic_parameters": {"block_cipher_mode": Mode.NIST_KEY_WRAP}, "data": wrapped},
+        ),
+    ):
+        assert f"may not crypto.decrypt on keys/{kek}" in (await sender.fail(operation, **values))[1]
+
+
 def pair_request(bits=2048, private="private", public="public"):
     return {
         "common_template_attribute": template(
@@ -235,6 +257,52 @@ async def test_a_refused_pair_leaves_no_object(client):
         assert (await client.fail(Operation.CREATE_KEY_PAIR, **request))[0] is Reason.INVALID_FIELD
     assert await client.locate() == [taken]
     await client.create(name="private")
+
+
+async def test_a_pair_is_refused_before_its_private_key_exists(client):
+    """A client that may not destroy keys could neither undo half a pair, nor retry with the same names."""
+    await client.create(name="taken")
+    sdk, sender = client.kmip.sdk, client.but(caller=BOB)
+    for action, request, problem in (
+        ("keys.get", pair_request(), "may not keys.get"),
+        ("keys.import", pair_request(), "may not keys.import"),
+        ("", pair_request(public="taken"), "has the name 'taken'"),
+        ("", pair_request(public="private"), "Name: "),
+    ):
+        assert problem in (await sender.fail(Operation.CREATE_KEY_PAIR, **request))[1]
+        assert len([key async for key in sdk.list_keys()]) == 1
+        if action:
+            await sdk.create_policy(name := action.replace(".", "-"), [Rule((action,), own_keys=True)])
+            await sdk.create_role(name, principals=[BOB.uri], policies=[name])
+    await sender.call(Operation.CREATE_KEY_PAIR, **pair_request())
+
+
+async def test_half_a_pair_is_destroyed_or_named(client, monkeypatch):
+    async def refuse(*_):
+        raise QkmsError("QUOTA_EXCEEDED", "no room")
+
+    await client.kmip.sdk.create_policy("bob", [Rule(("keys.get", "keys.import"))])
+    await client.kmip.sdk.create_role("bob", principals=[BOB.uri], policies=["bob"])
+    monkeypatch.setattr(KeyImports, "import_key", refuse)
+    assert "remains" not in (await client.fail(Operation.CREATE_KEY_PAIR, **pair_request()))[1]
+    assert await client.locate() == []
+    _, message = await client.but(caller=BOB).fail(Operation.CREATE_KEY_PAIR, **pair_request())
+    [left] = await client.locate()
+    assert f"no room; the private key {left} remains" in message
+
+
+async def test_pairs_and_wrapping_when_versions_do_not_start_at_1(client):
+    earlier = await client.add_key(key_block(KEY))
+    command = StartHistory(build_request(), "node-1", HistoryCause.CONTINUED_ALONE, time.time_ns() // 1_000_000)
+    await client.kmip.node.node.base.proposer.execute(command)
+    kek = await client.add_key(key_block(KEK))
+    assert (await client.kmip.sdk.list_versions(kek))[0].version > 1
+    got = await client.call(Operation.GET, earlier, key_wrapping_specification=wrapped_by(kek))
+    assert await client.get(await client.add_key(find(got, Tag.KEY_BLOCK))) == KEY
+    private, public = (await client.call(Operation.CREATE_KEY_PAIR, **pair_request())).members()
+    signature = read(await client.call(Operation.SIGN, private.value, data=KEY), Tag.SIGNATURE_DATA)
+    verified = await client.call(Operation.SIGNATURE_VERIFY, public.value, data=KEY, signature_data=signature)
+    assert read(verified, Tag.VALIDITY_INDICATOR) == 1
 
 
 def mutate(item):
