@@ -14,9 +14,11 @@ WIREGUARD := golang.zx2c4.com/wireguard@v0.0.0-20260522210424-ecfc5a8d5446
 TOXIPROXY := github.com/Shopify/toxiproxy/v2/cmd/server@v2.12.0
 H2SPEC := github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible
 # Debian packages: a compiler for the disk fault shim, a PKCS #11 token, network namespaces, wrong clocks, the tunnels
-# for tests of qkms-agent, promtool and systemd-analyze for the files in examples/, age, and a browser for the console.
+# for tests of qkms-agent, promtool and systemd-analyze for the files in examples/, age, a browser for the console,
+# and Ceph's gateway, which contains libkmip.
 PACKAGES := gcc libc6-dev softhsm2 iproute2 iputils-ping nftables faketime wireguard-tools strongswan-charon \
-	strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins prometheus systemd age chromium
+	strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins prometheus systemd age chromium \
+	radosgw
 OTHERS := vault cosign kubernetes-server kubernetes-client etcd mongodb
 SOURCE := proto node qkd_adapter client chaos scripts examples
 

@@ -1,17 +1,22 @@
-"""PyKMIP, as a stand-in for databases and storage systems, manages keys in the cluster."""
+"""PyKMIP and libkmip, as stand-ins for databases and storage systems, manage keys in the cluster."""
 
 import hashlib
 import hmac
 import socket
 import ssl
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from ctypes.util import find_library
 from uuid import uuid4
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
+import libkmip
+from other_programs import OPTIONAL
 from pykmip import (
     AttributeFactory,
     KmipOperationFailure,
@@ -196,6 +201,27 @@ def test_clients_that_race_for_a_name_at_different_nodes_get_one_key(client_of):
         first, second, third = pool.map(run, range(3))
     assert first == second == third
     assert [len(uids) for uids in first] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("bits", [128, 256])
+def test_libkmip_creates_gets_and_destroys_a_key(client_of, faces, bits):
+    if find_library("radosgw") != libkmip.LIBRARY:
+        pytest.skip(OPTIONAL + libkmip.LIBRARY)
+    kmip, name = faces["kmip"], str(uuid4())
+
+    def run(node, *operation):
+        connection = (kmip["addresses"][node], kmip["ca"], kmip["certificate"], kmip["private_key"])
+        command = [sys.executable, libkmip.__file__, *connection, *operation]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=patient(30), check=False)
+        return done.stdout or done.stderr.strip()
+
+    uid = run(0, "create", str(bits), name)
+    with client_of(enums.KMIPVersion.KMIP_1_0) as other:
+        assert other.locate(attributes=[named(name)]) == [uid]
+        material = other.get(uid).value
+    assert (run(1, "get", uid), 8 * len(material)) == (material.hex(), bits)
+    assert run(2, "destroy", uid) == "destroyed"
+    assert run(0, "get", uid) == "status 1"
 
 
 class Wire:

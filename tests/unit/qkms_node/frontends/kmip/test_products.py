@@ -9,7 +9,7 @@ import time
 import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding
-from cryptography.hazmat.primitives.serialization import load_der_public_key
+from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
 
 from kmip_node import kmip_node
 from kmip_requests import Date, Number, Session, fields, key_block, listed, read, template
@@ -120,6 +120,9 @@ async def test_mongodb_enterprise(kmip):
         iv_counter_nonce=read(made, Tag.IV_COUNTER_NONCE),
     )
     assert read(back, Tag.DATA) == KEY
+    made = await client.call(Operation.ENCRYPT, uid, data=KEY)
+    kept = {"data": read(made, Tag.DATA), "iv_counter_nonce": read(made, Tag.IV_COUNTER_NONCE)}
+    assert read(await client.call(Operation.DECRYPT, uid, **kept), Tag.DATA) == KEY, "also without parameters"
     assert len(await client.but(version=(1, 0)).get(uid)) == 32
 
 
@@ -238,6 +241,13 @@ async def test_veeam(kmip):
     oaep = padding.OAEP(padding.MGF1(hashes.SHA256()), hashes.SHA256(), None)
     wrapped = load_der_public_key(await client.get(public)).encrypt(KEY, oaep)
     assert read(await client.call(Operation.DECRYPT, private, data=wrapped), Tag.DATA) == KEY
+    # Veeam uses OAEP with SHA-1. If the server does not decrypt that, it gets the private key.
+    oaep = padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None)  # noqa: S303
+    wrapped = load_der_public_key(await client.get(public)).encrypt(KEY, oaep)
+    asked = {"padding_method": Padding.OAEP, "hashing_algorithm": Hashing.SHA_1}
+    back = await client.call(Operation.DECRYPT, private, cryptographic_parameters=asked, data=wrapped)
+    assert read(back, Tag.DATA) == KEY
+    assert load_der_private_key(await client.get(private), None).decrypt(wrapped, oaep) == KEY
     await client.call(
         Operation.REVOKE, private, revocation_reason={"revocation_reason_code": RevocationReason.SUPERSEDED}
     )
