@@ -15,6 +15,7 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms_node.keys import identifiers
 from qkms_node.keys.errors import MaterialRejected
 from qkms_node.keys.pkcs8 import PrivateKeyInfo, subject_public_key
+from qkms_node.keys.secret import MAX_MATERIAL_BYTES
 
 BITS = (2048, 3072, 4096)
 EXPONENTS = range(65537, 2**64, 2)
@@ -22,7 +23,9 @@ EXPONENTS = range(65537, 2**64, 2)
 
 
 def convert_private_to_pkcs8(pkcs1: bytes) -> bytes:
-    """Does not validate the key. Secret."""
+    """Does not validate the key. Secret. Raises MaterialRejected for one that is too long to store."""
+    if len(pkcs1) > MAX_MATERIAL_BYTES:
+        raise MaterialRejected(f"it has {len(pkcs1)} bytes; the limit is {MAX_MATERIAL_BYTES}")
     return PrivateKeyInfo(identifiers.RSA, pkcs1).to_bytes()
 
 

@@ -5,6 +5,7 @@ from functools import partial
 from qkms_node.api.convert.mechanisms import Aes, Oaep
 from qkms_node.api.handlers.kmip_crypto import Message
 from qkms_node.frontends.kmip.enumerations import Operation
+from qkms_node.frontends.kmip.fields import refuse_repeats
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.parameters import PARAMETERS, choose_cipher
 from qkms_node.frontends.kmip.tags import Tag
@@ -61,6 +62,7 @@ async def decrypt(request: Request) -> Payload:
 
 def _read_message(request: Request, *, decrypts: bool) -> Message[Aes | Oaep]:
     payload = request.payload
+    refuse_repeats(payload)
     data, _, _, tag = (payload.read(one, Type.BYTES, b"") for one in (*_BYTES, Tag.AUTHENTICATED_ENCRYPTION_TAG))
     return Message(f"keys/{request.uid}", partial(choose_cipher, payload, decrypts), data, tag)
 

@@ -1,5 +1,6 @@
 """Declares and checks the fields of KMIP's structures, by their names in the specification. Pure."""
 
+from collections import Counter
 from collections.abc import Mapping
 from enum import IntEnum
 
@@ -56,3 +57,10 @@ def check_fields(declared: Declaration, item: Item) -> None:
     unset = {format_tag(one.tag) for one in members if one.kind is Type.BOOLEAN and not one.value}
     for name in declared.check((format_tag(one.tag) for one in members), lambda name: name not in unset):
         raise InvalidField(name, f"is not a field of {declared.name}")
+
+
+def refuse_repeats(item: Item) -> None:
+    """Raises InvalidField for a field with several values, of which only the first would be read."""
+    for tag, count in Counter(one.tag for one in dict.fromkeys(item.members())).items():
+        if count > 1:
+            raise InvalidField(format_tag(tag), "is repeated with another value; send it once")

@@ -22,7 +22,7 @@ from qkms_node.api.convert.mechanisms import (
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.attributes import list_stored
 from qkms_node.frontends.kmip.enumerations import Algorithm, Hashing, Mode, Padding, SignatureAlgorithm
-from qkms_node.frontends.kmip.fields import check_fields, declare, format_name, format_tag
+from qkms_node.frontends.kmip.fields import check_fields, declare, format_name, format_tag, refuse_repeats
 from qkms_node.frontends.kmip.tags import Tag
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, structure
 
@@ -98,9 +98,8 @@ class _Fields:
         if item.kind is not Type.STRUCTURE:
             raise InvalidField(PARAMETERS.name, "must be a structure")
         check_fields(PARAMETERS, item)
+        refuse_repeats(item)
         self._left = {one.tag: one for one in item.members()}
-        if len(self._left) < len(item.members()):
-            raise InvalidField(PARAMETERS.name, "have a field twice")
         self._left.pop(Tag.KEY_ROLE_TYPE, None)
 
     def take(self, tag: Tag, kind: Type, default: Any = None) -> Any:

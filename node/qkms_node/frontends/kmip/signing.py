@@ -8,7 +8,7 @@ from qkms_node.api.handlers.kmip_crypto import Message
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip.encryption import STREAMING
 from qkms_node.frontends.kmip.enumerations import Operation
-from qkms_node.frontends.kmip.fields import format_tag
+from qkms_node.frontends.kmip.fields import format_tag, refuse_repeats
 from qkms_node.frontends.kmip.operations import Payload, Request, build_uid, serve
 from qkms_node.frontends.kmip.parameters import choose_hash, choose_mac, choose_signature
 from qkms_node.frontends.kmip.tags import Tag
@@ -72,6 +72,7 @@ async def retrieve_random(request: Request) -> Payload:
 
 
 def _require(request: Request, tag: Tag) -> bytes:
+    refuse_repeats(request.payload)
     value: bytes | None = request.payload.read(tag, Type.BYTES)
     if value is None:
         raise InvalidField(format_tag(tag), "is missing")

@@ -67,7 +67,7 @@ async def create_subject(node, prefix="", aes=""):
         "hmac": (await admin.mac(keys["hmac"], DATA)).mac,
         "signing": (await admin.sign(keys["signing"], DATA)).signature,
         "kem": (await admin.encapsulate(keys["kem"])).ciphertext,
-        "kmip": from_kmip.members(),
+        "kmip": from_kmip.members()[1:],
         "xks": (await node.xks(f"keys/{aes}/encrypt", encryptionAlgorithm="AES_GCM", plaintext=TEXT)).json(),
     }
     return subject

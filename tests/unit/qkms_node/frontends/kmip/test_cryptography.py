@@ -182,6 +182,9 @@ async def test_no_field_is_dropped(client):
             Operation.ENCRYPT, uid, cryptographic_parameters=parameters, data=DATA, **others
         )
         assert message.startswith(f"{field}: ")
+    for operation, parameters in ((Operation.ENCRYPT, GCM), (Operation.MAC, HMAC)):
+        _, message = await client.fail(operation, uid, cryptographic_parameters=parameters, data=[DATA, IV])
+        assert message.startswith("Data: is repeated")
 
 
 async def test_a_caller_that_may_only_encrypt_chooses_no_block(client):
