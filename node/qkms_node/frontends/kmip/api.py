@@ -19,6 +19,7 @@ from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode, encode,
 log = structlog.get_logger(__name__)
 
 MAX_OPERATIONS = 100
+UNDO = 3
 MANDATORY = 1
 """The Asynchronous Indicator of KMIP 2 that forbids a synchronous response."""
 _EPHEMERAL = Item(Tag.EPHEMERAL, Type.BOOLEAN, True)
@@ -31,6 +32,7 @@ _WITHOUT_EFFECT = frozenset(
     {Operation.LOCATE, Operation.CHECK, Operation.GET, Operation.GET_ATTRIBUTES, Operation.GET_ATTRIBUTE_LIST}
     | {Operation.OBTAIN_LEASE, Operation.QUERY, Operation.DISCOVER_VERSIONS}
 )
+_NOT_UNDONE = "; the operations before it were not undone: reverse their changes yourself"
 
 HEADER = declare(
     "Request Header",
@@ -53,8 +55,8 @@ HEADER = declare(
         Tag.ATTESTATION_CAPABLE_INDICATOR: "offers what nodes never ask for",
         Tag.AUTHENTICATION: "may hold a username or a device, whose password is not verified and grants nothing: "
         "the TLS certificate alone identifies the client. Other credentials are refused",
-        Tag.BATCH_ERROR_CONTINUATION_OPTION: "is Stop or Continue; "
-        "Undo only if no operation but the last changes an object",
+        Tag.BATCH_ERROR_CONTINUATION_OPTION: "Undo stops too, but cannot take a change back: "
+        "earlier results stay Success, and the failure says so",
         Tag.BATCH_ORDER_OPTION: "always holds",
     },
 )
@@ -105,7 +107,7 @@ class KmipApi:
 
     async def _run_batch(self, request: Request, header: Item, items: list[Item]) -> bytes:
         """Responds with the results up to the first failure, or with all if the batch continues after one."""
-        continues = header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION) == CONTINUE
+        option = header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION)
         limit, version = header.read(Tag.MAXIMUM_RESPONSE_SIZE, Type.INTEGER), request.version
         correlation = header.get(Tag.CLIENT_CORRELATION_VALUE)
         results: list[Item] = []
@@ -117,10 +119,12 @@ class KmipApi:
                 if limit and size + len(encode(sent)) > limit:
                     raise Failure(Reason.RESPONSE_TOO_LARGE, f"the response exceeds {limit} bytes")
             except QkmsError as error:
-                result = sent = _build_failure(item, error, version)
+                done = {each.read(Tag.OPERATION, Type.ENUMERATION) for each in results}
+                note = _NOT_UNDONE if option == UNDO and done - _WITHOUT_EFFECT else ""
+                result = sent = _build_failure(item, error, version, note)
                 placeholder = ""
             results.append(sent)
-            if result.get(Tag.RESULT_REASON) and not continues:
+            if result.get(Tag.RESULT_REASON) and option != CONTINUE:
                 break
             size += len(encode(sent)) if limit else 0
             request = replace(request, placeholder=placeholder, earlier=(*request.earlier, result))
@@ -136,10 +140,8 @@ def _check_message(header: Item, items: Sequence[Item]) -> None:
         raise Malformed(f"the Batch Count is {count}, but the message has {len(items)} operations")
     if header.read(Tag.MAXIMUM_RESPONSE_SIZE, Type.INTEGER, 0) < 0:
         raise InvalidField("Maximum Response Size", "must not be negative")
-    option = header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, STOP)
-    before_last = {item.read(Tag.OPERATION, Type.ENUMERATION) for item in items[:-1]}
-    if option not in (STOP, CONTINUE) and before_last - _WITHOUT_EFFECT:
-        raise Failure(Reason.FEATURE_NOT_SUPPORTED, "changes cannot be undone; ask for Stop or Continue")
+    if header.read(Tag.BATCH_ERROR_CONTINUATION_OPTION, Type.ENUMERATION, STOP) not in (STOP, CONTINUE, UNDO):
+        raise InvalidField("Batch Error Continuation Option", "must be Continue, Stop or Undo")
     credentials = (each for given in header.all(Tag.AUTHENTICATION) for each in given.members())
     if any(each.read(Tag.CREDENTIAL_TYPE, Type.ENUMERATION) not in _NAMING_CREDENTIALS for each in credentials):
         message = "this type of credential is not supported: the TLS certificate identifies the client"
@@ -148,6 +150,7 @@ def _check_message(header: Item, items: Sequence[Item]) -> None:
         raise Failure(Reason.FEATURE_NOT_SUPPORTED, "responses are always synchronous")
     for item in items:
         check_fields(BATCH_ITEM, item)
+        item.read(Tag.OPERATION, Type.ENUMERATION)  # raises for another type
         if any(each.read(Tag.CRITICALITY_INDICATOR, Type.BOOLEAN) for each in item.all(Tag.MESSAGE_EXTENSION)):
             raise Failure(Reason.FEATURE_NOT_SUPPORTED, "a critical Message Extension is not supported")
 
@@ -185,11 +188,11 @@ def _echo(item: Item | None) -> list[Item | None]:
     return [item.get(Tag.OPERATION), item.get(Tag.UNIQUE_BATCH_ITEM_ID)] if item is not None else []
 
 
-def _build_failure(item: Item | None, error: QkmsError, version: Version) -> Item:
+def _build_failure(item: Item | None, error: QkmsError, version: Version, note: str = "") -> Item:
     reason, message = explain(error, version)
     result = [
         Item(Tag.RESULT_STATUS, Type.ENUMERATION, 1),
         Item(Tag.RESULT_REASON, Type.ENUMERATION, reason),
-        Item(Tag.RESULT_MESSAGE, Type.TEXT, message),
+        Item(Tag.RESULT_MESSAGE, Type.TEXT, message + note),
     ]
     return structure(Tag.BATCH_ITEM, [*_echo(item), *result])

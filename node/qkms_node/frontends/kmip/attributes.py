@@ -14,6 +14,8 @@ from qkms_node.frontends.kmip.fields import check_fields, format_tag
 from qkms_node.frontends.kmip.names import NAME_TYPES, TEXT_NAME, Tag, Version
 from qkms_node.frontends.kmip.ttlv import Item, Malformed, Type, decode, structure
 
+MAX_NAMED = 512
+"""Attributes that one operation asks or searches for."""
 _TAGS = {format_tag(tag): tag for tag in Tag if tag not in (Tag.ATTRIBUTE, Tag.CUSTOM_ATTRIBUTE)}
 
 Id = int | tuple[str, str]
@@ -63,7 +65,8 @@ def group(items: Iterable[Item]) -> dict[Id, list[Item]]:
 def list_stored(record: KmipRecord, key: Id) -> list[Item]:
     """Returns the instances of an attribute that only describes an object. Raises Malformed."""
     tag = (Tag.ATTRIBUTE if isinstance(key, tuple) else key).to_bytes(3)
-    items = (decode(stored) for stored in record.attributes if stored.startswith(tag))
+    name = key[1].encode() if isinstance(key, tuple) else b""
+    items = (decode(stored) for stored in record.attributes if stored.startswith(tag) and name in stored)
     return [item for item in items if identify(item) == key]
 
 
@@ -103,9 +106,16 @@ def parse_references(payload: Item) -> list[Id]:
     """The attributes that a request names."""
     names = [structure(Tag.ATTRIBUTE_REFERENCE, [name]) for name in payload.all(Tag.ATTRIBUTE_NAME)]
     references = (*names, *payload.all(Tag.ATTRIBUTE_REFERENCE))
+    check_count(references)
     return list(
         dict.fromkeys(each.value if each.kind is Type.ENUMERATION else _read_name(each) for each in references)
     )
+
+
+def check_count(named: Sequence[Item]) -> None:
+    """Raises InvalidField for more than MAX_NAMED attributes."""
+    if len(named) > MAX_NAMED:
+        raise InvalidField("attributes", f"are {len(named)}; an operation can name {MAX_NAMED}")
 
 
 def parse(payload: Item) -> Iterator[Item]:

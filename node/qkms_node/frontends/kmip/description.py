@@ -138,6 +138,7 @@ _VALUES: dict[int, Callable[[ManagedObject], Any]] = {
     Tag.COMPROMISE_OCCURRENCE_DATE: _read_occurrence,
     Tag.DESTROY_DATE: lambda one: one.record.destroy_s,
     Tag.REVOCATION_REASON: _read_revocation,
+    Tag.KEY_VALUE_PRESENT: lambda one: None if one.record.has_value else False,
     Tag.LEASE_TIME: lambda _: LEASE_S,
     Tag.RANDOM_NUMBER_GENERATOR: lambda one: UNSPECIFIED_RNG if one.is_generated else None,
 }

@@ -2,6 +2,8 @@
 
 import time
 
+from msgspec.structs import replace
+
 from qkms_node.api.convert.kmip_objects import Shape
 from qkms_node.errors import InvalidField
 from qkms_node.frontends.kmip import attributes, key_formats, wrapping
@@ -31,12 +33,13 @@ _KEY_BLOCK = declare(
     refused=_NO_COMPRESSION,
     notes={
         Tag.KEY_FORMAT_TYPE: "Raw, Opaque, Transparent Symmetric Key; for RSA, PKCS #1, PKCS #8 and X.509",
-        Tag.KEY_VALUE: "up to 4,095 bytes of material",
+        Tag.KEY_VALUE: "up to 4,095 bytes of material; without it, Register stores only the attributes",
     },
 )
 _KEY_VALUE = declare("Key Value", Tag.KEY_MATERIAL, Tag.ATTRIBUTE, Tag.ATTRIBUTES)
 _UNSUPPORTED = (Tag.CERTIFICATE, Tag.CERTIFICATE_REQUEST, Tag.PGP_KEY, Tag.SPLIT_KEY, Tag.TEMPLATE)
 _NOT_WRAPPED = 1
+_PLACEHOLDER = b"no Key Value"
 
 
 @serve(
@@ -63,6 +66,9 @@ async def register(request: Request) -> Payload:
         material = _require(given[0], Tag.OPAQUE_DATA_VALUE, Type.BYTES).value
     else:
         block = _require(given[0], Tag.KEY_BLOCK, Type.STRUCTURE)
+        check_fields(_KEY_BLOCK, block)
+        if not block.get(Tag.KEY_VALUE) and not block.get(Tag.KEY_WRAPPING_DATA):
+            return await _register_attributes(request, _read_shape(object_type, given[0], block, items), items)
         value = await _read_key_value(request, block)
         items += attributes.parse(value)
         claimed = _read_shape(object_type, given[0], block, items)
@@ -100,9 +106,14 @@ async def get(request: Request) -> Payload:
         ]
     else:
         key_format = key_formats.choose_format(shape, asked)
-        material = key_formats.build_material(key_formats.encode_material(shape, exported, key_format), key_format)
-        value = structure(Tag.KEY_VALUE, [material, *await _list_enclosed_attributes(request, specification)])
+        value = None
+        if exported:
+            encoded = key_formats.encode_material(shape, exported, key_format)
+            enclosed = await _list_enclosed_attributes(request, specification)
+            value = structure(Tag.KEY_VALUE, [key_formats.build_material(encoded, key_format), *enclosed])
         if how:
+            if value is None:
+                raise Failure(Reason.KEY_VALUE_NOT_PRESENT, f"{uid} was registered without a Key Value to wrap")
             value = await wrapping.wrap(request, how, value)
         members = [_build_key_block(shape, key_format, value, how.data if how else None)]
         if shape.object_type == ObjectType.SECRET_DATA:
@@ -119,8 +130,17 @@ def _require(container: Item, tag: Tag, kind: Type | None = None) -> Item:
     return item
 
 
+async def _register_attributes(request: Request, shape: Shape, items: list[Item]) -> Payload:
+    """Registers an object whose material is kept elsewhere."""
+    if shape.object_type != ObjectType.SECRET_DATA and min(shape.algorithm, shape.bits) < 1:
+        raise InvalidField("Key Value", "is missing; a key without it needs a Cryptographic Algorithm and Length")
+    key_formats.choose_format(shape, 0)
+    record = replace(build_record(shape, items), has_value=False)
+    uid = await request.objects.create(request.caller, key_formats.STORED, record, material=_PLACEHOLDER)
+    return [build_uid(uid)]
+
+
 async def _read_key_value(request: Request, block: Item) -> Item:
-    check_fields(_KEY_BLOCK, block)
     value = _require(block, Tag.KEY_VALUE)
     if data := block.get(Tag.KEY_WRAPPING_DATA):
         value = await wrapping.unwrap(request, wrapping.parse_wrapping(wrapping.DATA, data), value)
@@ -156,7 +176,7 @@ async def _list_enclosed_attributes(request: Request, specification: Item | None
     return attributes.build_fields({key: found[key] for key in asked}, request.version)
 
 
-def _build_key_block(shape: Shape, key_format: int, value: Item, data: Item | None) -> Item:
+def _build_key_block(shape: Shape, key_format: int, value: Item | None, data: Item | None) -> Item:
     return structure(
         Tag.KEY_BLOCK,
         [

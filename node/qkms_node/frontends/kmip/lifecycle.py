@@ -57,7 +57,7 @@ async def check(request: Request) -> Payload:
     payload, one = request.payload, await request.objects.find(request.caller, request.uid)
     given, mask = one.record.restrictions, payload.read(Tag.CRYPTOGRAPHIC_USAGE_MASK, Type.INTEGER, 0)
     require_undestroyed(one)
-    if given.usage and not given.lenient and mask & ~given.usage and not given.usage & Usage.UNRESTRICTED:
+    if not given.allows(mask):
         message = f"the Cryptographic Usage Mask of {one.uid} is {given.usage:#x}"
         raise Failure(Reason.INCOMPATIBLE_CRYPTOGRAPHIC_USAGE_MASK, message)
     if mask & _PROTECTING:

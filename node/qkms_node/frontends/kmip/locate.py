@@ -81,7 +81,8 @@ async def locate(request: Request) -> Payload:
 def _parse_criteria(payload: Item, member: int | None) -> Criteria:
     loose = [attributes.validate(item) for item in payload.members() if item.tag in _LOOSE]
     fresh = [Item(Tag.FRESH, Type.BOOLEAN, True)] if member == FRESH_MEMBER else []
-    sought = attributes.group(dict.fromkeys([*attributes.parse(payload), *loose, *fresh]))
+    attributes.check_count(given := [*attributes.parse(payload), *loose])
+    sought = attributes.group(dict.fromkeys([*given, *fresh]))
     if any(items[0].kind is Type.TIME and len(items) > 2 for items in sought.values()):
         raise InvalidField("date", "is given more than twice; give one time, or the two ends of a range")
     if Tag.DIGEST in sought:

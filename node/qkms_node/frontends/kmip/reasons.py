@@ -28,6 +28,7 @@ _BY_CODE = {
 _BY_ATTRIBUTE = {
     "Cryptographic Usage Mask": Reason.INCOMPATIBLE_CRYPTOGRAPHIC_USAGE_MASK,
     "IV/Counter/Nonce": Reason.MISSING_INITIALIZATION_VECTOR,
+    "Key Value Present": Reason.KEY_VALUE_NOT_PRESENT,
     "Sensitive": Reason.SENSITIVE,
     "Usage Limits": Reason.USAGE_LIMIT_EXCEEDED,
 }
@@ -58,6 +59,8 @@ def explain(error: QkmsError, version: Version) -> tuple[Reason, str]:
         reason, message = error.reason if isinstance(error, Failure) else Reason.INVALID_MESSAGE, str(error)
     if version < (2, 0) and Reason.OBJECT_ALREADY_EXISTS < reason < Reason.GENERAL_FAILURE:
         reason = _BEFORE_VERSION_2.get(reason, Reason.INVALID_FIELD)
+    if version < (1, 2) and reason is Reason.KEY_VALUE_NOT_PRESENT:
+        reason = Reason.ILLEGAL_OPERATION
     if version < (1, 4) and reason in (Reason.SENSITIVE, Reason.NOT_EXTRACTABLE):
         reason = Reason.PERMISSION_DENIED
     return reason, message

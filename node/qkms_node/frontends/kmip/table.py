@@ -23,8 +23,8 @@ from qkms_node.frontends.kmip.operations import Payload, Request, Served, serve
 from qkms_node.frontends.kmip.ttlv import Item, Type, structure
 
 VERSIONS = ((2, 1), (2, 0), (1, 4), (1, 3), (1, 2), (1, 1), (1, 0))
-PROFILES = {(1, 3): (0x5E, 0x60, 0x6C), (1, 4): (0x82, 0x84, 0x90)}
-"""Those whose mandatory cases all pass: Symmetric and Asymmetric Key Lifecycle, Opaque Managed Object Store."""
+PROFILES = {(1, 3): (0x56, 0x5E, 0x60, 0x6C), (1, 4): (0x7A, 0x82, 0x84, 0x90)}
+"""Baseline with TLS 1.2, Symmetric and Asymmetric Key Lifecycle, Opaque Managed Object Store."""
 
 _VENDOR = f"qkms {version('qkms')}"
 _LACKING = (Tag.STREAMING_CAPABILITY, Tag.ASYNCHRONOUS_CAPABILITY, Tag.ATTESTATION_CAPABILITY)

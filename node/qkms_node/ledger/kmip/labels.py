@@ -6,6 +6,8 @@ Such an object gets a record when it is first changed. With a record, labels onl
 import base64
 from collections.abc import Iterator, Mapping
 
+from msgspec.structs import replace
+
 from qkms.key_ids import is_object_id
 from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.kmip.records import KmipRecord, Name, Restrictions, Shape
@@ -13,6 +15,11 @@ from qkms_node.ledger.kmip.records import KmipRecord, Name, Restrictions, Shape
 OWNED = {"kmip": "object"}
 NAME, NAME_TYPE, REPLACES = "kmip-name", "kmip-name-type", "kmip-replaces"
 MASK, ACTIVATED, DEACTIVATED = "kmip-usage", "kmip-activated", "kmip-deactivated"
+_DATES = {
+    "process_start_s": "kmip-process-start",
+    "protect_stop_s": "kmip-protect-stop",
+    "deactivate_s": "kmip-deactivation",
+}
 METADATA, COMPLETE = "kmip-metadata", "kmip-complete"
 GROUP, CUSTOM = "kmip-group", "kmip-x-"
 """Labels with which an operator gives any object an Object Group or a custom attribute."""
@@ -64,12 +71,14 @@ def decode_labels(labels: Mapping[str, str], shape: Shape = AES_256) -> KmipReco
 
 def read_restrictions(labels: Mapping[str, str]) -> Restrictions:
     """Reads the mask and the dates. A damaged date leaves the object out of use."""
-    return Restrictions(
+    given = Restrictions(
         usage=_read_number(labels, MASK, 31),
         lenient=True,
         activate_s=_read_number(labels, ACTIVATED, 63) or None,
         revoke_s=_read_number(labels, DEACTIVATED, 63) if DEACTIVATED in labels else None,
     )
+    dates = {field: _read_number(labels, label, 63) for field, label in _DATES.items() if label in labels}
+    return replace(given, **dates)
 
 
 def read_metadata(labels: Mapping[str, str]) -> tuple[bytes, ...]:
@@ -84,7 +93,8 @@ def read_metadata(labels: Mapping[str, str]) -> tuple[bytes, ...]:
 def encode_labels(record: KmipRecord) -> dict[str, str] | None:
     """Returns the labels of a new object; None if labels cannot hold it."""
     given, content = record.restrictions, b"".join(record.attributes)
-    holdable = Restrictions(given.usage, given.lenient, given.activate_s)
+    dates = {field: date for field in _DATES if (date := getattr(given, field)) is not None}
+    holdable = replace(Restrictions(given.usage, given.lenient, given.activate_s), **dates)
     too_large = len(record.names) > 1 or HEADER_BYTES + len(content) > MAX_METADATA_BYTES
     if too_large or given != holdable or record.shape != AES_256:
         return None
@@ -101,12 +111,13 @@ def encode_labels(record: KmipRecord) -> dict[str, str] | None:
         | _split_text(NAME, name.value)
         | _split_text(METADATA, base64.b64encode(metadata).decode())
         | {label: str(number) for label, number in numbers.items() if number}
+        | {_DATES[field]: str(max(0, date)) for field, date in dates.items()}
     )
 
 
 def relabel(labels: Mapping[str, str], record: KmipRecord) -> dict[str, str]:
     """Returns the labels of a key that has this record: those of operators, and its first name."""
-    stored = (f"{NAME}-", f"{METADATA}-", REPLACES, MASK, ACTIVATED, DEACTIVATED, COMPLETE)
+    stored = (f"{NAME}-", f"{METADATA}-", REPLACES, MASK, ACTIVATED, DEACTIVATED, COMPLETE, *_DATES.values())
     kept = {label: text for label, text in labels.items() if not label.startswith(stored)}
     name = record.names[0].value if record.names else ""
     return dict(sorted((kept | OWNED | _split_text(NAME, name)).items()))

@@ -25,7 +25,12 @@ NAME_UNCHECKED = "name_unchecked"
 
 def list_holders(state: State, name: str) -> list[KeyRecord]:
     """Returns the objects that have a name, destroyed ones included."""
-    keys = [key for uid in state.keys.objects.find([name.encode()]) if name in list_names(key := state.keys[uid])]
+    return select_holders([state.keys[uid] for uid in state.keys.objects.find([name.encode()])], name)
+
+
+def select_holders(candidates: Iterable[KeyRecord], name: str) -> list[KeyRecord]:
+    """Returns those of the objects that have a name."""
+    keys = [key for key in candidates if name in list_names(key)]
     # In labels, a name moves when the successor is created, even if the ReKey is interrupted after that.
     replaced = {(key.labels.get(labels.REPLACES), key.creator) for key in keys}
     return [key for key in keys if key.kmip or (key.key_id, key.creator) not in replaced]
@@ -75,5 +80,5 @@ def store_record(state: State, key: KeyRecord, record: KmipRecord) -> None:
 
 
 def _attach(key: KeyRecord, record: KmipRecord) -> KeyRecord:
-    exportable = key.exportable and record.restrictions.extractable
+    exportable = key.exportable and record.restrictions.extractable and record.has_value
     return replace(key, kmip=record, labels=labels.relabel(key.labels, record), exportable=exportable)

@@ -64,6 +64,12 @@ class Restrictions(Record, frozen=True, omit_defaults=True):
     extractable: bool = True
     limits: UsageLimits | None = None
 
+    def allows(self, mask: int) -> bool:
+        """Whether the usage mask permits all these uses."""
+        return (
+            self.lenient or not self.usage or bool(self.usage & Usage.UNRESTRICTED) or not int(mask) & ~self.usage
+        )
+
     def is_pre_active(self, now_s: float) -> bool:
         """Whether the Activation Date is still to come."""
         return self.activate_s is None or now_s < self.activate_s
@@ -88,6 +94,7 @@ class KmipRecord(Record, frozen=True, omit_defaults=True):
     0.1.0 created the object, and dropped them. `fresh`: nobody has got the material yet.
     `of_new_pair`: a public key that is stored by an import, although the cluster has generated it.
     `replaces`, `replaced_by`: the objects before and after a ReKey.
+    `has_value`: false if it was registered without a Key Value; the material of its key is then a placeholder.
     """
 
     shape: Shape
@@ -104,3 +111,4 @@ class KmipRecord(Record, frozen=True, omit_defaults=True):
     replaced_by: str = ""
     change_s: int = 0
     destroy_s: int | None = None
+    has_value: bool = True

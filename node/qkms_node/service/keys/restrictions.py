@@ -18,7 +18,7 @@ _PROTECTING = {
     "encrypt": Usage.ENCRYPT,
     "generate data key": Usage.ENCRYPT,
     "rewrap": Usage.ENCRYPT,
-    "lease": Usage.ENCRYPT | Usage.DECRYPT,
+    "lease": Usage.ENCRYPT,
     "wrap": Usage.WRAP_KEY,
     "sign": Usage.SIGN,
     "sign a certificate request": Usage.SIGN,
@@ -55,6 +55,8 @@ def require_permitted(
     key: KeyRecord, given: Restrictions, operation: str, now_s: float, *, protects: bool, counted: bool = False
 ) -> None:
     """Raises QkmsError unless the object may be used. `counted`: the caller counts the use against its limits."""
+    if key.kmip and not key.kmip.has_value and operation not in RETRIEVALS:
+        raise _refuse(key, given, operation, "Key Value Present", "is false")
     if operation in _READS:
         if given.sensitive and operation in _IN_CLEAR:
             message = f"keys/{key.key_id} is Sensitive: it leaves the cluster only wrapped"
@@ -62,12 +64,20 @@ def require_permitted(
         return
     _require_dates(f"keys/{key.key_id}", given, now_s, protects=protects)
     needed = (_PROTECTING if protects else _PROCESSING).get(operation, Usage.UNRESTRICTED)
-    if given.usage and not given.lenient and needed & ~Usage(given.usage) and Usage.UNRESTRICTED & ~given.usage:
+    if not given.allows(needed):
         raise _refuse(key, given, operation, "Cryptographic Usage Mask", "does not allow that")
     if protects and given.limits and not counted:
         raise _refuse(key, given, operation, "Usage Limits", "are counted only over KMIP")
-    if protects and operation == "lease" and (given.protect_stop_s, given.deactivate_s) != (None, None):
-        raise _refuse(key, given, operation, "Protect Stop Date or Deactivation Date", "would not end a lease")
+    if operation == "lease" and not _is_leasable(given, now_s):
+        message = f"keys/{key.key_id} has KMIP attributes that restrict its use; encrypt and decrypt at the nodes"
+        raise QkmsError("LEASE_REFUSED", message, name=f"keys/{key.key_id}")
+
+
+def _is_leasable(given: Restrictions, now_s: float) -> bool:
+    """A leased key both encrypts and decrypts, whichever it was asked for, and its holder checks nothing."""
+    ends = (given.protect_stop_s, given.deactivate_s, given.revoke_s, given.limits)
+    has_begun = not given.is_pre_active(now_s) and (given.process_start_s or 0) <= now_s
+    return has_begun and given.allows(Usage.ENCRYPT | Usage.DECRYPT) and all(each is None for each in ends)
 
 
 def _require_dates(name: str, given: Restrictions, now_s: float, *, protects: bool) -> None:

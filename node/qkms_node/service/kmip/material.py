@@ -21,10 +21,12 @@ class ObjectMaterial(KeyUseCases):
     """Methods raise QkmsError."""
 
     def get(self, principal: str, uid: str, number: int, *, wrapped: bool) -> bytes:
-        """Returns the material in its external encoding. `wrapped`: it will not leave the node in clear."""
+        """Returns the material, if any, in its external encoding. `wrapped`: it leaves the node only so."""
         selection, _ = self._admit(principal, "keys.export", uid, number, LINEARIZABLE)
         family = ALGORITHMS if selection.key and selection.key.kmip else AES  # without a record, it passes for AES
         used = self._versions.to_process(selection, family, "get wrapped" if wrapped else "get")
+        if used.key.kmip and not used.key.kmip.has_value:
+            return b""
         require_exportable(used.key)
         return bytes(encode_material(used.key.algorithm, used.material))
 

@@ -1,6 +1,7 @@
 """Creates, finds and changes KMIP objects. Each is the first version of a key, with a record of its attributes."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
@@ -13,8 +14,8 @@ from qkms_node.keys.grade import Grade
 from qkms_node.ledger.commands import ChangeObject, CreateKey, Request
 from qkms_node.ledger.keys.numbers import first_number
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord
-from qkms_node.ledger.kmip.labels import AES_256, DamagedLabels, is_object, read_record
-from qkms_node.ledger.kmip.objects import NAME_UNCHECKED, list_holders, list_names
+from qkms_node.ledger.kmip.labels import AES_256, REPLACES, DamagedLabels, is_object, read_record
+from qkms_node.ledger.kmip.objects import NAME_UNCHECKED, list_names, select_holders
 from qkms_node.ledger.kmip.records import KmipRecord
 from qkms_node.ledger.members.cluster_version import INTEGRATIONS, cluster_version
 from qkms_node.ledger.state import State
@@ -29,8 +30,8 @@ from qkms_node.service.ledger.store import LedgerStore
 
 ATTEMPTS = 32
 """Of a change that other changes get ahead of."""
-COMPARED_AT_ONCE = 200
-"""Objects that Locate compares before other calls get their turn."""
+TURN_S = 0.005
+"""How long Locate compares objects before other calls get their turn."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,21 +126,27 @@ class ManagedObjects:
         await admit(self._guard, self._freshness, LINEARIZABLE, principal, "keys.list")
         with self._store.view() as state:
             uids = _list_candidates(state, candidates)
-        ranked: list[tuple[bool, int, str]] = []
-        async for part in _in_turns(uids):
+        name, in_labels, ranks = candidates.name, [], {}
+        async for uid in _in_turns(uids):
             with self._store.view() as state:
-                keys = [key for uid in part if (key := state.keys.get(uid)) and is_object(key)]
-            by_name = candidates.name is not None
-            ranked += ((by_name and key.creator == principal, key.create_ms, key.key_id) for key in keys)
+                key = state.keys.get(uid)
+            if key and is_object(key):
+                ranks[uid] = name is not None and key.creator == principal, key.create_ms, uid
+                if name is not None and (not key.kmip or REPLACES in key.labels):
+                    in_labels.append(key)
+        passed_on = {key.key_id for key in in_labels} - {
+            key.key_id for key in select_holders(in_labels, name or "")
+        }
         found: list[str] = []
-        async for part in _in_turns([uid for _, _, uid in sorted(ranked, reverse=True)]):
-            visible = [uid for uid in part if self._guard.allows(principal, "keys.list", uid)]
-            with self._store.view() as state:
-                objects = [_read(state, key) for uid in visible if (key := state.keys.get(uid))]
-            found += (one.uid for one in objects if matches(one))
-            if limit is not None and len(found) >= limit:
+        async for uid in _in_turns([uid for _, _, uid in sorted(ranks.values(), reverse=True)]):
+            if len(found) == limit:
                 break
-        return found[:limit]
+            if uid not in passed_on and self._guard.allows(principal, "keys.list", uid):
+                with self._store.view() as state:
+                    one = _read(state, key) if (key := state.keys.get(uid)) else None
+                if one and matches(one):
+                    found.append(uid)
+        return found
 
     async def create(self, command: CreateKey, record: KmipRecord, material: bytes | None) -> None:
         """Creates an object in one step, with the caller's material or with new one."""
@@ -197,19 +204,19 @@ class ManagedObjects:
         raise _give_up(uid)
 
 
-async def _in_turns(uids: list[str]) -> AsyncIterator[list[str]]:
-    for at in range(0, len(uids), COMPARED_AT_ONCE):
-        if at:
+async def _in_turns(uids: list[str]) -> AsyncIterator[str]:
+    begun = time.monotonic()
+    for uid in uids:
+        if time.monotonic() - begun > TURN_S:
             await asyncio.sleep(0)
-        yield uids[at : at + COMPARED_AT_ONCE]
+            begun = time.monotonic()
+        yield uid
 
 
 def _list_candidates(state: State, candidates: Candidates) -> list[str]:
     if candidates.uid is not None:
         return [candidates.uid]
-    if candidates.name is not None:
-        return [key.key_id for key in list_holders(state, candidates.name)]
-    return state.keys.objects.find(candidates.terms)
+    return state.keys.objects.find(candidates.terms if candidates.name is None else [candidates.name.encode()])
 
 
 def _read(state: State, key: KeyRecord) -> ManagedObject:

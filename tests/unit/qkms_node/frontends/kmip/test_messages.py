@@ -5,6 +5,7 @@ import pytest
 from kmip_node import creation, kmip_node
 from kmip_objects import V2
 from local_node import ALICE
+from pykmip import enums
 from qkms_node.api.caller import Caller
 from qkms_node.frontends.kmip.api import KmipApi
 from qkms_node.frontends.kmip.names import Operation, Reason, Tag
@@ -49,7 +50,7 @@ async def test_refused_message_runs_no_operation(kmip):
     create = item(*creation())
     cases = [
         ([], item(*creation(), more=[extension(True)]), Reason.FEATURE_NOT_SUPPORTED),
-        ([UNDO], create, Reason.FEATURE_NOT_SUPPORTED),
+        ([Item(UNDO.tag, UNDO.kind, 4)], create, Reason.INVALID_FIELD),
         ([Item(Tag.ASYNCHRONOUS_INDICATOR, Type.ENUMERATION, 1)], create, Reason.FEATURE_NOT_SUPPORTED),
         ([Item(Tag.BATCH_COUNT, Type.INTEGER, 3)], create, Reason.INVALID_MESSAGE),
         ([credential(3)], create, Reason.AUTHENTICATION_NOT_SUCCESSFUL),
@@ -90,3 +91,22 @@ async def test_version_2_names_objects_of_earlier_operations(kmip):
     first, second, *checked = (each.get(Tag.RESPONSE_PAYLOAD).get(Tag.UNIQUE_IDENTIFIER) for each in served)
     assert checked == [first, second, second]
     assert refused.read(Tag.RESULT_REASON, Type.ENUMERATION) == Reason.INVALID_FIELD, "nothing was registered"
+
+
+async def test_batch_that_asks_for_undo_runs_and_its_failure_says_what_remains(kmip):
+    absent = Operation.GET, Item(Tag.UNIQUE_IDENTIFIER, Type.TEXT, "absent")
+    assert await kmip.attempt(creation(), (Operation.GET,), creation(), option=UNDO.value) == [None] * 3
+    for first, remains in ((creation(), True), ((Operation.LOCATE,), False)):
+        done, failed = await kmip.send(first, absent, creation(), option=UNDO.value)
+        assert done.read(Tag.RESULT_STATUS, Type.ENUMERATION) == 0
+        assert ("not undone" in failed.read(Tag.RESULT_MESSAGE, Type.TEXT)) is remains
+    assert len(await kmip.locate()) == 3
+
+
+@pytest.mark.parametrize("minor", [3, 4])
+async def test_query_names_the_documented_profiles(kmip, minor):
+    found = await kmip.call(Operation.QUERY, Item(Tag.QUERY_FUNCTION, Type.ENUMERATION, 10), version=(1, minor))
+    names = [enums.ProfileName(each.read(Tag.PROFILE_NAME, Type.ENUMERATION)).name for each in found.value]
+    servers = "SYMMETRIC_KEY_LIFECYCLE", "ASYMMETRIC_KEY_LIFECYCLE", "OPAQUE_MANAGED_OBJECT_STORE"
+    expected = "BASELINE_SERVER_TLSv12", *(f"{each}_SERVER" for each in servers)
+    assert names == [f"{each}_KMIPv1{minor}" for each in expected]

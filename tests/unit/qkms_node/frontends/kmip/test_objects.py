@@ -1,11 +1,12 @@
 """Batches, Locate and unique names of KMIP objects, at a real node."""
 
 import asyncio
+import time
 
 import pytest
 
 from kmip_node import SYMMETRIC, attribute, creation, kmip_node, named
-from kmip_objects import flag, read_values, registration
+from kmip_objects import flag, read_values, reference, registration
 from local_node import BOB
 from qkms.pki.development import Identity
 from qkms_dev.cluster.waits import patient
@@ -43,7 +44,7 @@ def integer(tag, value):
 
 
 def activated(*times):
-    return [attribute("Activation Date", time, Type.TIME) for time in times]
+    return [attribute("Activation Date", at, Type.TIME) for at in times]
 
 
 async def test_a_batch_ends_at_its_first_failure_unless_it_shall_go_on(kmip):
@@ -284,3 +285,38 @@ async def test_object_of_the_last_release_is_found_by_name_but_not_by_any_group(
     assert not await kmip.locate(named("master"), OTHER_GROUP)
     await kmip.call(Operation.REKEY, uid)
     assert await kmip.locate(named("master"), GROUP, attribute("x-never-stored", "1"))
+
+
+@in_labels
+async def test_dates_are_kept_and_obeyed_during_an_upgrade(kmip):
+    dates = {"Activation Date": 1, "Process Start Date": 2, "Protect Stop Date": 3, "Deactivation Date": 2**40}
+    uid = await kmip.create(*(attribute(name, at, Type.TIME) for name, at in dates.items()))
+    encrypt = Operation.ENCRYPT, uid, Item(Tag.DATA, Type.BYTES, b"data")
+    assert await kmip.attempt((Operation.GET, uid), encrypt) == [None, Reason.PERMISSION_DENIED]
+    await kmip.node.node.base.proposer.execute(RaiseVersion(INTEGRATIONS))
+    await kmip.call(Operation.ADD_ATTRIBUTE, uid, GROUP)
+    assert await read_values(kmip, uid, *dates) == [*dates.values()]
+    assert (await kmip.sdk.get_key(uid.value)).labels == {"kmip": "object"}
+
+
+async def test_slow_search_lets_other_calls_run(kmip, monkeypatch):
+    await kmip.send(*[creation(named("Symmetric Key"))] * 5)
+    events = []
+
+    def match_slowly(_criteria, _one):
+        time.sleep(0.02)
+        events.append("compared")
+        asyncio.get_running_loop().call_soon(events.append, "other call")
+        return True
+
+    monkeypatch.setattr(Criteria, "match", match_slowly)
+    assert len(await kmip.locate(named("Symmetric Key"))) == 5
+    assert events == ["compared", "other call"] * 5
+
+
+async def test_request_names_a_limited_number_of_attributes(kmip):
+    uid = await kmip.create()
+    for count, reason in ((512, None), (513, Reason.INVALID_FIELD)):
+        search = Operation.LOCATE, *(attribute(f"x-{number}", "") for number in range(count))
+        reading = Operation.GET_ATTRIBUTES, uid, *(reference(f"x-{number}") for number in range(count))
+        assert await kmip.attempt(search, reading, option=CONTINUE) == [reason] * 2

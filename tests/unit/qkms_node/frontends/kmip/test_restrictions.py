@@ -8,8 +8,9 @@ import pytest
 
 from kmip_node import attribute, kmip_node
 from kmip_objects import ACTIVE, V2, because, date, flag, read_values, usage
+from kmip_requests import Number, Session, read
 from qkms_client import QkmsError
-from qkms_node.frontends.kmip.enumerations import RevocationReason
+from qkms_node.frontends.kmip.enumerations import Algorithm, KeyFormat, RevocationReason
 from qkms_node.frontends.kmip.names import BYTES, CONTINUE, Operation, Reason, State, Tag
 from qkms_node.frontends.kmip.ttlv import Item, Type
 from qkms_node.ledger.kmip.records import Usage
@@ -134,3 +135,40 @@ async def test_compromised_object_is_served_only_by_get_and_is_destroyed_once(km
     assert await kmip.attempt(destroy, version=V2) == [Reason.OBJECT_DESTROYED]
     state, *dates = await read_values(kmip, uid, "State", "Deactivation Date", "Compromise Date", "Destroy Date")
     assert (state, dates) == (State.DESTROYED_COMPROMISED, [pytest.approx(time.time(), abs=60)] * 3)
+
+
+async def test_lease_to_decrypt_does_not_let_the_sdk_encrypt(kmip):
+    uid = await kmip.create(ACTIVE)
+    await kmip.sdk.update_key(uid.value, allow_leases=True)
+    sealed = await kmip.sdk.encrypt(uid.value, b"data")
+    await kmip.call(Operation.ADD_ATTRIBUTE, uid, date("Protect Stop", -5))
+    leased = kmip.sdk.leased_key(uid.value)
+    assert (await leased.decrypt(sealed.ciphertext)).plaintext == b"data"
+    assert await outcome(leased.encrypt(b"more")) == "VERSION_DISABLED"
+
+
+async def test_object_that_a_lease_would_free_is_used_through_the_cluster(kmip):
+    cases = [
+        (date("Process Start", 3_600), "VERSION_STAGED"),
+        (usage(Usage.ENCRYPT), "ALGORITHM_UNSUITABLE"),
+        (date("Deactivation", 3_600), "OK"),
+    ]
+    for restriction, decryption in cases:
+        uid = await kmip.create(ACTIVE, restriction)
+        await kmip.sdk.update_key(uid.value, allow_leases=True)
+        leased = kmip.sdk.leased_key(uid.value)
+        assert await outcome(leased.decrypt((await leased.encrypt(b"data")).ciphertext)) == decryption
+
+
+async def test_object_without_a_key_value_is_only_described(kmip):
+    client = Session(kmip, version=(1, 4))
+    place = {"key_value_location_value": "HSM 7", "key_value_location_type": Number(1)}
+    block = {"key_format_type": KeyFormat.RAW, "cryptographic_algorithm": Algorithm.AES}
+    uid = await client.add_key(block, cryptographic_length=128, key_value_location=place)
+    await kmip.create()
+    got = await client.call(Operation.GET, uid)
+    assert (read(got, Tag.KEY_VALUE), read(got, Tag.CRYPTOGRAPHIC_LENGTH)) == (None, 128)
+    assert await client.describe(uid, "Key Value Present", "Digest") == {"Key Value Present": False}
+    assert await client.locate(key_value_present=False) == await client.locate(key_value_location=place) == [uid]
+    assert (await client.fail(Operation.MAC, uid, data=b"data"))[0] is Reason.KEY_VALUE_NOT_PRESENT
+    assert not (await kmip.sdk.get_key(uid)).exportable
