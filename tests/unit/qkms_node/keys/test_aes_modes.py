@@ -69,7 +69,9 @@ def test_a_truncated_tag_does_not_pass_for_a_full_one():
 
 @pytest.mark.parametrize("size", [0, 7, 16, 17, 24])
 @pytest.mark.parametrize(
-    "how", [Aes(Mode.CBC, Padding.PKCS7, IV), Aes(Mode.KEY_WRAP), Aes(Mode.KEY_WRAP_WITH_PADDING)], ids=str
+    "how",
+    [Aes(Mode.CBC, Padding.PKCS7, IV), Aes(Mode.KEY_WRAP), Aes(Mode.KEY_WRAP_WITH_PADDING)],
+    ids=lambda how: how.mode.name,
 )
 def test_wrong_ciphertexts_are_rejected(how, size):
     with pytest.raises(CiphertextRejected):

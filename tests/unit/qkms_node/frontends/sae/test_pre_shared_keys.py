@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 from subprocess import PIPE
 
 import pytest
@@ -15,7 +14,7 @@ from qkms.tls.psk import accept_psks, read_psks
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import Rule
 
-KEY = os.urandom(32).hex()
+KEY = bytes(range(100, 132)).hex()
 ROUTERS = Rule(principals=(f"external:psk/{A}",), actions=("northbound.*",), keys=(f"saePairs/{A}/{B}",))
 EVERYBODY = Rule(principals=("*",), actions=("*",))
 DRAW = f"/key?remoteSystemID={B}"
