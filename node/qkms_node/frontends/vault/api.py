@@ -89,7 +89,7 @@ class VaultApi:
             if request.headers.get("x-vault-namespace", "").strip("/") not in ("", "root"):
                 raise InvalidField("X-Vault-Namespace", "is not supported: give each team a mount instead")
             if request.query.get("help"):
-                raise InvalidField("help", "is not supported: the reference of qkms lists all paths and fields")
+                raise InvalidField("help", "is not supported: the manual lists all paths and fields")
             if request.headers.get("x-vault-wrap-ttl"):
                 raise InvalidField("X-Vault-Wrap-TTL", "is not supported: responses are not wrapped")
             if path in system.PUBLIC:

@@ -4,7 +4,7 @@ from qkms_node.api.handlers.transit_keys import PemRequest
 from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.key_types import name_type
 from qkms_node.frontends.vault.responses import Envelope
-from qkms_node.frontends.vault.routes import WRITE, Route, VaultRequest
+from qkms_node.frontends.vault.routes import NAME, WRITE, Route, VaultRequest
 
 
 async def sign_request(call: VaultRequest) -> Envelope:
@@ -27,10 +27,10 @@ def _respond(call: VaultRequest, field: str, pem: str, algorithm: str) -> Envelo
 
 
 ROUTES = (
-    Route(WRITE, "MOUNT/keys/{name}/csr", sign_request, "csr version"),
+    Route(WRITE, f"transit/keys/{NAME}/csr", sign_request, "csr version"),
     Route(
         WRITE,
-        "MOUNT/keys/{name}/set-certificate",
+        f"transit/keys/{NAME}/set-certificate",
         set_chain,
         "certificate_chain version",
         notes={"certificate_chain": "up to 32 KiB; only the public key of the first certificate is checked"},

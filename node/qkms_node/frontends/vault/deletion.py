@@ -11,7 +11,7 @@ from qkms_node.frontends.vault.key_descriptions import describe_changed, encode_
 from qkms_node.frontends.vault.key_types import name_type
 from qkms_node.frontends.vault.keys import iterate_keys
 from qkms_node.frontends.vault.responses import Envelope
-from qkms_node.frontends.vault.routes import DELETE, LIST, WRITE, Route, VaultRequest
+from qkms_node.frontends.vault.routes import DELETE, LIST, NAME, WRITE, Route, VaultRequest
 
 
 async def delete(call: VaultRequest) -> Envelope:
@@ -75,17 +75,17 @@ def _read_deleted(call: VaultRequest) -> KeyRequest:
 
 
 ROUTES = (
-    Route(DELETE, "MOUNT/keys/{name}", delete),
+    Route(DELETE, f"transit/keys/{NAME}", delete),
     Route(
         WRITE,
-        "MOUNT/keys/{name}/trim",
+        f"transit/keys/{NAME}/trim",
         trim,
         "min_available_version",
         notes={"min_available_version": "the versions are erased after the cluster's grace period"},
     ),
-    Route(DELETE, "MOUNT/keys/{name}/soft-delete", soft_delete),
-    Route(WRITE, "MOUNT/keys/{name}/soft-delete-restore", undo_soft_delete),
-    Route(LIST, "MOUNT/deleted-keys", list_deleted),
-    Route(WRITE, "MOUNT/deleted-keys/{name}/recover", recover),
-    Route(DELETE, "MOUNT/deleted-keys/{name}", purge),
+    Route(DELETE, f"transit/keys/{NAME}/soft-delete", soft_delete),
+    Route(WRITE, f"transit/keys/{NAME}/soft-delete-restore", undo_soft_delete),
+    Route(LIST, "transit/deleted-keys", list_deleted),
+    Route(WRITE, f"transit/deleted-keys/{NAME}/recover", recover),
+    Route(DELETE, f"transit/deleted-keys/{NAME}", purge),
 )

@@ -14,7 +14,7 @@ from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.items import PARTIAL_STATUS, Items, Results
 from qkms_node.frontends.vault.keys import create_key
 from qkms_node.frontends.vault.responses import Envelope
-from qkms_node.frontends.vault.routes import WRITE, Route, VaultRequest
+from qkms_node.frontends.vault.routes import NAME, WRITE, Route, VaultRequest
 
 DATA_KEY_BITS = (128, 256, 512)
 UPSERT_TYPES = ("aes256-gcm96", "aes128-gcm96", "chacha20-poly1305", "rsa-2048", "rsa-3072", "rsa-4096")
@@ -184,7 +184,7 @@ ITEMS = (_ENCRYPTED, _DECRYPTED, _REWRAPPED)
 ROUTES = (
     Route(
         WRITE,
-        "MOUNT/encrypt/{name}",
+        f"transit/encrypt/{NAME}",
         encrypt,
         f"{_TO_ENCRYPT} type convergent_encryption batch_input {PARTIAL_STATUS}",
         _NONCE,
@@ -200,7 +200,7 @@ ROUTES = (
     ),
     Route(
         WRITE,
-        "MOUNT/decrypt/{name}",
+        f"transit/decrypt/{NAME}",
         decrypt,
         f"{_TO_DECRYPT} batch_input {PARTIAL_STATUS}",
         notes={
@@ -214,7 +214,7 @@ ROUTES = (
     ),
     Route(
         WRITE,
-        "MOUNT/rewrap/{name}",
+        f"transit/rewrap/{NAME}",
         rewrap,
         f"{_TO_REWRAP} batch_input {PARTIAL_STATUS}",
         _NONCE,
@@ -230,7 +230,7 @@ ROUTES = (
     ),
     Route(
         WRITE,
-        "MOUNT/datakey/{plaintext}/{name}",
+        f"transit/datakey/(?P<kind>[^/]+)/{NAME}".replace("<kind>", "<plaintext>"),
         generate_data_key,
         "bits context associated_data key_version padding_scheme",
         _NONCE,

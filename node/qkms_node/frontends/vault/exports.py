@@ -13,7 +13,7 @@ from qkms_node.frontends.vault.key_descriptions import (
 )
 from qkms_node.frontends.vault.key_types import name_type
 from qkms_node.frontends.vault.responses import Envelope
-from qkms_node.frontends.vault.routes import READ, Route, VaultRequest
+from qkms_node.frontends.vault.routes import NAME, READ, Route, VaultRequest
 
 _KINDS = {**EXPORTS, "certificate-chain": EXPORTS["public-key"]}
 _TRADITIONAL = {"RSA": "RSA PRIVATE KEY", "ECDSA": "EC PRIVATE KEY", "ED25519": ""}
@@ -87,10 +87,11 @@ async def _export_version(call: VaultRequest, view: KeyView, kind: str, number: 
     return pem.strip() if view.key.transit and family != "RSA" else pem  # as Vault does
 
 
+LATER = "[/{version}]"
 ROUTES = (
     Route(
         READ,
-        "MOUNT/export/{type}/{name}[/{version}]",
+        f"transit/export/(?P<kind>[^/]+)/{NAME}{LATER}".replace("<kind>", "<type>"),
         export,
         "format",
         notes={"format": "as in OpenBao. Without it, keys that lack Vault's defaults are exported as PKCS #8"},

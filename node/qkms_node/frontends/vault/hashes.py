@@ -12,7 +12,7 @@ from qkms_node.frontends.vault.routes import WRITE, Route, VaultRequest
 
 MAX_RANDOM, MAX_PER_CALL = 128 * 1024, 64 * 1024
 """Random bytes of one request, and of one call that it makes."""
-_BASES = ("MOUNT", "sys/tools")
+_BASES = ("transit", "sys/tools")
 _DIGESTS = tuple(name for name in HASH_NAMES if name != "sha1")
 
 

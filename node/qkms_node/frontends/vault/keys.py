@@ -14,7 +14,7 @@ from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.key_descriptions import describe, describe_changed, fetch_view
 from qkms_node.frontends.vault.key_types import DEFAULT_TYPE, TYPES, find_algorithm
 from qkms_node.frontends.vault.responses import Envelope
-from qkms_node.frontends.vault.routes import LIST, READ, WRITE, Route, VaultRequest
+from qkms_node.frontends.vault.routes import LIST, NAME, READ, WRITE, Route, VaultRequest
 
 _MANAGED = dict.fromkeys(
     ("managed_key_id", "managed_key_name", "external_key_ref"),
@@ -127,10 +127,12 @@ async def configure(call: VaultRequest) -> Envelope:
 
 
 ROUTES = (
-    Route(LIST, "MOUNT/keys", list_names, "after limit", notes=dict.fromkeys(("after", "limit"), "as in OpenBao")),
+    Route(
+        LIST, "transit/keys/?", list_names, "after limit", notes=dict.fromkeys(("after", "limit"), "as in OpenBao")
+    ),
     Route(
         WRITE,
-        "MOUNT/keys/{name}",
+        f"transit/keys/{NAME}",
         create,
         "type parameter_set key_size derived convergent_encryption exportable allow_plaintext_backup "
         "auto_rotate_period context",
@@ -143,11 +145,11 @@ ROUTES = (
             **_PERIOD,
         },
     ),
-    Route(READ, "MOUNT/keys/{name}", read, "context"),
-    Route(WRITE, "MOUNT/keys/{name}/rotate", rotate, refused=_MANAGED),
+    Route(READ, f"transit/keys/{NAME}", read, "context"),
+    Route(WRITE, f"transit/keys/{NAME}/rotate", rotate, refused=_MANAGED),
     Route(
         WRITE,
-        "MOUNT/keys/{name}/config",
+        f"transit/keys/{NAME}/config",
         configure,
         "min_decryption_version min_encryption_version deletion_allowed auto_rotate_period "
         "exportable allow_plaintext_backup",

@@ -18,7 +18,9 @@ from qkms_node.frontends.vault.responses import Envelope
 WRITE, READ, LIST, DELETE = ("POST", "PUT"), ("GET",), ("LIST",), ("DELETE",)
 MOUNT = "MOUNT/"
 """Begins the paths that every mount has."""
+NAME = "{name}"
 
+_GROUP = re.compile(r"\(\?P<(\w+)>\[\^/\]\+\)")
 _PARAMETER = re.compile(r"\{(\w+)(\+?)\}")
 
 
@@ -62,6 +64,7 @@ Serve = Callable[[VaultRequest], Awaitable[Envelope]]
 
 class Route:
     """In `path`, `{name}` is a parameter, `{name+}` one that may have slashes, and `[...]` is optional.
+    A path below `transit/` is in every mount. The paths of release 0.1.0 keep its regular expressions.
 
     `honoured`: the fields of body and query, separated by spaces. Parameters of the path need no mention.
     """
@@ -75,6 +78,7 @@ class Route:
         refused: Mapping[str, str] | None = None,
         notes: Mapping[str, str] | None = None,
     ) -> None:
+        path = _GROUP.sub(r"{\1}", re.sub(r"^transit/", MOUNT, path)).removesuffix("/?")
         self.methods = methods
         self.path = path
         self.serve = serve

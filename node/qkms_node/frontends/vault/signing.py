@@ -11,7 +11,7 @@ from qkms_node.frontends.vault.fields import Body
 from qkms_node.frontends.vault.hashes import check_name, read_first, read_input
 from qkms_node.frontends.vault.items import PARTIAL_STATUS, Items, Results
 from qkms_node.frontends.vault.responses import Envelope
-from qkms_node.frontends.vault.routes import WRITE, Route, VaultRequest
+from qkms_node.frontends.vault.routes import NAME, WRITE, Route, VaultRequest
 
 _SALTS = {"auto": 0, "hash": -1}
 _SALT = re.compile(r"[+-]?[0-9]{1,9}")
@@ -192,6 +192,7 @@ _BATCH = {
 }
 _NULL = {"input": "null counts as missing"}
 
+LATER = "[/{urlalgorithm}]"
 _SIGN = Items("MOUNT/sign/{name}", "input context", _CONTEXT, _NULL, failed={"key_version": 0})
 _MAC = Items("MOUNT/hmac/{name}", "input", notes=_NULL, failed={"valid": False})
 _VERIFY = Items(
@@ -202,7 +203,7 @@ ITEMS = (_SIGN, _MAC, _VERIFY)
 ROUTES = (
     Route(
         WRITE,
-        "MOUNT/hmac/{name}[/{urlalgorithm}]",
+        f"transit/hmac/{NAME}{LATER}",
         mac,
         f"input key_version algorithm hash_algorithm batch_input {PARTIAL_STATUS}",
         notes={
@@ -212,10 +213,10 @@ ROUTES = (
         | _NULL
         | _BATCH,
     ),
-    Route(WRITE, "MOUNT/sign/{name}[/{urlalgorithm}]", sign, f"key_version {_OPTIONS}", _CONTEXT, _NOTES | _BATCH),
+    Route(WRITE, f"transit/sign/{NAME}{LATER}", sign, f"key_version {_OPTIONS}", _CONTEXT, _NOTES | _BATCH),
     Route(
         WRITE,
-        "MOUNT/verify/{name}[/{urlalgorithm}]",
+        f"transit/verify/{NAME}{LATER}",
         verify,
         f"signature hmac {_OPTIONS}",
         _CONTEXT | _CMAC,

@@ -21,7 +21,7 @@ from qkms_node.frontends.vault import fields
 from qkms_node.frontends.vault.key_types import DEFAULT_TYPE, name_type
 from qkms_node.frontends.vault.keys import read_new_key
 from qkms_node.frontends.vault.responses import Envelope, ServerError
-from qkms_node.frontends.vault.routes import READ, WRITE, Route, VaultRequest
+from qkms_node.frontends.vault.routes import NAME, READ, WRITE, Route, VaultRequest
 
 _PUBLIC_ONLY = "this key has only a public key, and serves only as a destination of byok-export"
 
@@ -129,19 +129,19 @@ def _read_hash(call: VaultRequest, field: str) -> str:
 _NO_PUBLIC_VERSIONS = "is not supported: a version always has its private key"
 
 ROUTES = (
-    Route(READ, "MOUNT/backup/{name}", back_up),
+    Route(READ, f"transit/backup/{NAME}", back_up),
     Route(
         WRITE,
-        "MOUNT/restore[/{name}]",
+        f"transit/restore[/{NAME}]",
         restore,
         "backup force",
         refused={"name": "has no effect in the body; send the request to restore/NAME"},
         notes={"force": "deletes the existing key, so it needs `keys.delete` and `keys.destroy`"},
     ),
-    Route(READ, "MOUNT/wrapping_key", read_wrapping_key),
+    Route(READ, "transit/wrapping_key", read_wrapping_key),
     Route(
         WRITE,
-        "MOUNT/keys/{name}/import",
+        f"transit/keys/{NAME}/import",
         import_key,
         "type ciphertext hash_function public_key allow_rotation derived context exportable "
         "allow_plaintext_backup auto_rotate_period",
@@ -154,14 +154,14 @@ ROUTES = (
     ),
     Route(
         WRITE,
-        "MOUNT/keys/{name}/import_version",
+        f"transit/keys/{NAME}/import_version",
         import_version,
         "ciphertext hash_function",
         refused={"public_key": _NO_PUBLIC_VERSIONS, "version": _NO_PUBLIC_VERSIONS},
     ),
     Route(
         READ,
-        "MOUNT/byok-export/{destination}/{source}[/{version}]",
+        "transit/byok-export/{destination}/{source}[/{version}]",
         export_wrapped,
         "hash",
         refused={"version": "has no effect in the query; add it to the path"},
