@@ -50,7 +50,7 @@ def apply(state: State, command: c.AnyCommand, time_ms: int) -> c.Outcome:
     state.just_scheduled.clear()
     try:
         if isinstance(command, c.Mutation):
-            remembered = _replay(state, command.request)
+            remembered = replay(state, command.request)
             if remembered is not None:
                 return remembered
         if isinstance(command, c.ClientCommand):
@@ -129,7 +129,8 @@ def _advance_time(state: State, _: c.AdvanceTime) -> c.Outcome:
     return c.Outcome(state.revision)
 
 
-def _replay(state: State, request: c.Request) -> c.Outcome | None:
+def replay(state: State, request: c.Request) -> c.Outcome | None:
+    """Returns the remembered outcome of a request, or None. Refuses an id that another request has used."""
     known = state.requests.get(request.request_id)
     if known is None:
         return None

@@ -12,7 +12,7 @@ from qkms_node.api.handlers.transit_keys import NewKey, build_creation
 from qkms_node.api.operations import Handlers, read, write
 from qkms_node.config.sections import LimitsSection
 from qkms_node.errors import InvalidField
-from qkms_node.ledger.commands import CreateKey, WhenPresent
+from qkms_node.ledger.commands import CreateKey, Outcome, Request, WhenPresent
 from qkms_node.service.keys.key_imports import KeyImports
 from qkms_node.service.keys.wrapping_keys import KEY_IDS, WrappingKeys
 
@@ -41,6 +41,16 @@ class WholeKeyHandlers(Handlers):
     @write("keys.import")
     async def ImportKey(self, caller: Caller, request: pb.ImportKeyRequest) -> pb.ImportKeyResponse:
         key_id, identity = fields.key_id("key_id", request.key_id), mutation_request(caller.principal, request)
+        outcome = await self._imports.recall(identity, key_id) or await self._import(caller, request, identity)
+        return pb.ImportKeyResponse(
+            header=self._headers.make(),
+            key=messages.key(outcome.key),
+            already_imported=not outcome.changed,
+            replayed=outcome.replayed,
+        )
+
+    async def _import(self, caller: Caller, request: pb.ImportKeyRequest, identity: Request) -> Outcome:
+        key_id = request.key_id
         try:
             content = await self._wrapping_keys.unwrap(caller.principal, key_id, _METHOD, request.wrapped_bundle)
             bundle = pb.KeyBundle.FromString(content)
@@ -49,19 +59,13 @@ class WholeKeyHandlers(Handlers):
         except DecodeError:
             raise InvalidField("wrapped_bundle", "does not hold a KeyBundle", code="MATERIAL_REJECTED") from None
         creation = build_bundled_key(caller, bundle, key_id, request.request_id, self._limits)
-        outcome = await self._imports.import_key(
+        return await self._imports.import_key(
             replace(creation, request=identity),
             bundles.read_versions(bundle),
             when_present=WhenPresent.MERGE,
             min_decrypt=bundle.min_decrypt_version,
             min_encrypt=bundle.min_encrypt_version,
             wrapping_key_id=KEY_IDS[_METHOD],
-        )
-        return pb.ImportKeyResponse(
-            header=self._headers.make(),
-            key=messages.key(outcome.key),
-            already_imported=not outcome.changed,
-            replayed=outcome.replayed,
         )
 
 

@@ -18,7 +18,8 @@ from qkms_node.keys.errors import InputRefused, MaterialRejected
 from qkms_node.keys.importing import decode_material
 from qkms_node.keys.origin import Format, Origin, wrap_hmac_key
 from qkms_node.keys.secret import VersionSecret
-from qkms_node.ledger.commands import CreateKey, ImportedVersion, ImportKey, Outcome, WhenPresent
+from qkms_node.ledger.apply import replay
+from qkms_node.ledger.commands import CreateKey, ImportedVersion, ImportKey, Outcome, Request, WhenPresent
 from qkms_node.ledger.history.rules import MAX_BY_CLOCK
 from qkms_node.ledger.keys.numbers import next_number
 from qkms_node.ledger.keys.records import KeyRecord
@@ -104,6 +105,12 @@ class KeyImports:
         if not (key.transit and key.transit.imported):
             raise InvalidField("name", "import_version can only be used with an imported key; rotate this one")
         return key
+
+    async def recall(self, request: Request, key_id: str) -> Outcome | None:
+        """Returns the outcome of a retried import, whose wrapping key may have been replaced since."""
+        await admit(self._guard, self._freshness, LINEARIZABLE, request.principal, "keys.import", key_id)
+        with self._store.view() as state:
+            return replay(state, request)
 
     async def import_key(
         self,
