@@ -4,7 +4,6 @@ A backup is base64 of JSON with the key's `policy` and its `archived_keys`. If V
 another meaning, the backup holds the bundle itself, and a policy whose `type` Vault cannot decode.
 """
 
-import binascii
 import json
 import re
 from base64 import b64decode, b64encode
@@ -286,7 +285,7 @@ def _read(parent: Mapping[Any, Any], name: str | int, kind: type[T]) -> T:
 def _read_bytes(parent: Json, name: str) -> bytes:
     try:
         return b64decode(_read(parent, name, str), validate=True)
-    except binascii.Error:
+    except ValueError:
         raise InvalidInput(f"is damaged: {name} is not base64") from None
 
 

@@ -11,6 +11,7 @@ from hmac import compare_digest
 from cryptography.hazmat.primitives.hashes import HashAlgorithm
 from cryptography.hazmat.primitives.hmac import HMAC
 
+from qkms.crypto import labels
 from qkms.crypto.hkdf import HASH_BYTES, Octets
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.hashes import HASHES
@@ -18,7 +19,8 @@ from qkms_node.keys.scheme import MacScheme, RandomBytes
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import CHECK_KEY_INPUT
 
-_LABEL = b"qkms/"
+_LABEL = labels.CHECK_VALUE.partition(b"/")[0] + b"/"
+"""Begins every label."""
 _LABEL_OFFSETS = (2, HASH_BYTES + 2)
 """Where HKDF-Expand puts the label, after its length: in the first block, and in later ones."""
 

@@ -27,6 +27,8 @@ ALLOWED = {
     "typing",
     "unicodedata",
 }
+ONLY_IN = {"slh_dsa": "pqcrypto", "origin": "msgspec", "vault_backup": "google"}
+"""An unaudited library, and two that encode messages."""
 OWN = ("qkms.", "qkms_node.keys.")
 
 
@@ -43,8 +45,7 @@ def imports(path: Path) -> set[str]:
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: str(path.relative_to(ROOT)))
 def test_only_pure_modules_are_imported(path: Path) -> None:
     foreign = {name for name in imports(path) if not name.startswith(OWN)} - {"datetime.timedelta"}
-    unaudited = {"pqcrypto"} if path.stem == "slh_dsa" else set()
-    assert {name.split(".")[0] for name in foreign} <= ALLOWED | unaudited
+    assert {name.split(".")[0] for name in foreign} <= ALLOWED | {ONLY_IN.get(path.stem)}
 
 
 DRAWS = {"generate", "generate_key", "generate_private_key", "keygen", "encapsulate"}
