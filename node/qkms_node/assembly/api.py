@@ -128,6 +128,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
 
     vault = config.integrations.vault
     client_cas = TrustedCas(vault.client_ca) if vault and vault.client_ca else frozenset[str]()
+    access = Access(guard, store, proposer, freshness)
     tokens = Tokens(guard, store, proposer, freshness, now_ms, TrustedCas(config.tls.ca), client_cas)
 
     revocations = Revocations(
@@ -147,7 +148,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         crypto=crypto,
         batches=BatchHandlers(pipeline, crypto, headers),
         sessions=SessionHandlers(Sessions(guard, store, roots, proposer, freshness), headers),
-        policies=PolicyHandlers(Access(guard, store, proposer, freshness), headers),
+        policies=PolicyHandlers(access, headers),
         tokens=TokenHandlers(tokens, headers),
         audit=AuditHandlers(audit, headers),
         status=StatusHandlers(
@@ -182,7 +183,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         mounts=MountHandlers(Mounts(guard, store, proposer, freshness, deletion)),
         kmip_crypto=KmipCryptoHandlers(keys, DirectCrypto(*uses)),
         objects=ObjectHandlers(objects, ObjectMaterial(*uses), keys, key_handlers, import_handlers, config.limits),
-        logins=LoginHandlers(tokens, gate),
+        logins=LoginHandlers(tokens, access, gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),
         metrics=MetricsHandlers(guard),
         sae=_build_sae_handlers(base),

@@ -13,6 +13,7 @@ from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access.records import TokenOptions, TokenRecord
+from qkms_node.service.access.policies import Access
 from qkms_node.service.access.tokens import Tokens, generate_token, hash_token, token_id
 from qkms_node.service.ledger.freshness import LINEARIZABLE
 from qkms_node.service.restore.gate import RestoreGate
@@ -50,9 +51,15 @@ class LoginHandlers(Handlers):
 
     ADMINISTERS = True
 
-    def __init__(self, tokens: Tokens, restore: RestoreGate) -> None:
+    def __init__(self, tokens: Tokens, access: Access, restore: RestoreGate) -> None:
+        self._access = access
         self._tokens = tokens
         self._restore = restore
+
+    @read(name="PolicyService/CheckOwnAccess")
+    def check_access(self, caller: Caller, wanted: list[tuple[str, str]]) -> set[tuple[str, str]]:
+        """For Vault's API: returns those pairs of action and key_id that the caller is allowed."""
+        return self._access.select_allowed(caller.principal, wanted)
 
     async def authenticate(self, peer: Caller, secret: str) -> Caller | None:
         """The caller that a token stands for on the connection of `peer`; None if the token is not valid.

@@ -252,10 +252,5 @@ class PolicyHandlers(Handlers):
         response.header.CopyFrom(self._headers.make(wanted))
         return response
 
-    @read(name="PolicyService/CheckOwnAccess")
-    def check_access(self, caller: Caller, wanted: list[tuple[str, str]]) -> set[tuple[str, str]]:
-        """For Vault's API: returns those pairs of action and key_id that the caller is allowed."""
-        return self._access.select_allowed(caller.principal, wanted)
-
     def _describe(self, record: PolicyRecord) -> pb.Policy:
         return messages.policy(record, warnings=self._access.check_capitals(record))

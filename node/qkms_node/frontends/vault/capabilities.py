@@ -63,7 +63,7 @@ async def list_capabilities(call: VaultRequest) -> Envelope:
         raise InvalidField("paths", f"has {len(paths)} entries, the limit is {MAX_PATHS}")
     needed = {path: _list_needed(path.strip("/")) for path in paths}
     wanted = {pair for capabilities in needed.values() for pairs in capabilities.values() for pair in pairs}
-    allowed = await call.call(call.api.policies.check_access, sorted(wanted))
+    allowed = await call.call(call.api.logins.check_access, sorted(wanted))
     data = {
         path: [name for name, pairs in capabilities.items() if pairs <= allowed] or ["deny"]
         for path, capabilities in needed.items()
