@@ -27,8 +27,8 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
             f"{k.max_qber:.2%}" if k.max_qber else None,
             ",".join(k.required_context) or None,
             "yes" if k.allow_leases else None,
-            _labels(k),
             k.creator,
+            _labels(k),
         )
         for k in keys
     ]
@@ -46,8 +46,8 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
         "max QBER",
         "required context",
         "leases",
-        "labels",
         "creator",
+        "labels",
     )
     click.echo(table(columns, rows))
 

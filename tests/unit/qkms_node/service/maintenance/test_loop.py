@@ -16,11 +16,13 @@ from qkms_client import AsyncClient
 from qkms_node.ledger.access.records import TokenRecord
 from qkms_node.ledger.certificates.records import CertificateRecord
 from qkms_node.ledger.commands import AdvanceTime, encode_command
+from qkms_node.ledger.keys.records import KeyRecord
 from qkms_node.ledger.state import State
 from qkms_node.ledger.store.queues import Queue
 from qkms_node.service.maintenance.loop import _mark, supervise
 
 HINTS = typing.get_type_hints(State) | {
+    "keys": dict[str, KeyRecord],
     "tokens": dict[str, TokenRecord],
     "certificates": dict[str, CertificateRecord],
 }
