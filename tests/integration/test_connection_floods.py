@@ -72,7 +72,8 @@ class Target:
         with ProxyKmipClient("127.0.0.1", self.ports["kmip"], *files, config_file="/dev/null") as client:
             for _ in range(20):
                 assert client.create(enums.CryptographicAlgorithm.AES, 256)
-        credentials = grpc.ssl_channel_credentials(*(Path(name).read_bytes() for name in reversed(files)))
+        service = (Path(self.faces["vault"][name]).read_bytes() for name in ("ca", "private_key", "certificate"))
+        credentials = grpc.ssl_channel_credentials(*service)
         with grpc.secure_channel(f"127.0.0.1:{self.ports['crypto']}", credentials) as channel:
             asked = crypto_pb2.RandomBytesRequest(length=1)
             crypto_pb2_grpc.CryptoServiceStub(channel).RandomBytes(asked, timeout=patient(10))
