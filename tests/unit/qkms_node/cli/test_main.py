@@ -79,7 +79,9 @@ def test_stray_secret_is_not_repeated(line):
 
 
 @pytest.mark.parametrize("name", main.commands)
-def test_command_has_help(name):
+def test_command_has_help(name, monkeypatch):
+    # click caches this option, without -h if another test has invoked the command outside its group.
+    monkeypatch.setattr(main.commands[name], "_help_option", None)
     result = CliRunner().invoke(main, [name, "-h"])
     assert result.exit_code == 0
     assert result.stdout.startswith(f"Usage: qkms-node {name} ")
