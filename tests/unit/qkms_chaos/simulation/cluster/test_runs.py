@@ -46,7 +46,7 @@ def answer_before_the_record(monkeypatch):
 
 
 def forget_requests(monkeypatch):
-    monkeypatch.setattr(apply, "_replay", lambda *_: None)
+    monkeypatch.setattr(apply, "replay", lambda *_: None)
 
 
 def store_roots_in_clear(monkeypatch):
