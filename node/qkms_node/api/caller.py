@@ -33,6 +33,8 @@ class Caller:
     """The client certificate in PEM, at the listener that renews it."""
     certificate_id: CertificateId | None = None
     """The client certificate of the connection, whichever credential names the principal."""
+    platform: str = ""
+    """`issuers/ID` or `trustDomains/NAME`, if the credential derives from a platform identity."""
 
     def describe_expiry(self) -> str:
         """Tells a caller whose credential has expired what to do."""

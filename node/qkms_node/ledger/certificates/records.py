@@ -2,6 +2,8 @@
 
 from enum import IntEnum
 
+from msgspec import UNSET, UnsetType
+
 from qkms_node.ledger.records import Record
 
 
@@ -9,7 +11,8 @@ class CertificateId(Record, frozen=True):
     """What decides whether a certificate is revoked.
 
     `fingerprint`: SHA-256 of its DER. `issuers`: SHA-256 of the public key of each CA in its verified chain, the
-    root last. Both are hexadecimal. `first_issue_ms`: when its lineage began.
+    root last. Both are hexadecimal. `first_issue_ms`: when its lineage began. `platform`: who vouches for a
+    platform identity, `issuers/ID` or `trustDomains/NAME`; needs cluster version 10.
     """
 
     fingerprint: str
@@ -17,6 +20,7 @@ class CertificateId(Record, frozen=True):
     principal: str
     first_issue_ms: int
     issuers: tuple[str, ...]
+    platform: str | UnsetType = UNSET
 
 
 class Selector(Record, frozen=True, omit_defaults=True):

@@ -17,6 +17,7 @@ first log entry or snapshot that it cannot read.
 | 8 | 0.2.0 | histories, and gaps in version numbers; certificate revocations and the inventory; backup reports |
 | | | the settings of members, former members, and replacements |
 | 9 | 0.2.0 | more algorithms and key ids; creators of keys; the settings and formats of Vault and KMIP |
+| 10 | 0.2.0 | token issuers and platform identities; lead times of keys, and the use of their older versions |
 """
 
 from qkms.key_ids import is_basic
@@ -73,10 +74,11 @@ from qkms_node.ledger.roots.records import AlarmKind
 from qkms_node.ledger.state import State
 
 FIRST_RECORDED = 3
-SUPPORTED = 9
+SUPPORTED = 10
 SITES = 7
 RECOVERY = 8
 INTEGRATIONS = 9
+SERVICES = 10
 RESTORES = 5
 """The version that any restore needs. A backup of a higher version needs that one (`roots.restore`)."""
 
@@ -89,6 +91,8 @@ def cluster_version(state: State) -> int:
 
 def required_version(command: AnyCommand) -> int:
     """The lowest cluster version at which every member can apply `command`."""
+    if _needs_services(command):
+        return SERVICES
     if _needs_integrations(command):
         return INTEGRATIONS
     if isinstance(command, ReportSettings) or (isinstance(command, AddMember) and command.replaces):
@@ -120,6 +124,14 @@ def required_version(command: AnyCommand) -> int:
             return 6
         case _:
             return 1
+
+
+def _needs_services(command: AnyCommand) -> bool:
+    match command:
+        case CreateToken():
+            return bool(command.certificate and command.certificate.platform)
+        case _:
+            return False
 
 
 def _needs_integrations(command: AnyCommand) -> bool:
