@@ -41,6 +41,7 @@ KEYLESS_ACTIONS = _expand(
     cluster="add endpoints members promote remove status transfer",
     crypto="random",
     grants="list revoke",
+    issuers="create delete get list update",
     links="list",
     metrics="read",
     northbound="entropy",

@@ -19,6 +19,7 @@ from qkms_node.ledger.access import rules as access_rules
 from qkms_node.ledger.backups import rules as backup_rules  # noqa: F401
 from qkms_node.ledger.certificates import inventory, revocations  # noqa: F401
 from qkms_node.ledger.history import rules as history_rules  # noqa: F401
+from qkms_node.ledger.issuers import rules as issuer_rules  # noqa: F401
 from qkms_node.ledger.keys import (
     discarding,
     importing,  # noqa: F401

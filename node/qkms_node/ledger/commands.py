@@ -25,6 +25,8 @@ from qkms_node.ledger.certificates.commands import *
 from qkms_node.ledger.certificates.records import RevocationRecord
 from qkms_node.ledger.command import *
 from qkms_node.ledger.history.commands import *
+from qkms_node.ledger.issuers.commands import *
+from qkms_node.ledger.issuers.records import IssuerRecord
 from qkms_node.ledger.keys.commands import *
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.keys.transit_commands import *
@@ -95,6 +97,7 @@ class Outcome(msgspec.Struct, frozen=True, omit_defaults=True):
     anchor: AnchorRecord | None = None
     token: TokenRecord | None = None
     revocation: RevocationRecord | None = None
+    issuer: IssuerRecord | None = None
 
 
 _encoder = msgspec.msgpack.Encoder()

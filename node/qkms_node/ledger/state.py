@@ -27,6 +27,7 @@ from qkms_node.ledger.access.records import (
 from qkms_node.ledger.backups.records import BackupRecord
 from qkms_node.ledger.certificates.records import RevocationRecord
 from qkms_node.ledger.history.records import HistoryRecord
+from qkms_node.ledger.issuers.records import IssuerRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.records import (
     FormerMemberRecord,
@@ -119,6 +120,7 @@ class State:
     tenants: Table[str, TenantRecord] = field(default_factory=Table)
     grants: CountedTable[str, GrantRecord] = field(default_factory=grant_tally)
     tokens: TokenTable = field(default_factory=TokenTable)
+    issuers: Table[str, IssuerRecord] = field(default_factory=Table)
     # By `certificates.matching.key_of`.
     revocations: NameTable[RevocationRecord] = field(default_factory=NameTable)
     certificates: CertificateTable = field(default_factory=CertificateTable)

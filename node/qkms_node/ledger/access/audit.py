@@ -51,6 +51,7 @@ _COLLECTIONS = (
     ("policy_id", "policies"),
     ("role_id", "roles"),
     ("tenant_id", "tenants"),
+    ("issuer_id", "issuers"),
     ("grant_id", "grants"),
     ("token_id", "tokens"),
     ("epoch", "rootEpochs"),

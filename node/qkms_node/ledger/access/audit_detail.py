@@ -28,6 +28,8 @@ _FIELDS: dict[type[c.AnyCommand], tuple[str, ...]] = {
     c.UpdatePolicy: ("description", "rules"),
     c.CreateRole: ("description", "principals", "policies"),
     c.UpdateRole: ("description", "principals", "policies"),
+    c.CreateIssuer: ("settings",),
+    c.UpdateIssuer: ("settings", "revoke_logins"),
     c.CreateToken: ("principal",),
     c.RenewToken: ("ttl_ms",),
 }

@@ -34,17 +34,17 @@ T = TypeVar("T")
 
 EXPIRE_GRANT = "expire_grant"
 MAX_RECORDS = 1_000
-"""The limit for policies, for roles and for tenants, each."""
+"""The limit for policies, roles, tenants and issuers, each."""
 MAX_GRANTS = 10_000
 MAX_GRANTS_OF_ONE = 1_000
 
-_SINGULAR = {"policies": "POLICY", "roles": "ROLE", "tenants": "TENANT", "grants": "GRANT"}
+_SINGULAR = {"policies": "POLICY", "roles": "ROLE", "tenants": "TENANT", "grants": "GRANT", "issuers": "ISSUER"}
 
 
 @applies(CreatePolicy)
 def create_policy(state: State, command: CreatePolicy) -> Outcome:
     """Adds a policy."""
-    _admit("policies", state.policies, command.policy_id)
+    require_new("policies", state.policies, command.policy_id)
     record = PolicyRecord(
         command.policy_id, command.description, command.rules, state.time_ms, state.time_ms, state.revision + 1
     )
@@ -56,7 +56,7 @@ def create_policy(state: State, command: CreatePolicy) -> Outcome:
 def update_policy(state: State, command: UpdatePolicy) -> Outcome:
     """Replaces a policy's description and rules."""
     old = find_record("policies", state.policies, command.policy_id)
-    _same("policies", command.policy_id, old.revision, command.expected_revision)
+    require_revision("policies", command.policy_id, old.revision, command.expected_revision)
     _require_understood(old, command)
     record = replace(
         old,
@@ -73,7 +73,7 @@ def update_policy(state: State, command: UpdatePolicy) -> Outcome:
 def delete_policy(state: State, command: DeletePolicy) -> Outcome:
     """Removes a policy that no role refers to."""
     old = find_record("policies", state.policies, command.policy_id)
-    _same("policies", command.policy_id, old.revision, command.expected_revision)
+    require_revision("policies", command.policy_id, old.revision, command.expected_revision)
     users = sorted(role.role_id for role in state.roles.values() if command.policy_id in role.policies)
     if users:
         raise Refusal(
@@ -89,7 +89,7 @@ def delete_policy(state: State, command: DeletePolicy) -> Outcome:
 @applies(CreateRole)
 def create_role(state: State, command: CreateRole) -> Outcome:
     """Adds a role."""
-    _admit("roles", state.roles, command.role_id)
+    require_new("roles", state.roles, command.role_id)
     _known_policies(state, command.policies)
     record = RoleRecord(
         command.role_id,
@@ -108,7 +108,7 @@ def create_role(state: State, command: CreateRole) -> Outcome:
 def update_role(state: State, command: UpdateRole) -> Outcome:
     """Replaces a role's description, principals and policies."""
     old = find_record("roles", state.roles, command.role_id)
-    _same("roles", command.role_id, old.revision, command.expected_revision)
+    require_revision("roles", command.role_id, old.revision, command.expected_revision)
     _known_policies(state, command.policies)
     record = replace(
         old,
@@ -126,7 +126,7 @@ def update_role(state: State, command: UpdateRole) -> Outcome:
 def delete_role(state: State, command: DeleteRole) -> Outcome:
     """Removes a role and keeps its policies."""
     old = find_record("roles", state.roles, command.role_id)
-    _same("roles", command.role_id, old.revision, command.expected_revision)
+    require_revision("roles", command.role_id, old.revision, command.expected_revision)
     del state.roles[command.role_id]
     return _changed(state)
 
@@ -134,7 +134,7 @@ def delete_role(state: State, command: DeleteRole) -> Outcome:
 @applies(CreateTenant)
 def create_tenant(state: State, command: CreateTenant) -> Outcome:
     """Adds a tenant; existing keys with its prefix count towards its quota."""
-    _admit("tenants", state.tenants, command.tenant_id)
+    require_new("tenants", state.tenants, command.tenant_id)
     record = TenantRecord(
         command.tenant_id,
         command.description,
@@ -154,7 +154,7 @@ def create_tenant(state: State, command: CreateTenant) -> Outcome:
 def update_tenant(state: State, command: UpdateTenant) -> Outcome:
     """Replaces a tenant's description, principals and quotas; nothing is deleted if usage exceeds a new quota."""
     old = find_record("tenants", state.tenants, command.tenant_id)
-    _same("tenants", command.tenant_id, old.revision, command.expected_revision)
+    require_revision("tenants", command.tenant_id, old.revision, command.expected_revision)
     record = replace(
         old,
         description=command.description,
@@ -173,7 +173,7 @@ def update_tenant(state: State, command: UpdateTenant) -> Outcome:
 def delete_tenant(state: State, command: DeleteTenant) -> Outcome:
     """Removes a tenant's quotas and keeps its keys."""
     old = find_record("tenants", state.tenants, command.tenant_id)
-    _same("tenants", command.tenant_id, old.revision, command.expected_revision)
+    require_revision("tenants", command.tenant_id, old.revision, command.expected_revision)
     del state.tenants[command.tenant_id]
     return _changed(state)
 
@@ -235,7 +235,8 @@ def find_record(collection: str, table: Mapping[str, T], identifier: str) -> T:
     return record
 
 
-def _admit(collection: str, table: Mapping[str, object], identifier: str) -> None:
+def require_new(collection: str, table: Mapping[str, object], identifier: str) -> None:
+    """Refuses with `*_EXISTS`, or with QUOTA_EXCEEDED if the table is full."""
     name = f"{collection}/{identifier}"
     if identifier in table:
         raise Refusal(
@@ -249,7 +250,8 @@ def _admit(collection: str, table: Mapping[str, object], identifier: str) -> Non
         )
 
 
-def _same(collection: str, identifier: str, actual: int, expected: int) -> None:
+def require_revision(collection: str, identifier: str, actual: int, expected: int) -> None:
+    """Refuses with ETAG_MISMATCH, unless `expected` is 0."""
     if expected and expected != actual:
         raise Refusal(
             "ETAG_MISMATCH",

@@ -29,11 +29,13 @@ from qkms_node.ledger.commands import (
     ChangeObject,
     ClientCommand,
     ConfigureKey,
+    CreateIssuer,
     CreateKey,
     CreatePolicy,
     CreateToken,
     DeactivateVersion,
     DeclareTopology,
+    DeleteIssuer,
     DisableMount,
     DiscardKey,
     EnableMount,
@@ -65,6 +67,7 @@ from qkms_node.ledger.commands import (
     TrimKey,
     TuneMount,
     UnknownCommand,
+    UpdateIssuer,
     UpdateKey,
     UpdatePolicy,
 )
@@ -128,6 +131,8 @@ def required_version(command: AnyCommand) -> int:
 
 def _needs_services(command: AnyCommand) -> bool:
     match command:
+        case CreateIssuer() | UpdateIssuer() | DeleteIssuer():
+            return True
         case CreateToken():
             return bool(command.certificate and command.certificate.platform)
         case _:

@@ -27,6 +27,7 @@ from qkms_node.ledger.access.records import (
 from qkms_node.ledger.backups.records import BackupRecord
 from qkms_node.ledger.certificates.records import CertificateRecord, RevocationRecord
 from qkms_node.ledger.history.records import HistoryRecord
+from qkms_node.ledger.issuers.records import IssuerRecord
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, WrappingRecord
 from qkms_node.ledger.members.cluster_version import SUPPORTED
 from qkms_node.ledger.members.records import (
@@ -110,6 +111,7 @@ TABLES: dict[str, tuple[Any, Any]] = {
     "backups": (str, BackupRecord),
     "mounts": (str, MountRecord),
     "chains": (tuple[str, int], str),
+    "issuers": (str, IssuerRecord),
 }
 
 

@@ -29,7 +29,7 @@ RESERVE = 10_000
 _WITHDRAWALS = (
     *(c.AbortVersion, c.CompromiseVersion, c.DeactivateVersion, c.DestroyVersion, c.DisableVersion),
     *(c.DeleteKey, c.DisableKey, c.CloseSession, c.RemoveMember, c.RevokeGrant, c.RevokeToken),
-    *(c.DiscardKey, c.PurgeKey, c.TrimKey, c.DisableMount, c.RevokeCertificates),
+    *(c.DiscardKey, c.PurgeKey, c.TrimKey, c.DisableMount, c.RevokeCertificates, c.UpdateIssuer, c.DeleteIssuer),
     # Any of these may add a deny or remove an allow. The number of policies and roles has its own limit.
     *(c.CreatePolicy, c.UpdatePolicy, c.DeletePolicy, c.CreateRole, c.UpdateRole, c.DeleteRole),
 )

@@ -1,0 +1,1 @@
+"""Issuers of the JSON Web Tokens with which services log in."""
