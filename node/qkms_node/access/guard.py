@@ -19,6 +19,7 @@ import structlog
 
 from qkms.key_ids import split_key_id
 from qkms_node.access.pattern_index import PatternIndex
+from qkms_node.access.platform import RULE, is_administration, refuse_administration
 from qkms_node.access.policy import (
     Call,
     Decision,
@@ -173,7 +174,10 @@ class Guard:
 
         `creator`: that of the record or event to show, empty for none. Default: that of the key of this name.
         """
-        return decide(*self._complete(Call(principal, action, key_id, grade=grade, creator=creator))).allowed
+        decision = decide(*self._complete(Call(principal, action, key_id, grade=grade, creator=creator)))
+        if (call := trail.get()) is not None and call.platform and is_administration(action, decision):
+            return False
+        return decision.allowed
 
     def holds(self, principal: str, action: str, key_id: str, context: Collection[str]) -> bool:
         """Whether rules, not a grant, allow the action to `principal`, so that it may delegate it."""
@@ -204,6 +208,9 @@ class Guard:
         question = (principal, action, key_id, relevant, grade, implied_by, creator)
         decision, noted = self._decisions.get(question) or self._evaluate(question, now_ms)
         if (call := trail.get()) is not None:
+            if call.platform and is_administration(action, decision):
+                call.note(NotedDecision(action, key_id, False, RULE))
+                raise refuse_administration(principal, call.platform, action)
             call.note(noted, context)
             if decision.allowed and question not in call.granted:
                 call.granted = (*call.granted[1 - MAX_NOTED :], question)

@@ -60,6 +60,7 @@ class Call(Trail, Generic[Request, Response]):
     ) -> None:
         self.decisions = []
         self.caller = caller
+        self.platform = caller.platform
         self.operation = operation
         self.request = request
         self.cost = operation.cost(request) if operation.cost is not None and request is not None else 0

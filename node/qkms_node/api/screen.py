@@ -10,13 +10,18 @@ from qkms_node.ledger.certificates.records import CertificateId
 
 
 class Screen:
-    """`note_use` gets each valid certificate with its expiry. The pipeline checks every call again."""
+    """`note_use` gets each valid certificate with its expiry. The pipeline checks every call again.
+
+    `nodes`: how the principals of this cluster's nodes begin.
+    """
 
     def __init__(
         self,
         revocations: RevocationCheck | None = None,
         note_use: Callable[[CertificateId, float], None] = lambda *_: None,
+        nodes: tuple[str, ...] = (),
     ) -> None:
+        self._nodes = nodes
         self._revocations = revocations or RevocationCheck()
         self._note_use = note_use
 
@@ -26,6 +31,10 @@ class Screen:
             certificate = identify_chain(chain, caller.principal)
         except ValueError:
             return replace(caller, principal="", problem="your certificate cannot be read")
+        if certificate.platform and caller.principal.startswith(self._nodes):
+            return replace(caller, principal="", problem="a platform identity cannot have the name of a node")
+        if certificate.platform:  # not for the inventory: such certificates are many, and short-lived
+            return replace(caller, certificate_id=certificate, platform=certificate.platform)
         if caller.principal and self._revocations.find(certificate) is None:
             self._note_use(certificate, chain.expires)
         return replace(caller, certificate_id=certificate)

@@ -39,6 +39,7 @@ from qkms_node.api.reporting import Reporter
 from qkms_node.api.screen import Screen
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation, now_ms
+from qkms_node.pki.csr import node_uri
 from qkms_node.service.access.policies import Access
 from qkms_node.service.access.tokens import Tokens
 from qkms_node.service.audit.archiving import Archiver
@@ -140,7 +141,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
 
     return Api(
         pipeline,
-        Screen(base.revocations, base.inventory.note_use),
+        Screen(base.revocations, base.inventory.note_use, (node_uri(config.tls.trust_domain, ""),)),
         keys=key_handlers,
         staging=StagingHandlers(staging, keys, headers),
         import_export=import_handlers,

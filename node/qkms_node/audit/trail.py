@@ -27,6 +27,8 @@ class Trail:
 
     # Defaults of the class: few calls set these, and every call creates a trail.
     context_keys: Collection[str] = ()
+    platform = ""
+    """Who vouches for the caller, if it is a platform identity (`access.platform`)."""
     resource = ""
     """The resource of the call, if its request does not name it."""
     request_id = ""

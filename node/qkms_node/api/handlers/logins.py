@@ -78,6 +78,7 @@ class LoginHandlers(Handlers):
             credential=name,
             expires_s=token.expire_ms / 1000,
             issuer="",
+            platform=(token.certificate.platform or "") if token.certificate else "",
         )
 
     @write("auth.login", name="PolicyService/CreateToken")

@@ -105,7 +105,7 @@ def _list_keys(certificate: CertificateId) -> list[str]:
     lineage, principal = read_lineage(certificate.serial), certificate.principal
     keys = [f"lineage/{lineage}/{principal}", f"lineage/{lineage}/", f"principal/{principal}"]
     keys += [f"issuer/{issuer}" for issuer in certificate.issuers]
-    if node_id := read_node_id(principal):
+    if not certificate.platform and (node_id := read_node_id(principal)):
         keys.append(f"principal/{node_principal(node_id)}")
     return keys
 

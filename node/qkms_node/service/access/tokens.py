@@ -109,7 +109,8 @@ class Tokens:
                 principal=principal,
             )
         with self._store.view() as state:
-            if certificate is not None and cluster_version(state) >= RECOVERY:
+            # Without its certificate, the token of a platform identity could administer.
+            if certificate is not None and (certificate.platform or cluster_version(state) >= RECOVERY):
                 command = replace(command, certificate=certificate)
         if command.principal != principal:
             return await self._proposer.execute(self._adapt_to_version(command))

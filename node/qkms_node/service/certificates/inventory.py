@@ -58,7 +58,10 @@ class Inventory:
         return [describe_refusal(own.id, record)] if own and record else []
 
     def describe(self, certificates: Sequence[bytes], source: Source) -> ReportedCertificate | None:
-        """Describes a certificate (DER) and its intermediates; None unless it is valid under the cluster's CA."""
+        """Describes a certificate (DER) and its intermediates; None unless it is valid under the cluster's CA.
+
+        The inventory has no certificates of platform identities.
+        """
         chain = self._trust.get_current().verify(certificates)
         if chain is None:
             return None
@@ -66,7 +69,9 @@ class Inventory:
             certificate = identify_chain(chain, certificate_principal(chain, None, first_name=True))
         except (Unidentified, ValueError):
             return None
-        return ReportedCertificate(certificate, int(chain.expires * 1000), source)
+        return (
+            None if certificate.platform else ReportedCertificate(certificate, int(chain.expires * 1000), source)
+        )
 
     def note_use(self, certificate: CertificateId, expires_s: float) -> None:
         """Notes the certificate of a new connection."""

@@ -25,6 +25,7 @@ from qkms.pki.signing_requests import CsrRefused
 from qkms.tls.node_identity import NODE
 from qkms_node.access.guard import Guard
 from qkms_node.access.policy import Call
+from qkms_node.audit.trail import trail
 from qkms_node.config.node import Config
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.commands import Outcome, RedeemToken, Request
@@ -155,6 +156,8 @@ class Enrolment:
 
     async def renew(self, principal: str, present_pem: bytes, csr: bytes, *, accepts_chain: bool) -> Issued:
         """Returns a new certificate with the names of the current one. Raises QkmsError."""
+        if (call := trail.get()) is not None and call.platform:  # refuses, also a name that looks like a node's
+            self._guard.require(principal, "certificates.renew")
         if self.signing.find_authority() is not None:
             await self._freshness.ensure_bounded()
         authority = self.signing.require_authority(accepts_chain=accepts_chain)
