@@ -22,10 +22,11 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from qkms.v1 import cluster_pb2 as qkms_dot_v1_dot_cluster__pb2
 from qkms.v1 import common_pb2 as qkms_dot_v1_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13qkms/v1/enrol.proto\x12\x07qkms.v1\x1a\x14qkms/v1/common.proto\"f\n\x0c\x45nrolRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\x0c\x12\x0b\n\x03\x63sr\x18\x04 \x01(\x0c\x12\x15\n\raccepts_chain\x18\x05 \x01(\x08\"\xb7\x01\n\rEnrolResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x03 \x01(\x0c\x12\x15\n\rshared_config\x18\x04 \x01(\t\x12\x10\n\x08replayed\x18\x05 \x01(\x08\x12\r\n\x05\x63hain\x18\x06 \x03(\x0c\x12\x18\n\x10inherited_config\x18\x07 \x01(\t\"=\n\x17RenewCertificateRequest\x12\x0b\n\x03\x63sr\x18\x01 \x01(\x0c\x12\x15\n\raccepts_chain\x18\x02 \x01(\x08\"\x7f\n\x18RenewCertificateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x03 \x01(\x0c\x12\r\n\x05\x63hain\x18\x04 \x03(\x0c\"-\n\x1aRequestIntermediateRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\"S\n\x1bRequestIntermediateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x0b\n\x03\x63sr\x18\x02 \x01(\x0c\"<\n\x1aInstallIntermediateRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\r\n\x05\x63hain\x18\x02 \x01(\x0c\"F\n\x1bInstallIntermediateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader2\xe3\x02\n\x0c\x45nrolService\x12\x36\n\x05\x45nrol\x12\x15.qkms.v1.EnrolRequest\x1a\x16.qkms.v1.EnrolResponse\x12W\n\x10RenewCertificate\x12 .qkms.v1.RenewCertificateRequest\x1a!.qkms.v1.RenewCertificateResponse\x12`\n\x13RequestIntermediate\x12#.qkms.v1.RequestIntermediateRequest\x1a$.qkms.v1.RequestIntermediateResponse\x12`\n\x13InstallIntermediate\x12#.qkms.v1.InstallIntermediateRequest\x1a$.qkms.v1.InstallIntermediateResponseBD\n\x07qkms.v1B\nEnrolProtoP\x01Z\x1bqkms.invalid/qkms/v1;qkmsv1\xa2\x02\x03QKM\xaa\x02\x07Qkms.V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13qkms/v1/enrol.proto\x12\x07qkms.v1\x1a\x15qkms/v1/cluster.proto\x1a\x14qkms/v1/common.proto\"f\n\x0c\x45nrolRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\x0c\x12\x0b\n\x03\x63sr\x18\x04 \x01(\x0c\x12\x15\n\raccepts_chain\x18\x05 \x01(\x08\"\xb7\x01\n\rEnrolResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x03 \x01(\x0c\x12\x15\n\rshared_config\x18\x04 \x01(\t\x12\x10\n\x08replayed\x18\x05 \x01(\x08\x12\r\n\x05\x63hain\x18\x06 \x03(\x0c\x12\x18\n\x10inherited_config\x18\x07 \x01(\t\"=\n\x0cLoginRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0b\n\x03\x63sr\x18\x02 \x01(\x0c\x12\x11\n\tissuer_id\x18\x03 \x01(\t\"\xd4\x01\n\rLoginResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\r\n\x05\x63hain\x18\x03 \x03(\x0c\x12\x11\n\tprincipal\x18\x04 \x01(\t\x12\x11\n\tissuer_id\x18\x05 \x01(\t\x12$\n\tendpoints\x18\x06 \x03(\x0b\x32\x11.qkms.v1.Endpoint\x12\x12\n\ncluster_id\x18\x07 \x01(\t\x12\x16\n\x0e\x63\x61_certificate\x18\x08 \x01(\x0c\"=\n\x17RenewCertificateRequest\x12\x0b\n\x03\x63sr\x18\x01 \x01(\x0c\x12\x15\n\raccepts_chain\x18\x02 \x01(\x08\"\x7f\n\x18RenewCertificateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x13\n\x0b\x63\x65rtificate\x18\x02 \x01(\x0c\x12\x16\n\x0e\x63\x61_certificate\x18\x03 \x01(\x0c\x12\r\n\x05\x63hain\x18\x04 \x03(\x0c\"-\n\x1aRequestIntermediateRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\"S\n\x1bRequestIntermediateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader\x12\x0b\n\x03\x63sr\x18\x02 \x01(\x0c\"<\n\x1aInstallIntermediateRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\r\n\x05\x63hain\x18\x02 \x01(\x0c\"F\n\x1bInstallIntermediateResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.qkms.v1.ResponseHeader2\x9b\x03\n\x0c\x45nrolService\x12\x36\n\x05\x45nrol\x12\x15.qkms.v1.EnrolRequest\x1a\x16.qkms.v1.EnrolResponse\x12\x36\n\x05Login\x12\x15.qkms.v1.LoginRequest\x1a\x16.qkms.v1.LoginResponse\x12W\n\x10RenewCertificate\x12 .qkms.v1.RenewCertificateRequest\x1a!.qkms.v1.RenewCertificateResponse\x12`\n\x13RequestIntermediate\x12#.qkms.v1.RequestIntermediateRequest\x1a$.qkms.v1.RequestIntermediateResponse\x12`\n\x13InstallIntermediate\x12#.qkms.v1.InstallIntermediateRequest\x1a$.qkms.v1.InstallIntermediateResponseBD\n\x07qkms.v1B\nEnrolProtoP\x01Z\x1bqkms.invalid/qkms/v1;qkmsv1\xa2\x02\x03QKM\xaa\x02\x07Qkms.V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,22 +34,26 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'qkms.v1.enrol_pb2', _global
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007qkms.v1B\nEnrolProtoP\001Z\033qkms.invalid/qkms/v1;qkmsv1\242\002\003QKM\252\002\007Qkms.V1'
-  _globals['_ENROLREQUEST']._serialized_start=54
-  _globals['_ENROLREQUEST']._serialized_end=156
-  _globals['_ENROLRESPONSE']._serialized_start=159
-  _globals['_ENROLRESPONSE']._serialized_end=342
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=344
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=405
-  _globals['_RENEWCERTIFICATERESPONSE']._serialized_start=407
-  _globals['_RENEWCERTIFICATERESPONSE']._serialized_end=534
-  _globals['_REQUESTINTERMEDIATEREQUEST']._serialized_start=536
-  _globals['_REQUESTINTERMEDIATEREQUEST']._serialized_end=581
-  _globals['_REQUESTINTERMEDIATERESPONSE']._serialized_start=583
-  _globals['_REQUESTINTERMEDIATERESPONSE']._serialized_end=666
-  _globals['_INSTALLINTERMEDIATEREQUEST']._serialized_start=668
-  _globals['_INSTALLINTERMEDIATEREQUEST']._serialized_end=728
-  _globals['_INSTALLINTERMEDIATERESPONSE']._serialized_start=730
-  _globals['_INSTALLINTERMEDIATERESPONSE']._serialized_end=800
-  _globals['_ENROLSERVICE']._serialized_start=803
-  _globals['_ENROLSERVICE']._serialized_end=1158
+  _globals['_ENROLREQUEST']._serialized_start=77
+  _globals['_ENROLREQUEST']._serialized_end=179
+  _globals['_ENROLRESPONSE']._serialized_start=182
+  _globals['_ENROLRESPONSE']._serialized_end=365
+  _globals['_LOGINREQUEST']._serialized_start=367
+  _globals['_LOGINREQUEST']._serialized_end=428
+  _globals['_LOGINRESPONSE']._serialized_start=431
+  _globals['_LOGINRESPONSE']._serialized_end=643
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=645
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=706
+  _globals['_RENEWCERTIFICATERESPONSE']._serialized_start=708
+  _globals['_RENEWCERTIFICATERESPONSE']._serialized_end=835
+  _globals['_REQUESTINTERMEDIATEREQUEST']._serialized_start=837
+  _globals['_REQUESTINTERMEDIATEREQUEST']._serialized_end=882
+  _globals['_REQUESTINTERMEDIATERESPONSE']._serialized_start=884
+  _globals['_REQUESTINTERMEDIATERESPONSE']._serialized_end=967
+  _globals['_INSTALLINTERMEDIATEREQUEST']._serialized_start=969
+  _globals['_INSTALLINTERMEDIATEREQUEST']._serialized_end=1029
+  _globals['_INSTALLINTERMEDIATERESPONSE']._serialized_start=1031
+  _globals['_INSTALLINTERMEDIATERESPONSE']._serialized_end=1101
+  _globals['_ENROLSERVICE']._serialized_start=1104
+  _globals['_ENROLSERVICE']._serialized_end=1515
 # @@protoc_insertion_point(module_scope)

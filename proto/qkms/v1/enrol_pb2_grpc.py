@@ -39,6 +39,11 @@ class EnrolServiceStub:
                 request_serializer=qkms_dot_v1_dot_enrol__pb2.EnrolRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_enrol__pb2.EnrolResponse.FromString,
                 _registered_method=True)
+        self.Login = channel.unary_unary(
+                '/qkms.v1.EnrolService/Login',
+                request_serializer=qkms_dot_v1_dot_enrol__pb2.LoginRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_enrol__pb2.LoginResponse.FromString,
+                _registered_method=True)
         self.RenewCertificate = channel.unary_unary(
                 '/qkms.v1.EnrolService/RenewCertificate',
                 request_serializer=qkms_dot_v1_dot_enrol__pb2.RenewCertificateRequest.SerializeToString,
@@ -69,6 +74,20 @@ class EnrolServiceServicer:
         Consistency: a committed write.
         Errors: JOIN_TOKEN_INVALID, JOIN_TOKEN_USED, JOIN_TOKEN_EXPIRED, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE,
         MEMBER_NOT_FOUND.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Login(self, request, context):
+        """Exchanges a JSON Web Token of a registered issuer for a short-lived client certificate. Call it at the enrolment
+        listener, which requires no client certificate. The certificate cannot be renewed: log in again before it
+        expires. A node that cannot sign asks one that can.
+
+        Action: none; requires a token. A rule can deny its principal `auth.login`.
+        Idempotency: read; a new certificate each time.
+        Consistency: BOUNDED by `limits.default_max_staleness_ms`.
+        Errors: LOGIN_REFUSED, ISSUER_UNAVAILABLE, CSR_REFUSED, CA_NOT_HERE, CA_UNAVAILABLE, PERMISSION_DENIED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -123,6 +142,11 @@ def add_EnrolServiceServicer_to_server(servicer, server):
                     request_deserializer=qkms_dot_v1_dot_enrol__pb2.EnrolRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_enrol__pb2.EnrolResponse.SerializeToString,
             ),
+            'Login': grpc.unary_unary_rpc_method_handler(
+                    servicer.Login,
+                    request_deserializer=qkms_dot_v1_dot_enrol__pb2.LoginRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_enrol__pb2.LoginResponse.SerializeToString,
+            ),
             'RenewCertificate': grpc.unary_unary_rpc_method_handler(
                     servicer.RenewCertificate,
                     request_deserializer=qkms_dot_v1_dot_enrol__pb2.RenewCertificateRequest.FromString,
@@ -166,6 +190,33 @@ class EnrolService:
             '/qkms.v1.EnrolService/Enrol',
             qkms_dot_v1_dot_enrol__pb2.EnrolRequest.SerializeToString,
             qkms_dot_v1_dot_enrol__pb2.EnrolResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Login(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.EnrolService/Login',
+            qkms_dot_v1_dot_enrol__pb2.LoginRequest.SerializeToString,
+            qkms_dot_v1_dot_enrol__pb2.LoginResponse.FromString,
             options,
             channel_credentials,
             insecure,

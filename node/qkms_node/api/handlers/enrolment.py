@@ -60,6 +60,10 @@ class EnrolHandlers(Handlers):
         )
 
     @read()
+    async def Login(self, caller: Caller, request: pb.LoginRequest) -> pb.LoginResponse:
+        raise QkmsError("LOGIN_REFUSED", "no issuer accepts the token")
+
+    @read()
     async def RenewCertificate(
         self, caller: Caller, request: pb.RenewCertificateRequest
     ) -> pb.RenewCertificateResponse:
