@@ -2,24 +2,71 @@
 
 `--check` generates them in a temporary folder, and exits with status 1 and the file names when the committed stubs
 differ.
+
+The stubs must load with every protobuf that pyproject.toml allows. The modules that protoc writes refuse a runtime
+older than protoc itself, which may use new features of the language. So this script writes the `_pb2.py` modules,
+in the form that protoc 3.20 wrote and that later runtimes still load: a serialized descriptor and two calls. It
+accepts only proto3, whose descriptors all of them understand.
 """
 
 import filecmp
 import sys
+import sysconfig
 import tempfile
 from importlib import resources
 from pathlib import Path
 
 import click
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.rpc import status_pb2
 from grpc_tools import protoc
 
 PROTO_ROOT = Path(__file__).resolve().parent.parent / "proto"
 SUFFIXES = ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py", "_pb2_grpc.pyi")
+MODULE = '''\
+# Generated from {source} by scripts/generate_stubs.py. DO NOT EDIT!
+"""Generated protocol buffer code."""
+from google.protobuf import descriptor_pool as _descriptor_pool
+from google.protobuf.internal import builder as _builder
+{imports}
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile({descriptor!r})
+
+_builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
+_builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, {name!r}, globals())
+'''
 
 
 def generate(target: Path) -> None:
-    run_protoc(*(f"--{plugin}_out={target}" for plugin in ("python", "grpc_python", "mypy", "mypy_grpc")))
+    programs = Path(sysconfig.get_path("scripts"))
+    with tempfile.TemporaryDirectory() as folder:
+        descriptors = Path(folder) / "descriptors"
+        run_protoc(
+            f"--descriptor_set_out={descriptors}",
+            *(f"--plugin={programs}/protoc-gen-{plugin}" for plugin in ("mypy", "mypy_grpc")),
+            *(f"--{plugin}_out=quiet:{target}" for plugin in ("mypy", "mypy_grpc")),
+            f"--grpc_python_out={target}",
+        )
+        for file in FileDescriptorSet.FromString(descriptors.read_bytes()).file:
+            (target / file.name.replace(".proto", "_pb2.py")).write_text(render_module(file))
+
+
+def render_module(file: FileDescriptorProto) -> str:
+    if file.syntax != "proto3":
+        sys.exit(f"{file.name} is not proto3, so the oldest supported protobuf may not understand it")
+    imports = []
+    for dependency in file.dependency:
+        package, _, module = name_module(dependency).rpartition(".")
+        imports.append(f"from {package} import {module} as _{module}\n")
+    return MODULE.format(
+        source=file.name,
+        imports="".join(imports),
+        descriptor=file.SerializeToString(deterministic=True),
+        name=name_module(file.name),
+    )
+
+
+def name_module(source: str) -> str:
+    return source.removesuffix(".proto").replace("/", ".") + "_pb2"
 
 
 def run_protoc(*options: str) -> None:
