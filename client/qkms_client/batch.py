@@ -118,10 +118,13 @@ def sign(
     digested: bool = False,
     context: Octets = b"",
     p1363: bool = False,
+    hash_algorithm: str | None = None,
+    padding: str | None = None,
+    salt_length: int | None = None,
     consistency: Consistency | None = None,
 ) -> Item[Signature]:
     """A batch item that signs a message; see `Client.sign`."""
-    options = signing.SignatureOptions(digested, context, p1363)
+    options = signing.SignatureOptions(digested, context, p1363, hash_algorithm, padding, salt_length)
     return Item(lambda rules, timeout: signing.sign(rules, key, message, version, options, consistency, timeout))
 
 
@@ -135,10 +138,13 @@ def verify(
     digested: bool = False,
     context: Octets = b"",
     p1363: bool = False,
+    hash_algorithm: str | None = None,
+    padding: str | None = None,
+    salt_length: int | None = None,
     consistency: Consistency | None = None,
 ) -> Item[Verification]:
     """A batch item that verifies a signature; see `Client.verify`."""
-    options = signing.SignatureOptions(digested, context, p1363)
+    options = signing.SignatureOptions(digested, context, p1363, hash_algorithm, padding, salt_length)
     return Item(
         lambda rules, timeout: signing.verify(
             rules, key, message, signature, version, options, consistency, timeout
@@ -156,6 +162,12 @@ def mac(
 ) -> Item[Mac]:
     """A batch item that computes a MAC; see `Client.mac`."""
     return Item(lambda rules, timeout: signing.mac(rules, key, data, version, consistency, timeout))
+
+
+@checked
+def mac_all_versions(key: str | Key, data: Octets, *, consistency: Consistency | None = None) -> Item[list[Mac]]:
+    """A batch item that computes the MACs by all versions; see `Client.mac_all_versions`."""
+    return Item(lambda rules, timeout: signing.mac_all_versions(rules, key, data, consistency, timeout))
 
 
 @checked

@@ -34,10 +34,13 @@ def create_key(
     fill(request, settings)
     response = yield from call(rules, request, pb.CreateKeyResponse, timeout=timeout)
     rules.token.saw(response.key.revision)
-    lost = set(request.required_context) - set(response.key.required_context)
-    if lost:
+    ignored = {
+        "required_context": set(request.required_context) - set(response.key.required_context),
+        "allow_older_versions": request.allow_older_versions and not response.key.allow_older_versions,
+    }
+    if lost := " and ".join(name for name, is_lost in ignored.items() if is_lost):
         raise AnswerNotUnderstood(
-            f"{response.key.name} was created without required_context: {response.header.node_id or 'the node'} "
+            f"{response.key.name} was created without {lost}: {response.header.node_id or 'the node'} "
             "runs an older release; upgrade every node, then set it by update_key"
         )
     return decode.key(response.key, decode.header(response.header), response.replayed)

@@ -6,7 +6,14 @@ Each call reads the state from the cluster and takes the next step if it is due,
 from datetime import datetime, timedelta
 
 from qkms.v1 import key_pb2 as pb
-from qkms_client.errors import AuditUnavailable, DeadlineExceeded, Unavailable, VersionIsPrimary, VersionNotFound
+from qkms_client.errors import (
+    AuditUnavailable,
+    DeadlineExceeded,
+    IllegalTransition,
+    Unavailable,
+    VersionIsPrimary,
+    VersionNotFound,
+)
 from qkms_client.flows.audit import audit_filter, audit_page
 from qkms_client.flows.cluster import list_nodes
 from qkms_client.flows.keys import change_version, get_key, list_versions
@@ -43,6 +50,7 @@ def retire_version(
     if current.state in _DESTROYING:
         return Retirement(current)
     if current.state is not VersionState.SUSPENDED:
+        _require_unsearched(known, current)
         disable = pb.DisableVersionRequest(request_id=request_ids[0], name=current.name)
         disabled = yield from change_version(rules, disable, pb.DisableVersionResponse, timeout)
         return Retirement(disabled, now, now + quiet)
@@ -57,6 +65,17 @@ def retire_version(
     destroy = pb.DestroyVersionRequest(request_id=request_ids[1], name=current.name)
     scheduled = yield from change_version(rules, destroy, pb.DestroyVersionResponse, timeout)
     return Retirement(scheduled, since, since + quiet, (), nodes, unreached)
+
+
+def _require_unsearched(key: Key, version: KeyVersion) -> None:
+    """Every search of an index uses every version from the key's minimums on, and would fail without one."""
+    is_searched = version.version >= max(key.min_encrypt_version, key.min_decrypt_version)
+    if key.allow_older_versions and key.algorithm.startswith("HMAC") and is_searched and version.activate_time:
+        raise IllegalTransition(
+            f"{version.name} still serves searches of an index, which would fail without it; index its data again "
+            f"with the primary version, and raise min_encrypt_version above {version.version} first",
+            metadata={"state": version.state.name},
+        )
 
 
 def _list_unreached(rules: Rules, members: list[str], timeout: float | None) -> Flow[tuple[str, ...]]:

@@ -12,19 +12,48 @@ from qkms_client.flows import batch
 from qkms_client.flows.keys import list_versions
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Flow, Pause
-from qkms_client.types import Key, Mac, PublicKey, Signature, Verification, VersionState
+from qkms_client.types import Grade, Key, Mac, PublicKey, Signature, Verification, VersionState
 from qkms_client.types.arguments import Octets
 from qkms_client.types.names import key_name, needed_version
 from qkms_client.types.secret import Decapsulated, Encapsulated
 
+HASHES = {
+    "sha256": pb.SIGNATURE_HASH_SHA256,
+    "sha384": pb.SIGNATURE_HASH_SHA384,
+    "sha512": pb.SIGNATURE_HASH_SHA512,
+}
+PADDINGS = {"pss": pb.SIGNATURE_PADDING_PSS, "pkcs1v15": pb.SIGNATURE_PADDING_PKCS1V15}
+MAX_SALT_BYTES = 512
+
 
 @dataclass(frozen=True)
 class SignatureOptions:
-    """Options of a signature. `digested`: the message is already a digest; `p1363`: ECDSA as r || s."""
+    """The options of `Client.sign`. Raises ValueError for a hash, padding or salt length that no key has."""
 
     digested: bool
     context: Octets
     p1363: bool
+    hash_algorithm: str | None = None
+    padding: str | None = None
+    salt_length: int | None = None
+
+    def __post_init__(self) -> None:
+        for name, known in (("hash_algorithm", HASHES), ("padding", PADDINGS)):
+            if (given := getattr(self, name)) is not None and given not in known:
+                raise ValueError(f"{name} must be one of {', '.join(known)}, not {given[:32]!r}")
+        if not 0 <= (self.salt_length or 0) <= MAX_SALT_BYTES:
+            raise ValueError(f"salt_length must be 0 to {MAX_SALT_BYTES} bytes, not {self.salt_length}")
+
+    @property
+    def parameters(self) -> pb.SignatureParameters | None:
+        """None if the algorithm's own choices apply."""
+        if self.hash_algorithm is None and self.padding is None and self.salt_length is None:
+            return None
+        return pb.SignatureParameters(
+            hash_algorithm=HASHES.get(self.hash_algorithm or "", pb.SIGNATURE_HASH_UNSPECIFIED),
+            padding=PADDINGS.get(self.padding or "", pb.SIGNATURE_PADDING_UNSPECIFIED),
+            salt_length=self.salt_length,
+        )
 
     @property
     def encoding(self) -> "pb.SignatureEncoding.ValueType":
@@ -43,11 +72,16 @@ def sign(
 ) -> Flow[Signature]:
     """Sign. Raises VersionConflict if another version than the given one signed."""
     request = pb.SignRequest(
-        name=key_name(key), version=version or 0, context=bytes(options.context), encoding=options.encoding
+        name=key_name(key),
+        version=version or 0,
+        context=bytes(options.context),
+        encoding=options.encoding,
+        parameters=options.parameters,
     )
     _set_input(request, message, options)
     response = yield from call(rules, request, pb.SignResponse, consistency=consistency, timeout=timeout)
     _require_version(request, response)
+    _require_parameters(request, response)
     return decode.signature(response)
 
 
@@ -68,12 +102,13 @@ def verify(
         version=needed_version(version, known, "signature"),
         context=bytes(options.context),
         encoding=options.encoding,
+        parameters=options.parameters,
         signature=signature.signature if isinstance(signature, Signature) else bytes(signature),
     )
     _set_input(request, message, options)
-    return decode.verification(
-        (yield from call(rules, request, pb.VerifyResponse, consistency=consistency, timeout=timeout))
-    )
+    response = yield from call(rules, request, pb.VerifyResponse, consistency=consistency, timeout=timeout)
+    _require_parameters(request, response)
+    return decode.verification(response)
 
 
 def mac(
@@ -89,6 +124,19 @@ def mac(
     response = yield from call(rules, request, pb.MacResponse, consistency=consistency, timeout=timeout)
     _require_version(request, response)
     return decode.mac(response)
+
+
+def mac_all_versions(
+    rules: Rules, key: str | Key, data: Octets, consistency: Consistency | None, timeout: float | None
+) -> Flow[list[Mac]]:
+    """Mac with `all_versions`. Raises UpgradeRequired if the node ignored that."""
+    request = pb.MacRequest(name=key_name(key), data=bytes(data), all_versions=True)
+    response = yield from call(rules, request, pb.MacResponse, consistency=consistency, timeout=timeout)
+    if not response.macs:
+        node = response.header.node_id or "the node"
+        raise e.UpgradeRequired(f"{node} runs a release that computes MACs only with the primary version")
+    head = decode.header(response.header)
+    return [Mac(one.mac, one.version, Grade(one.grade), head) for one in response.macs]
 
 
 def verify_mac(
@@ -129,6 +177,17 @@ def _require_version(request: pb.SignRequest | pb.MacRequest, response: pb.SignR
             f"{response.header.node_id or 'the node'} used version {response.version} of {request.name}, "
             f"the primary one, instead of {request.version}; the result was discarded",
             metadata={"expected": str(request.version), "actual": str(response.version)},
+        )
+
+
+def _require_parameters(
+    request: pb.SignRequest | pb.VerifyRequest, response: pb.SignResponse | pb.VerifyResponse
+) -> None:
+    """Raises UpgradeRequired if the node has used the algorithm's own hash and padding instead."""
+    if response.parameters != request.parameters:
+        raise e.UpgradeRequired(
+            f"{response.header.node_id or 'the node'} runs a release that ignores hash_algorithm, padding and "
+            "salt_length; its result was discarded"
         )
 
 

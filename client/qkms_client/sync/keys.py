@@ -42,6 +42,7 @@ class KeyCalls(Runner):
         max_qber: float = 0.0,
         required_context: Iterable[str] = (),
         allow_leases: bool = False,
+        allow_older_versions: bool = False,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
     ) -> Key:
@@ -52,7 +53,8 @@ class KeyCalls(Runner):
         `rotation_period`: the cluster rotates the key automatically. `exportable` cannot be changed later.
         `skip_initial_version`: the first version is staged or imported. `required_context`: names that a context
         must have to encrypt, rewrap, generate a data key or derive from the primary version. `allow_leases`:
-        services may hold the key for a while (`leased_key`).
+        services may hold the key for a while (`leased_key`). `allow_older_versions`: `sign` and `mac` may use a
+        superseded version that the call names.
 
         `prefer_qkd`: the cluster rotates the key when the root has QKD again, if the primary version was
         created without. `required_grade`: refuses versions of a lower grade. `refuse_relays`: refuses
@@ -76,6 +78,7 @@ class KeyCalls(Runner):
             "max_qber": max_qber,
             "required_context": required_context,
             "allow_leases": allow_leases,
+            "allow_older_versions": allow_older_versions,
         }
         identifier = new_request_id(request_id)
         return self._run(flows.create_key(self._rules, key_id, identifier, algorithm, settings, timeout))
@@ -98,6 +101,7 @@ class KeyCalls(Runner):
         max_qber: float | None = None,
         required_context: Iterable[str] | None = None,
         allow_leases: bool | None = None,
+        allow_older_versions: bool | None = None,
         creator: str | None = None,
         request_id: str | UUID | None = None,
         timeout: float | None = None,
@@ -123,6 +127,7 @@ class KeyCalls(Runner):
             "max_qber": max_qber,
             "required_context": required_context,
             "allow_leases": allow_leases,
+            "allow_older_versions": allow_older_versions,
             "creator": creator,
         }
         identifier = new_request_id(request_id)

@@ -25,18 +25,26 @@ class SigningCalls(Runner):
         digested: bool = False,
         context: Octets = b"",
         p1363: bool = False,
+        hash_algorithm: str | None = None,
+        padding: str | None = None,
+        salt_length: int | None = None,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Signature:
         """Signs up to 65,536 bytes with the primary version.
 
-        `version`: raises VersionConflict unless this version is primary; for messages that name their version,
-        such as a JWT with its `kid`. `digested`: `message` is already a digest, which allows messages of any
-        length (SHA-256 or SHA-384 for ECDSA and RSA, mu for ML-DSA). `context`: up to 255 bytes for ML-DSA and
-        SLH-DSA. `p1363`: returns ECDSA signatures as r || s instead of DER. Raises KeyNotFound,
-        AlgorithmUnsuitable, VersionDisabled, InvalidField.
+        `version`: signs with this version or not at all, for messages that name their version, such as a JWT with
+        its `kid`; a superseded one raises VersionConflict unless the key has `allow_older_versions`. `digested`:
+        `message` is already a digest, which allows messages of any length (the hash of ECDSA and RSA, mu for
+        ML-DSA). `context`: up to 255 bytes for ML-DSA and SLH-DSA. `p1363`: returns ECDSA signatures as r || s
+        instead of DER.
+
+        For RSA_2048, RSA_3072 and RSA_4096, `hash_algorithm` is "sha256" (default), "sha384" or "sha512",
+        `padding` is "pss" (default) or "pkcs1v15", and `salt_length` is in bytes, by default those of the hash.
+        ECDSA takes a `hash_algorithm` too. Raises KeyNotFound, AlgorithmUnsuitable, VersionDisabled, InvalidField,
+        and UpgradeRequired if the node lacks these three options.
         """
-        options = signing.SignatureOptions(digested, context, p1363)
+        options = signing.SignatureOptions(digested, context, p1363, hash_algorithm, padding, salt_length)
         return self._run(signing.sign(self._rules, key, message, version, options, consistency, timeout))
 
     def verify(
@@ -49,6 +57,9 @@ class SigningCalls(Runner):
         digested: bool = False,
         context: Octets = b"",
         p1363: bool = False,
+        hash_algorithm: str | None = None,
+        padding: str | None = None,
+        salt_length: int | None = None,
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Verification:
@@ -56,7 +67,7 @@ class SigningCalls(Runner):
 
         Raises ValueError without a version, VersionNotFound, VersionDisabled, AlgorithmUnsuitable.
         """
-        options = signing.SignatureOptions(digested, context, p1363)
+        options = signing.SignatureOptions(digested, context, p1363, hash_algorithm, padding, salt_length)
         return self._run(
             signing.verify(self._rules, key, message, signature, version, options, consistency, timeout)
         )
@@ -74,6 +85,17 @@ class SigningCalls(Runner):
         AlgorithmUnsuitable.
         """
         return self._run(signing.mac(self._rules, key, data, version, consistency, timeout))
+
+    def mac_all_versions(
+        self, key: str | Key, data: Octets, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> list[Mac]:
+        """Computes the MACs by the primary version and all older ones, newest first, to search an index.
+
+        The key must have `allow_older_versions`; the caller needs only `crypto.mac`. Leaves out destroyed versions
+        and those below the key's minimum versions. So that no search misses rows silently, raises VersionDisabled
+        or VersionCompromised if another version cannot be used, and InvalidField for more than 100 versions.
+        """
+        return self._run(signing.mac_all_versions(self._rules, key, data, consistency, timeout))
 
     def verify_mac(
         self,

@@ -51,6 +51,7 @@ class Key:
     required_context: tuple[str, ...] = ()
     allow_leases: bool = False
     creator: str = ""
+    allow_older_versions: bool = False
 
     @property
     def key_id(self) -> str:

@@ -6,7 +6,8 @@ Cryptographic operations with keys. None of them changes the ledger.
 The algorithm of a key determines which methods it supports; others return
 FAILED_PRECONDITION / ALGORITHM_UNSUITABLE with metadata {algorithm, operation,
 operations}. Methods that apply protection (Encrypt, Sign, Mac, Encapsulate) use
-the primary version. Methods that process protected data (Decrypt, Verify,
+the primary version; Sign and Mac also an older one, if the key has
+allow_older_versions. Methods that process protected data (Decrypt, Verify,
 VerifyMac, Decapsulate) use any version that is ACTIVE or DEACTIVATED.
 Ciphertexts of AES_256_GCM contain their version. Signatures, MACs, RSA-OAEP and
 KEM ciphertexts use their standard encoding, which has no field for it: store the
@@ -62,6 +63,46 @@ SIGNATURE_ENCODING_UNSPECIFIED: SignatureEncoding.ValueType  # 0
 P1363: SignatureEncoding.ValueType  # 1
 """ECDSA as r || s, each as long as the curve's order (IEEE P1363, JWS): 64, 96 or 132 bytes."""
 Global___SignatureEncoding: _TypeAlias = SignatureEncoding  # noqa: Y015
+
+class _SignatureHash:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _SignatureHashEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SignatureHash.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    SIGNATURE_HASH_UNSPECIFIED: _SignatureHash.ValueType  # 0
+    SIGNATURE_HASH_SHA256: _SignatureHash.ValueType  # 1
+    SIGNATURE_HASH_SHA384: _SignatureHash.ValueType  # 2
+    SIGNATURE_HASH_SHA512: _SignatureHash.ValueType  # 3
+
+class SignatureHash(_SignatureHash, metaclass=_SignatureHashEnumTypeWrapper): ...
+
+SIGNATURE_HASH_UNSPECIFIED: SignatureHash.ValueType  # 0
+SIGNATURE_HASH_SHA256: SignatureHash.ValueType  # 1
+SIGNATURE_HASH_SHA384: SignatureHash.ValueType  # 2
+SIGNATURE_HASH_SHA512: SignatureHash.ValueType  # 3
+Global___SignatureHash: _TypeAlias = SignatureHash  # noqa: Y015
+
+class _SignaturePadding:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _SignaturePaddingEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SignaturePadding.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    SIGNATURE_PADDING_UNSPECIFIED: _SignaturePadding.ValueType  # 0
+    SIGNATURE_PADDING_PSS: _SignaturePadding.ValueType  # 1
+    """RSASSA-PSS, with MGF1 of the same hash (RFC 8017, 8.1)."""
+    SIGNATURE_PADDING_PKCS1V15: _SignaturePadding.ValueType  # 2
+    """RSASSA-PKCS1-v1_5 (RFC 8017, 8.2), as in RS256."""
+
+class SignaturePadding(_SignaturePadding, metaclass=_SignaturePaddingEnumTypeWrapper): ...
+
+SIGNATURE_PADDING_UNSPECIFIED: SignaturePadding.ValueType  # 0
+SIGNATURE_PADDING_PSS: SignaturePadding.ValueType  # 1
+"""RSASSA-PSS, with MGF1 of the same hash (RFC 8017, 8.1)."""
+SIGNATURE_PADDING_PKCS1V15: SignaturePadding.ValueType  # 2
+"""RSASSA-PKCS1-v1_5 (RFC 8017, 8.2), as in RS256."""
+Global___SignaturePadding: _TypeAlias = SignaturePadding  # noqa: Y015
 
 class _PublicKeyFormat:
     ValueType = _typing.NewType("ValueType", _builtins.int)
@@ -935,11 +976,17 @@ class MacRequest(_message.Message):
     DATA_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    ALL_VERSIONS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     data: _builtins.bytes
     version: _builtins.int
     """As in SignRequest."""
+    all_versions: _builtins.bool
+    """Also computes the MACs by all older versions from the key's minimum versions on, to search an index. Needs
+    allow_older_versions, and no `version`. Destroyed versions, and those that were never active, are left out. Any
+    other version that cannot be used fails the call, as do more than 100 versions.
+    """
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
     def __init__(
@@ -949,14 +996,40 @@ class MacRequest(_message.Message):
         data: _builtins.bytes = ...,
         consistency: _common_pb2.Consistency | None = ...,
         version: _builtins.int = ...,
+        all_versions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "data", b"data", "name", b"name", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_versions", b"all_versions", "consistency", b"consistency", "data", b"data", "name", b"name", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MacRequest: _TypeAlias = MacRequest  # noqa: Y015
+
+@_typing.final
+class VersionMac(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MAC_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    GRADE_FIELD_NUMBER: _builtins.int
+    mac: _builtins.bytes
+    version: _builtins.int
+    grade: _common_pb2.Grade.ValueType
+    def __init__(
+        self,
+        *,
+        mac: _builtins.bytes = ...,
+        version: _builtins.int = ...,
+        grade: _common_pb2.Grade.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "mac", b"mac", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VersionMac: _TypeAlias = VersionMac  # noqa: Y015
 
 @_typing.final
 class MacResponse(_message.Message):
@@ -966,6 +1039,7 @@ class MacResponse(_message.Message):
     MAC_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     GRADE_FIELD_NUMBER: _builtins.int
+    MACS_FIELD_NUMBER: _builtins.int
     mac: _builtins.bytes
     """32 bytes (HMAC_SHA256) or 64 bytes (HMAC_SHA512)."""
     version: _builtins.int
@@ -973,6 +1047,10 @@ class MacResponse(_message.Message):
     grade: _common_pb2.Grade.ValueType
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
+    @_builtins.property
+    def macs(self) -> _containers.RepeatedCompositeFieldContainer[Global___VersionMac]:
+        """With `all_versions`: newest first, so the first is the one above. Empty from nodes that ignore that field."""
+
     def __init__(
         self,
         *,
@@ -980,10 +1058,11 @@ class MacResponse(_message.Message):
         mac: _builtins.bytes = ...,
         version: _builtins.int = ...,
         grade: _common_pb2.Grade.ValueType = ...,
+        macs: _abc.Iterable[Global___VersionMac] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "header", b"header", "mac", b"mac", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "header", b"header", "mac", b"mac", "macs", b"macs", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1051,6 +1130,40 @@ class VerifyMacResponse(_message.Message):
 Global___VerifyMacResponse: _TypeAlias = VerifyMacResponse  # noqa: Y015
 
 @_typing.final
+class SignatureParameters(_message.Message):
+    """Replaces the algorithm's own choices. RSA_*_PSS_SHA256 accepts only its own. Older nodes ignore this message:
+    discard a response that does not repeat it.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HASH_ALGORITHM_FIELD_NUMBER: _builtins.int
+    PADDING_FIELD_NUMBER: _builtins.int
+    SALT_LENGTH_FIELD_NUMBER: _builtins.int
+    hash_algorithm: Global___SignatureHash.ValueType
+    """For ECDSA_*, RSA_2048, RSA_3072 and RSA_4096. A `digest` must have its length."""
+    padding: Global___SignaturePadding.ValueType
+    """For RSA_2048, RSA_3072 and RSA_4096; by default PSS."""
+    salt_length: _builtins.int
+    """For PSS with those keys, in bytes. Absent: signs with the length of the hash, and verifies any length."""
+    def __init__(
+        self,
+        *,
+        hash_algorithm: Global___SignatureHash.ValueType = ...,
+        padding: Global___SignaturePadding.ValueType = ...,
+        salt_length: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_salt_length", b"_salt_length", "salt_length", b"salt_length"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_salt_length", b"_salt_length", "hash_algorithm", b"hash_algorithm", "padding", b"padding", "salt_length", b"salt_length"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__salt_length: _TypeAlias = _typing.Literal["salt_length"]  # noqa: Y015
+    _WhichOneofArgType__salt_length: _TypeAlias = _typing.Literal["_salt_length", b"_salt_length"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__salt_length) -> _WhichOneofReturnType__salt_length | None: ...
+
+Global___SignatureParameters: _TypeAlias = SignatureParameters  # noqa: Y015
+
+@_typing.final
 class SignRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1061,6 +1174,7 @@ class SignRequest(_message.Message):
     ENCODING_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    PARAMETERS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     message: _builtins.bytes
@@ -1075,12 +1189,14 @@ class SignRequest(_message.Message):
     """Up to 255 bytes for ML-DSA and SLH-DSA (FIPS 204 and 205). Not supported by others."""
     encoding: Global___SignatureEncoding.ValueType
     version: _builtins.int
-    """0 means the primary version. Any other number returns VERSION_CONFLICT unless it is the primary version, for
-    callers whose signed message names the version. Nodes of 0.1.0-preview ignore this field, so compare the
-    version in the response.
+    """0 means the primary version. For callers whose signed message names the version: that version signs, or none. A
+    superseded one returns VERSION_CONFLICT unless the key has allow_older_versions. Nodes of 0.1.0-preview ignore
+    this field, so compare the version in the response.
     """
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
+    @_builtins.property
+    def parameters(self) -> Global___SignatureParameters: ...
     def __init__(
         self,
         *,
@@ -1091,10 +1207,11 @@ class SignRequest(_message.Message):
         encoding: Global___SignatureEncoding.ValueType = ...,
         consistency: _common_pb2.Consistency | None = ...,
         version: _builtins.int = ...,
+        parameters: Global___SignatureParameters | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "digest", b"digest", "input", b"input", "message", b"message"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "digest", b"digest", "input", b"input", "message", b"message", "parameters", b"parameters"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "context", b"context", "digest", b"digest", "encoding", b"encoding", "input", b"input", "message", b"message", "name", b"name", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "context", b"context", "digest", b"digest", "encoding", b"encoding", "input", b"input", "message", b"message", "name", b"name", "parameters", b"parameters", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_input: _TypeAlias = _typing.Literal["message", "digest"]  # noqa: Y015
     _WhichOneofArgType_input: _TypeAlias = _typing.Literal["input", b"input"]  # noqa: Y015
@@ -1110,12 +1227,17 @@ class SignResponse(_message.Message):
     SIGNATURE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     GRADE_FIELD_NUMBER: _builtins.int
+    PARAMETERS_FIELD_NUMBER: _builtins.int
     signature: _builtins.bytes
     version: _builtins.int
     """Store it with the signature: Verify requires it."""
     grade: _common_pb2.Grade.ValueType
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
+    @_builtins.property
+    def parameters(self) -> Global___SignatureParameters:
+        """Those of the request, if the node has applied them."""
+
     def __init__(
         self,
         *,
@@ -1123,10 +1245,11 @@ class SignResponse(_message.Message):
         signature: _builtins.bytes = ...,
         version: _builtins.int = ...,
         grade: _common_pb2.Grade.ValueType = ...,
+        parameters: Global___SignatureParameters | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "parameters", b"parameters"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "header", b"header", "signature", b"signature", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grade", b"grade", "header", b"header", "parameters", b"parameters", "signature", b"signature", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1144,6 +1267,7 @@ class VerifyRequest(_message.Message):
     ENCODING_FIELD_NUMBER: _builtins.int
     SIGNATURE_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    PARAMETERS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     version: _builtins.int
@@ -1158,6 +1282,10 @@ class VerifyRequest(_message.Message):
     signature: _builtins.bytes
     @_builtins.property
     def consistency(self) -> _common_pb2.Consistency: ...
+    @_builtins.property
+    def parameters(self) -> Global___SignatureParameters:
+        """As in SignRequest."""
+
     def __init__(
         self,
         *,
@@ -1169,10 +1297,11 @@ class VerifyRequest(_message.Message):
         encoding: Global___SignatureEncoding.ValueType = ...,
         signature: _builtins.bytes = ...,
         consistency: _common_pb2.Consistency | None = ...,
+        parameters: Global___SignatureParameters | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "digest", b"digest", "input", b"input", "message", b"message"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "digest", b"digest", "input", b"input", "message", b"message", "parameters", b"parameters"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "context", b"context", "digest", b"digest", "encoding", b"encoding", "input", b"input", "message", b"message", "name", b"name", "signature", b"signature", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "context", b"context", "digest", b"digest", "encoding", b"encoding", "input", b"input", "message", b"message", "name", b"name", "parameters", b"parameters", "signature", b"signature", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_input: _TypeAlias = _typing.Literal["message", "digest"]  # noqa: Y015
     _WhichOneofArgType_input: _TypeAlias = _typing.Literal["input", b"input"]  # noqa: Y015
@@ -1187,22 +1316,28 @@ class VerifyResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     VALID_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    PARAMETERS_FIELD_NUMBER: _builtins.int
     valid: _builtins.bool
     """Also false if the signature is malformed."""
     version: _builtins.int
     """The key version that was used."""
     @_builtins.property
     def header(self) -> _common_pb2.ResponseHeader: ...
+    @_builtins.property
+    def parameters(self) -> Global___SignatureParameters:
+        """As in SignResponse."""
+
     def __init__(
         self,
         *,
         header: _common_pb2.ResponseHeader | None = ...,
         valid: _builtins.bool = ...,
         version: _builtins.int = ...,
+        parameters: Global___SignatureParameters | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "parameters", b"parameters"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "valid", b"valid", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "parameters", b"parameters", "valid", b"valid", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -6,7 +6,8 @@ Cryptographic operations with keys. None of them changes the ledger.
 The algorithm of a key determines which methods it supports; others return
 FAILED_PRECONDITION / ALGORITHM_UNSUITABLE with metadata {algorithm, operation,
 operations}. Methods that apply protection (Encrypt, Sign, Mac, Encapsulate) use
-the primary version. Methods that process protected data (Decrypt, Verify,
+the primary version; Sign and Mac also an older one, if the key has
+allow_older_versions. Methods that process protected data (Decrypt, Verify,
 VerifyMac, Decapsulate) use any version that is ACTIVE or DEACTIVATED.
 Ciphertexts of AES_256_GCM contain their version. Signatures, MACs, RSA-OAEP and
 KEM ciphertexts use their standard encoding, which has no field for it: store the

@@ -400,6 +400,7 @@ class Key(_message.Message):
     REQUIRED_CONTEXT_FIELD_NUMBER: _builtins.int
     ALLOW_LEASES_FIELD_NUMBER: _builtins.int
     CREATOR_FIELD_NUMBER: _builtins.int
+    ALLOW_OLDER_VERSIONS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """keys/{key_id}"""
     algorithm: Global___KeyAlgorithm.ValueType
@@ -438,6 +439,8 @@ class Key(_message.Message):
     """The principal that created the key, for rules with ALLOW_OWN_KEYS. Empty for a key from before
     cluster version 9, until UpdateKey assigns one.
     """
+    allow_older_versions: _builtins.bool
+    """Sign and Mac may use a superseded version that the request names. Only for algorithms that sign or compute MACs."""
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -491,10 +494,11 @@ class Key(_message.Message):
         required_context: _abc.Iterable[_builtins.str] | None = ...,
         allow_leases: _builtins.bool = ...,
         creator: _builtins.str = ...,
+        allow_older_versions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "delete_time", b"delete_time", "max_staleness", b"max_staleness", "next_rotation_time", b"next_rotation_time", "rotation_period", b"rotation_period"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "create_time", b"create_time", "creator", b"creator", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "labels", b"labels", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "create_time", b"create_time", "creator", b"creator", "delete_time", b"delete_time", "deletion_protection", b"deletion_protection", "etag", b"etag", "exportable", b"exportable", "labels", b"labels", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "min_decrypt_version", b"min_decrypt_version", "min_encrypt_version", b"min_encrypt_version", "name", b"name", "next_rotation_time", b"next_rotation_time", "prefer_qkd", b"prefer_qkd", "primary_version", b"primary_version", "refuse_relays", b"refuse_relays", "required_context", b"required_context", "required_grade", b"required_grade", "revision", b"revision", "rotation_period", b"rotation_period", "staged_version", b"staged_version", "state", b"state", "version_count", b"version_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -713,6 +717,7 @@ class CreateKeyRequest(_message.Message):
     MAX_QBER_FIELD_NUMBER: _builtins.int
     REQUIRED_CONTEXT_FIELD_NUMBER: _builtins.int
     ALLOW_LEASES_FIELD_NUMBER: _builtins.int
+    ALLOW_OLDER_VERSIONS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     key_id: _builtins.str
     """The key's name is then keys/{key_id}."""
@@ -737,6 +742,8 @@ class CreateKeyRequest(_message.Message):
     """As in Key."""
     allow_leases: _builtins.bool
     """As in Key."""
+    allow_older_versions: _builtins.bool
+    """As in Key. Older nodes ignore this field, so compare the key in the response."""
     @_builtins.property
     def max_staleness(self) -> _duration_pb2.Duration:
         """0 means that every use requires a quorum. Absent for the cluster's default."""
@@ -772,10 +779,11 @@ class CreateKeyRequest(_message.Message):
         max_qber: _builtins.float = ...,
         required_context: _abc.Iterable[_builtins.str] | None = ...,
         allow_leases: _builtins.bool = ...,
+        allow_older_versions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["max_staleness", b"max_staleness", "rotation_period", b"rotation_period"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "deletion_protection", b"deletion_protection", "exportable", b"exportable", "key_id", b"key_id", "labels", b"labels", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "prefer_qkd", b"prefer_qkd", "refuse_relays", b"refuse_relays", "request_id", b"request_id", "required_context", b"required_context", "required_grade", b"required_grade", "rotation_period", b"rotation_period", "skip_initial_version", b"skip_initial_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["algorithm", b"algorithm", "allow_compromised_decrypt", b"allow_compromised_decrypt", "allow_leases", b"allow_leases", "allow_older_versions", b"allow_older_versions", "deletion_protection", b"deletion_protection", "exportable", b"exportable", "key_id", b"key_id", "labels", b"labels", "max_qber", b"max_qber", "max_staleness", b"max_staleness", "prefer_qkd", b"prefer_qkd", "refuse_relays", b"refuse_relays", "request_id", b"request_id", "required_context", b"required_context", "required_grade", b"required_grade", "rotation_period", b"rotation_period", "skip_initial_version", b"skip_initial_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1315,7 +1323,7 @@ class UpdateKeyRequest(_message.Message):
         """Any of labels, required_grade, max_staleness, rotation_period (absent for none),
         min_decrypt_version, min_encrypt_version, deletion_protection, allow_compromised_decrypt,
         prefer_qkd, refuse_relays, max_qber (0 for no limit), required_context, allow_leases,
-        creator (which also needs `policies.update`).
+        allow_older_versions, creator (which also needs `policies.update`).
         """
 
     def __init__(

@@ -12,14 +12,31 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.output_files import Outputs
 from qkms_client.consistency import Consistency
+from qkms_client.flows.signing import HASHES, MAX_SALT_BYTES, PADDINGS
 from qkms_client.types import Verification
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 def signature_options(command: Command) -> Command:
-    """Adds --digested, --signature-context and --p1363."""
+    """Adds the options that signing and verifying must agree on."""
     for option in (
+        click.option(
+            "--salt-length",
+            type=click.IntRange(0, MAX_SALT_BYTES),
+            metavar="BYTES",
+            help="Salt of PSS. Default: signs with the length of the hash, verifies any.",
+        ),
+        click.option(
+            "--padding",
+            type=click.Choice(list(PADDINGS), case_sensitive=False),
+            help="RSA_2048, RSA_3072, RSA_4096: pkcs1v15 as in RS256. Default: pss.",
+        ),
+        click.option(
+            "--hash-algorithm",
+            type=click.Choice(list(HASHES), case_sensitive=False),
+            help="ECDSA, RSA_2048, RSA_3072, RSA_4096: hash to use instead of the algorithm's own.",
+        ),
         click.option("--p1363", is_flag=True, help="ECDSA: signature as r || s (as in JWS) instead of DER."),
         click.option(
             "--signature-context",
@@ -40,7 +57,7 @@ def signature_options(command: Command) -> Command:
 expected_version = click.option(
     "--version",
     type=click.IntRange(1),
-    help="Refuse unless this is the primary version; for input that names it, such as a JWT with a kid.",
+    help="Use this version or refuse. It must be the primary one, unless the key has --allow-older-versions.",
 )
 
 
@@ -63,6 +80,9 @@ def sign(
     digested: bool,
     signature_context: str,
     p1363: bool,
+    hash_algorithm: str | None,
+    padding: str | None,
+    salt_length: int | None,
     consistency: Consistency | None,
 ) -> None:
     """Sign up to 64 KiB, or the digest of a longer message.
@@ -89,6 +109,9 @@ def sign(
             digested=digested,
             context=context,
             p1363=p1363,
+            hash_algorithm=hash_algorithm,
+            padding=padding,
+            salt_length=salt_length,
             consistency=consistency,
         )
         shown = {"signature": text(result.signature), "version": result.version, "grade": result.grade.name}
@@ -118,6 +141,9 @@ def verify(
     digested: bool,
     signature_context: str,
     p1363: bool,
+    hash_algorithm: str | None,
+    padding: str | None,
+    salt_length: int | None,
     consistency: Consistency | None,
 ) -> None:
     """Verify a signature.
@@ -138,6 +164,9 @@ def verify(
             digested=digested,
             context=signature_context.encode(),
             p1363=p1363,
+            hash_algorithm=hash_algorithm,
+            padding=padding,
+            salt_length=salt_length,
             consistency=consistency,
         )
     _show(settings, result, "signature")

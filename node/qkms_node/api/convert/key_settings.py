@@ -26,7 +26,7 @@ def new_key(identity: Request, request: pb.CreateKeyRequest, limits: LimitsSecti
     _check_period("rotation_period", given["rotation_period_ms"], limits)
     if not request.HasField("max_staleness"):
         given["max_staleness_ms"] = limits.default_max_staleness_ms
-    given |= {name: given[name] or UNSET for name in ("required_context", "allow_leases")}
+    given |= {name: given[name] or UNSET for name in ("required_context", "allow_leases", "allow_older_versions")}
     return CreateKey(
         request=identity,
         key_id=fields.key_id("key_id", request.key_id),

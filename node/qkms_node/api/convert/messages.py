@@ -42,6 +42,7 @@ key = MessageOf(
     rotation_period=lambda record: _duration(record.rotation_period_ms) if record.rotation_period_ms else None,
     required_context=lambda record: record.required_context or (),
     allow_leases=lambda record: bool(record.allow_leases),
+    allow_older_versions=lambda record: bool(record.allow_older_versions),
     creator=lambda record: record.creator or "",
     state=_key_state,
     etag=lambda record: f'"{record.revision}"',

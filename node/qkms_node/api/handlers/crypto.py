@@ -7,7 +7,7 @@ from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers
 from qkms_node.api.operations import Handlers, read
 from qkms_node.errors import InvalidField
-from qkms_node.keys.scheme import SignatureOptions
+from qkms_node.keys.scheme import PKCS1V15, PSS, SignatureOptions
 from qkms_node.ledger.keys.records import VersionRecord
 from qkms_node.service.crypto.encryption import MAX_BYTES, Encryption
 from qkms_node.service.crypto.kem import Encapsulation
@@ -15,6 +15,18 @@ from qkms_node.service.crypto.leasing import Leasing, record_uses
 from qkms_node.service.crypto.macs import Macs
 from qkms_node.service.crypto.signing import Signing
 from qkms_node.service.ledger.freshness import STALE_OK, Consistency
+
+_HASHES = {
+    pb.SIGNATURE_HASH_UNSPECIFIED: "",
+    pb.SIGNATURE_HASH_SHA256: "sha2-256",
+    pb.SIGNATURE_HASH_SHA384: "sha2-384",
+    pb.SIGNATURE_HASH_SHA512: "sha2-512",
+}
+_PADDINGS = {
+    pb.SIGNATURE_PADDING_UNSPECIFIED: "",
+    pb.SIGNATURE_PADDING_PSS: PSS,
+    pb.SIGNATURE_PADDING_PKCS1V15: PKCS1V15,
+}
 
 
 class CryptoHandlers(Handlers):
@@ -145,6 +157,8 @@ class CryptoHandlers(Handlers):
 
     @read("crypto.mac")
     def Mac(self, caller: Caller, request: pb.MacRequest) -> pb.MacResponse:
+        if request.all_versions:
+            return self._mac_all(caller, request)
         mac, version, effective = self._macs.mac(
             caller.principal,
             fields.key_name("name", request.name),
@@ -154,6 +168,20 @@ class CryptoHandlers(Handlers):
         )
         return pb.MacResponse(
             header=self._headers.make(effective), mac=mac, version=version.version, grade=_grade(version)
+        )
+
+    def _mac_all(self, caller: Caller, request: pb.MacRequest) -> pb.MacResponse:
+        if request.version:
+            raise InvalidField("version", "cannot be combined with all_versions; leave one out")
+        key_id, data = fields.key_name("name", request.name), fields.message("data", request.data)
+        found, effective = self._macs.mac_all(caller.principal, key_id, data, _wanted(request))
+        macs = [pb.VersionMac(mac=mac, version=version.version, grade=_grade(version)) for mac, version in found]
+        return pb.MacResponse(
+            header=self._headers.make(effective),
+            mac=macs[0].mac,
+            version=macs[0].version,
+            grade=macs[0].grade,
+            macs=macs,
         )
 
     @read("crypto.verify_mac")
@@ -184,6 +212,7 @@ class CryptoHandlers(Handlers):
             signature=signature,
             version=version.version,
             grade=_grade(version),
+            parameters=_echo(request),
         )
 
     @read("crypto.verify")
@@ -198,7 +227,9 @@ class CryptoHandlers(Handlers):
             manner,
             _wanted(request),
         )
-        return pb.VerifyResponse(header=self._headers.make(effective), valid=valid, version=version.version)
+        return pb.VerifyResponse(
+            header=self._headers.make(effective), valid=valid, version=version.version, parameters=_echo(request)
+        )
 
     @read("crypto.public_key")
     def GetPublicKey(self, caller: Caller, request: pb.GetPublicKeyRequest) -> pb.GetPublicKeyResponse:
@@ -252,8 +283,28 @@ def _message(request: pb.SignRequest | pb.VerifyRequest) -> tuple[bytes, Signatu
         raise InvalidField("message", "is missing; set a message, which may be empty, or a digest")
     if request.encoding not in pb.SignatureEncoding.values():
         raise InvalidField("encoding", f"is {request.encoding}, which is not a known encoding")
-    manner = SignatureOptions(given == "digest", request.context, raw=request.encoding == pb.P1363)
+    chosen = request.parameters
+    if chosen.hash_algorithm not in _HASHES:
+        raise InvalidField("hash_algorithm", f"is {chosen.hash_algorithm}, which is not a known hash")
+    if chosen.padding not in _PADDINGS:
+        raise InvalidField("padding", f"is {chosen.padding}, which is not a known padding")
+    manner = SignatureOptions(
+        given == "digest",
+        request.context,
+        raw=request.encoding == pb.P1363,
+        hash_name=_HASHES[chosen.hash_algorithm],
+        padding=_PADDINGS[chosen.padding],
+        salt=chosen.salt_length if chosen.HasField("salt_length") else None,
+    )
     return fields.message(given, request.digest if manner.digested else request.message), manner
+
+
+def _echo(request: pb.SignRequest | pb.VerifyRequest) -> pb.SignatureParameters | None:
+    """The parameters that were applied: without fields of newer releases."""
+    if not request.HasField("parameters"):
+        return None
+    request.parameters.DiscardUnknownFields()
+    return request.parameters
 
 
 _Consistent = (

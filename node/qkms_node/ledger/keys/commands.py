@@ -27,7 +27,7 @@ class NewVersion(msgspec.Struct, frozen=True):
 class CreateKey(Mutation, frozen=True, tag="create_key"):
     """Creates a key with version 1 active, or without any version (`new` is None).
 
-    `required_context`, `allow_leases`, `transit`, `kmip`: as in KeyRecord. `names_checked`: as in ChangeObject.
+    `names_checked`: as in ChangeObject. The other fields are as in KeyRecord.
     """
 
     key_id: str
@@ -48,6 +48,7 @@ class CreateKey(Mutation, frozen=True, tag="create_key"):
     transit: TransitRecord | msgspec.UnsetType = msgspec.UNSET
     kmip: KmipRecord | msgspec.UnsetType = msgspec.UNSET
     names_checked: int | msgspec.UnsetType = msgspec.UNSET
+    allow_older_versions: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class KeyChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -67,6 +68,7 @@ class KeyChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     required_context: tuple[str, ...] | None = None
     allow_leases: bool | None = None
     creator: str | None = None
+    allow_older_versions: bool | None = None
 
 
 class UpdateKey(Mutation, frozen=True, tag="update_key"):

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from msgspec import UnsetType
 from msgspec.structs import replace
 
-from qkms_node.keys.algorithms import ALGORITHMS, SYMMETRIC
+from qkms_node.keys.algorithms import ALGORITHMS, MACS, SIGNATURES, SYMMETRIC
 from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.commands import NewVersion
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
@@ -84,6 +84,18 @@ def require_leases_fit(key_id: str, algorithm: str, allowed: bool | UnsetType | 
             f"keys/{key_id} has algorithm {algorithm}, whose keys cannot be leased",
             algorithm=algorithm,
             operation="lease",
+            operations=", ".join(ALGORITHMS[algorithm].operations),
+        )
+
+
+def require_older_versions_fit(key_id: str, algorithm: str, allowed: bool | UnsetType | None) -> None:
+    """Refuses the use of older versions if the key's algorithm neither signs nor computes MACs."""
+    if allowed and algorithm not in SIGNATURES and algorithm not in MACS:
+        raise Refusal(
+            "ALGORITHM_UNSUITABLE",
+            f"keys/{key_id} has algorithm {algorithm}; allow_older_versions is for signatures and MACs",
+            algorithm=algorithm,
+            operation="allow older versions",
             operations=", ".join(ALGORITHMS[algorithm].operations),
         )
 

@@ -109,6 +109,8 @@ class KeyRecord(Record, frozen=True):
     The later fields need cluster version 9. `creator`: the principal that created the key.
     `purge_ms`: when a key that was discarded at `delete_ms` is erased (`discarding`).
     `run_starts`: the numbers of imported versions that follow a gap (see `numbers`).
+    The fields after `kmip` need cluster version 10. `allow_older_versions`: superseded versions sign and compute
+    MACs if a call names them, except the `revoked` ones, which DeactivateVersion has ended.
     """
 
     key_id: str
@@ -142,6 +144,8 @@ class KeyRecord(Record, frozen=True):
     transit: TransitRecord | msgspec.UnsetType = msgspec.UNSET
     run_starts: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
     kmip: KmipRecord | msgspec.UnsetType = msgspec.UNSET
+    allow_older_versions: bool | msgspec.UnsetType = msgspec.UNSET
+    revoked: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class WrappingRecord(Record, frozen=True):

@@ -29,6 +29,7 @@ from qkms_node.ledger.keys.conditions import (
     require_grade,
     require_leases_fit,
     require_none_staged,
+    require_older_versions_fit,
     require_primary,
     require_revision,
     require_rotatable,
@@ -50,7 +51,7 @@ ROTATE = "rotate"
 EXPIRE_IMPORT = "expire_import"
 _SETTINGS = [name for name in KeyRecord.__struct_fields__ if name in CreateKey.__struct_fields__]
 """Fields that a new key copies from the command that creates it."""
-_OMITTED_IF_EMPTY = ("required_context", "allow_leases")
+_OMITTED_IF_EMPTY = ("required_context", "allow_leases", "allow_older_versions")
 
 
 @applies(CreateKey)
@@ -66,6 +67,7 @@ def create_key(state: State, command: CreateKey) -> Outcome:
         raise Refusal("KEY_EXISTS", f"{name} {was}; choose another key_id", name=name)
     require_context_fits(command.key_id, command.algorithm, command.required_context)
     require_leases_fit(command.key_id, command.algorithm, command.allow_leases)
+    require_older_versions_fit(command.key_id, command.algorithm, command.allow_older_versions)
     version, number = None, 0
     if command.new is not None:
         if command.transit:  # or an `encrypt` that is under way would bring a disabled mount back
@@ -277,6 +279,7 @@ def check_changes(state: State, key: KeyRecord, changes: KeyChanges) -> None:
     """Refuses settings that do not fit the key."""
     require_context_fits(key.key_id, key.algorithm, changes.required_context)
     require_leases_fit(key.key_id, key.algorithm, changes.allow_leases)
+    require_older_versions_fit(key.key_id, key.algorithm, changes.allow_older_versions)
     if changes.rotation_period_ms:
         require_rotatable(key)
     for bound, number in (("min_decrypt", changes.min_decrypt), ("min_encrypt", changes.min_encrypt)):

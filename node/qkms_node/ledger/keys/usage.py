@@ -5,13 +5,15 @@ signing, deriving for new use) has stricter conditions than processing data that
 already protected.
 """
 
+from collections.abc import Iterator
 from enum import Enum
 
 from qkms_node.keys.grade import Grade, satisfies
 from qkms_node.ledger.keys.conditions import require_enabled, require_primary
+from qkms_node.ledger.keys.numbers import first_number, iterate_numbers
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS, ENCRYPTS
-from qkms_node.ledger.kmip.labels import is_object
+from qkms_node.ledger.kmip.labels import DEACTIVATED, is_object
 from qkms_node.ledger.roots.provenance import require_version, requirements_of
 from qkms_node.ledger.state import Refusal, State
 
@@ -51,6 +53,28 @@ def require_recent(key: KeyRecord, version: VersionRecord, use: Use) -> None:
             f"the least version that may {use.value}",
             least=least,
         )
+
+
+def require_unrevoked(state: State, key: KeyRecord, number: int) -> None:
+    """Refuses a version that KMIP has revoked with VERSION_DISABLED.
+
+    Before cluster version 10, only a label recorded that; KMIP knows only the first version of a key.
+    """
+    if number in (key.revoked or ()) or (DEACTIVATED in key.labels and number == first_number(state, key.key_id)):
+        raise Refusal(
+            "VERSION_DISABLED",
+            f"keys/{key.key_id}/versions/{number} was revoked over KMIP: it only verifies; use a newer version",
+            state=VersionState.DEACTIVATED.name,
+        )
+
+
+def iterate_searched(state: State, key: KeyRecord) -> Iterator[int]:
+    """Yields the superseded versions whose MACs an index may hold, in ascending order, usable or not."""
+    for number in iterate_numbers(state, key.key_id, max(key.min_decrypt, key.min_encrypt) - 1):
+        version = state.versions[key.key_id, number]
+        is_gone = version.state in (VersionState.DESTROY_SCHEDULED, VersionState.DESTROYED)
+        if number < key.primary and version.activate_ms and not is_gone:
+            yield number
 
 
 def require_demands_met(state: State, key: KeyRecord, version: VersionRecord) -> None:

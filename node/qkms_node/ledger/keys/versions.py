@@ -19,6 +19,7 @@ from qkms_node.ledger.keys.conditions import public, require_unprotected
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.rules import deactivate
 from qkms_node.ledger.keys.transitions import Step, next_state
+from qkms_node.ledger.members.cluster_version import SERVICES, cluster_version
 from qkms_node.ledger.records import EventType
 from qkms_node.ledger.registry import applies
 from qkms_node.ledger.schedule import cancel
@@ -35,10 +36,18 @@ def deactivate_version(state: State, command: DeactivateVersion) -> Outcome:
     """
     key = state.key(command.key_id)
     version = state.version(command.key_id, command.version)
+    return end_use(state, key, version, revokes=cluster_version(state) >= SERVICES)
+
+
+def end_use(state: State, key: KeyRecord, version: VersionRecord, *, revokes: bool) -> Outcome:
+    """Deactivates a version. `revokes`: `allow_older_versions` does not bring it back into use."""
     target = require_transition(key, version, Step.DEACTIVATE)
-    if key.deactivate_ms or key.primary != version.version:
+    changed = key if key.deactivate_ms or key.primary != version.version else deactivate(state, key)
+    if revokes:
+        changed = replace(changed, revoked=tuple(sorted({*(key.revoked or ()), version.version})))
+    if changed == key:
         return Outcome(state.revision, note="already deactivated", key=key, version=public(version))
-    return store(state, deactivate(state, key), replace(version, state=target))
+    return store(state, changed, replace(version, state=target))
 
 
 @applies(DisableVersion)

@@ -135,6 +135,10 @@ def _needs_services(command: AnyCommand) -> bool:
             return True
         case CreateToken():
             return bool(command.certificate and command.certificate.platform)
+        case CreateKey():
+            return bool(command.allow_older_versions)
+        case UpdateKey(changes=changes):
+            return changes.allow_older_versions is not None
         case _:
             return False
 

@@ -6,7 +6,7 @@ from a key for encryption may use it, so there `crypto.derive` suffices as well.
 
 from hmac import compare_digest
 
-from qkms_node.errors import InvalidField
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.keys.algorithms import MACS, SYMMETRIC, WITH_HMAC_KEY
 from qkms_node.keys.data import HMAC_CONTEXT
 from qkms_node.keys.errors import InputRefused
@@ -21,6 +21,10 @@ from qkms_node.service.crypto.formats import has_vault_format
 from qkms_node.service.keys.versions import Selection, Usable
 from qkms_node.service.ledger.freshness import Consistency
 
+MAX_SEARCHED = 100
+"""The maximum number of versions in one call of `mac_all`."""
+_REINDEX = "index the data again with the primary version, and raise the key's min_encrypt_version"
+
 
 class Macs(KeyUseCases):
     """Computes and verifies MACs. `hash_name`: one of HASHES; empty: that of the key. Methods raise QkmsError."""
@@ -28,10 +32,41 @@ class Macs(KeyUseCases):
     def mac(
         self, principal: str, key_id: str, number: int, data: bytes, wanted: Consistency | None
     ) -> tuple[bytes, VersionRecord, Consistency]:
-        """Computes a MAC with the primary version, which must be `number` unless that is 0."""
+        """Computes a MAC with version `number`; 0: the primary one."""
         selection, effective = self._admit(principal, "crypto.mac", key_id, number, wanted)
-        used = self._versions.to_protect(selection, MACS, "mac")
+        used = self._versions.to_sign(selection, MACS, "mac")
         return _compute_mac(used, data, ""), used.version, effective
+
+    def mac_all(
+        self, principal: str, key_id: str, data: bytes, wanted: Consistency | None
+    ) -> tuple[list[tuple[bytes, VersionRecord]], Consistency]:
+        """Computes the MACs that an index may hold, newest first.
+
+        Fails if one of the versions cannot be used: without its MAC, a search would silently miss rows.
+        """
+        selection, effective = self._admit(principal, "crypto.mac", key_id, 0, wanted)
+        primary = self._versions.to_protect(selection, MACS, "mac")
+        if not primary.key.allow_older_versions:
+            advice = f"set it with `qkms keys update {key_id} --allow-older-versions`"
+            raise InvalidField("all_versions", f"needs allow_older_versions on keys/{key_id}; {advice}")
+        older = self._versions.list_searched(primary.key, MAX_SEARCHED)
+        if len(older) == MAX_SEARCHED:
+            raise InvalidField(
+                "all_versions", f"is limited to {MAX_SEARCHED} versions, and keys/{key_id} has more; {_REINDEX}"
+            )
+        macs = [(_compute_mac(primary, data, ""), primary.version)]
+        for number in reversed(older):
+            selection = self._versions.select(key_id, number)
+            if selection.grade != primary.version.grade:  # rules may depend on it
+                self._admit(principal, "crypto.mac", key_id, number, wanted)
+            try:
+                used = self._versions.to_sign(selection, MACS, "mac")
+            except QkmsError as error:
+                if error.code.startswith("VERSION_"):
+                    error.message += f"; to search without it, {_REINDEX}"
+                raise
+            macs.append((_compute_mac(used, data, ""), used.version))
+        return macs, effective
 
     def verify(
         self, principal: str, key_id: str, number: int, data: bytes, mac: bytes, wanted: Consistency | None

@@ -13,7 +13,8 @@ from qkms_node.keys.algorithms import SIGNATURES, WITH_PUBLIC_KEY
 from qkms_node.keys.errors import InputRefused
 from qkms_node.keys.hashes import HASHES
 from qkms_node.keys.pkcs8 import subject_public_key
-from qkms_node.keys.scheme import SignatureOptions, SignatureScheme
+from qkms_node.keys.rsa import RsaGeneral, RsaPss
+from qkms_node.keys.scheme import PSS, SignatureOptions, SignatureScheme
 from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.signing import Ed25519
 from qkms_node.keys.transit_signatures import TransitOptions, choose_to_sign, choose_to_verify, verify_any
@@ -49,9 +50,9 @@ class Signing(KeyUseCases):
         manner: SignatureOptions,
         wanted: Consistency | None,
     ) -> tuple[bytes, VersionRecord, Consistency]:
-        """Signs with the primary version, which must be `number` unless that is 0."""
+        """Signs with version `number`; 0: the primary one."""
         selection, effective = self._admit(principal, "crypto.sign", key_id, number, wanted)
-        used = self._versions.to_protect(selection, SIGNATURES, "sign")
+        used = self._versions.to_sign(selection, SIGNATURES, "sign")
         _check(used, message, manner)
         signature = self._compute(principal, used, "sign", used.scheme.sign, used.material, message, manner)
         return signature, used.version, effective
@@ -148,6 +149,15 @@ def _check(used: Usable[SignatureScheme], message: bytes, manner: SignatureOptio
         used.scheme.check(message, manner)
     except InputRefused as error:
         raise InvalidField(error.field, error.problem) from error
+    if isinstance(used.scheme, RsaPss) and not isinstance(used.scheme, RsaGeneral):
+        own = {"hash_algorithm": used.scheme.hash_name, "padding": PSS, "salt_length": used.scheme.digest_bytes}
+        for (field, value), given in zip(
+            own.items(), (manner.hash_name, manner.padding, manner.salt), strict=True
+        ):
+            if given not in (value, "", None):
+                raise InvalidField(
+                    field, f"is fixed for {used.key.algorithm}; to choose it, use RSA_2048, RSA_3072 or RSA_4096"
+                )
 
 
 def _derive(used: Usable[SignatureScheme], context: bytes) -> VersionSecret | None:

@@ -9,6 +9,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Generic, TypeVar
 
 from qkms_node.errors import InvalidField, QkmsError
@@ -19,7 +20,14 @@ from qkms_node.keys.secret import VersionSecret
 from qkms_node.keys.version import VersionBinding, check_version, unwrap_version
 from qkms_node.ledger.keys.records import KeyRecord, VersionRecord, VersionState
 from qkms_node.ledger.keys.transitions import DECRYPTS
-from qkms_node.ledger.keys.usage import Use, require_demands_met, require_recent, version_for
+from qkms_node.ledger.keys.usage import (
+    Use,
+    iterate_searched,
+    require_demands_met,
+    require_recent,
+    require_unrevoked,
+    version_for,
+)
 from qkms_node.ledger.kmip.records import Restrictions
 from qkms_node.ledger.members.cluster_version import cluster_version
 from qkms_node.service.keys.restrictions import RETRIEVALS, find_restrictions, require_permitted
@@ -191,6 +199,21 @@ class Versions:
         if used.restrictions is not None:
             require_permitted(used.key, used.restrictions, operation, time.time(), protects=True)
         return used
+
+    def to_sign(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
+        """Like `to_protect`, for signatures and MACs: the key may allow superseded versions. Raises QkmsError."""
+        key = selection.key
+        if key is None or not key.allow_older_versions or selection.number in (0, key.primary):
+            return self.to_protect(selection, family, operation)
+        used = self.to_protect_with(selection, family, operation)
+        with self._store.view() as state:
+            require_unrevoked(state, key, used.version.version)
+        return used
+
+    def list_searched(self, key: KeyRecord, limit: int) -> list[int]:
+        """Up to `limit` superseded versions whose MACs an index may hold, in ascending order."""
+        with self._store.view() as state:
+            return list(islice(iterate_searched(state, key), limit))
 
     def to_process(self, selection: Selection, family: Mapping[str, S], operation: str) -> Usable[S]:
         """Returns the version that the caller names, for decrypting, verifying and the like. Raises QkmsError."""

@@ -123,5 +123,7 @@ def _withdraws(state: State, command: c.ClientCommand) -> bool:
     if key is not None and labels.keys() - key.labels.keys() == {DEACTIVATED}:  # KMIP's Revoke
         return command.changes == c.KeyChanges(labels=labels)
     # An update of nothing but the settings that can restrict the use of a key.
-    restrictions = dict.fromkeys(("min_decrypt", "min_encrypt", "allow_leases", "allow_compromised_decrypt"))
+    restrictions = dict.fromkeys(
+        ("min_decrypt", "min_encrypt", "allow_leases", "allow_compromised_decrypt", "allow_older_versions")
+    )
     return replace(command.changes, **restrictions) == c.KeyChanges()

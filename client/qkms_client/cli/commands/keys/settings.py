@@ -123,6 +123,7 @@ SETTINGS = (
     ),
     _flag("deletion_protection", "Refuse to destroy the key's versions."),
     _flag("allow_leases", "Let services lease the key, to encrypt and decrypt locally."),
+    _flag("allow_older_versions", "Let a superseded version sign and compute MACs if a call names it."),
     _flag("allow_compromised_decrypt", "Let compromised versions still decrypt."),
     Setting(
         "creator",

@@ -27,6 +27,7 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
             f"{k.max_qber:.2%}" if k.max_qber else None,
             ",".join(k.required_context) or None,
             "yes" if k.allow_leases else None,
+            "yes" if k.allow_older_versions else None,
             k.creator,
             _labels(k),
         )
@@ -46,6 +47,7 @@ def show_keys(settings: Settings, keys: list[Key], *, single: bool = False) -> N
         "max QBER",
         "required context",
         "leases",
+        "older versions",
         "creator",
         "labels",
     )

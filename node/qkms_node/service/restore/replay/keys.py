@@ -304,7 +304,7 @@ class KeyReplay:
         trace.lost_primary, trace.was_rotated, trace.stops = number, was_rotated, set()
         if key.primary and self._state.versions[key.key_id, key.primary].state is not VersionState.DESTROYED:
             self._note(trace, key.primary)
-            versions.deactivate_version(self._state, c.DeactivateVersion(_NOBODY, key.key_id, key.primary))
+            versions.end_use(self._state, key, self._state.versions[key.key_id, key.primary], revokes=False)
 
     def _resume(self, trace: _Trace, findings: Findings) -> None:
         """For a key that was encrypting with a lost version."""
