@@ -1,20 +1,20 @@
-"""Encrypts and decrypts whole files in the age format. A new file appears only once it is complete."""
+"""Encrypts, decrypts and rewraps whole files in the age format. A new file appears only once it is complete."""
 
-import os
-import secrets
-from collections.abc import Iterator
-from contextlib import contextmanager
+import errno
+import stat
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
-from qkms_client.age.payload import Progress, decrypt_payload, encrypt_payload, read_header
+from qkms_client.age.armor import ArmorWriter
+from qkms_client.age.header import encode_header, read_header
+from qkms_client.age.payload import Progress, copy_payload, decrypt_payload, encrypt_payload
+from qkms_client.age.recipients import MAX_RECIPIENTS, Recipient, find_recipients, is_ours
+from qkms_client.age.replacing import Original, open_replacement
 from qkms_client.age.stanzas import Stanza
 from qkms_client.errors import FileRejected
-
-STANZA = "qkms"
-"""Type of the stanza with the file key, encrypted by a key of the cluster; its argument is the key's name."""
-AAD = b"age-encryption.org/v1"
-"""Additional authenticated data of that ciphertext: no other ciphertext of the key passes for a file key."""
+from qkms_client.types.files import FileRecipient, SealedFile
 
 File = str | Path | BinaryIO
 
@@ -23,61 +23,108 @@ def ignore_progress(_: int) -> None:
     """Ignores the progress."""
 
 
-def encrypt_file(source: File, target: File, file_key: bytes, name: str, wrapped: bytes, done: Progress) -> None:
-    """Encrypts `source`. `wrapped`: the file key, encrypted by the key `name`. Raises OSError."""
-    with _open_source(source) as plain, _open_target(target) as encrypted:
-        encrypt_payload(plain, encrypted, file_key, [Stanza((STANZA, name), wrapped)], done)
+def encrypt_file(
+    source: File, target: File, file_key: bytes, stanzas: Sequence[Stanza], armor: bool, done: Progress
+) -> None:
+    """Encrypts `source`. Raises OSError."""
+    with _open_source(source) as plain, _open_target(target) as stream, _encode(stream, armor) as write:
+        write(encode_header(stanzas, file_key))
+        encrypt_payload(plain, write, file_key, done)
+
+
+def inspect_file(source: File) -> SealedFile:
+    """Reads only the header. Raises OSError, FileRejected."""
+    with _open_source(source) as stream:
+        header, _ = read_header(stream)
+    recipients = tuple(FileRecipient(each.key, each.version) for each in find_recipients(header.stanzas))
+    others = tuple(stanza.args[0] for stanza in header.stanzas if not is_ours(stanza))
+    return SealedFile(recipients, others, header.armored)
 
 
 class EncryptedFile:
-    """An encrypted file whose header has been read. Raises OSError, FileRejected."""
+    """An encrypted file whose header has been read. Raises OSError, FileRejected.
 
-    def __init__(self, source: File) -> None:
-        self._context = _open_source(source)
-        self._source = self._context.__enter__()
-        try:
-            stanzas, self._covered, self._mac = read_header(self._source)
-            ours = [stanza for stanza in stanzas if stanza.args[0] == STANZA and len(stanza.args) == 2]
-            if not ours:
-                kinds = ", ".join(stanza.args[0][:32] for stanza in stanzas[:8])
+    `in_place`: a rewrap will replace the file that the path `source` leads to.
+    """
+
+    def __init__(self, source: File, *, in_place: bool = False) -> None:
+        path = _resolve_regular_file(source) if in_place else None
+        with ExitStack() as stack:
+            stream = stack.enter_context(_open_source(path or source))
+            self._original = None if path is None else Original(path, stream.fileno())
+            self._header, self._payload = read_header(stream)
+            self.recipients = find_recipients(self._header.stanzas)
+            if not self.recipients:
+                kinds = ", ".join(stanza.args[0][:32] for stanza in self._header.stanzas[:8])
                 raise FileRejected(f"no key of a cluster decrypts this file; it is for: {kinds or 'nobody'}")
-        except BaseException:
-            self.close()
-            raise
-        self.name, self.wrapped = ours[0].args[1], ours[0].body
+            self._stack = stack.pop_all()
 
-    def write(self, target: File, file_key: bytes, done: Progress) -> None:
+    @property
+    def other_links(self) -> int:
+        """The number of hard links that a rewrap in place leaves as they are."""
+        return 0 if self._original is None else self._original.status.st_nlink - 1
+
+    def select(self, key: str) -> list[Recipient]:
+        """The stanzas with this key's name. Raises FileRejected if there is none, or too many."""
+        found = [each for each in self.recipients if each.key == key]
+        if not found:
+            keys = ", ".join(dict.fromkeys(each.key for each in self.recipients[:8]))
+            error = FileRejected(f"the file is not sealed under {key}, but under {keys}")
+            error.advice = "name one of the file's keys"
+            raise error
+        if len(found) > MAX_RECIPIENTS:
+            raise FileRejected(f"the file has {len(found)} stanzas for {key}; the limit is {MAX_RECIPIENTS}")
+        return found
+
+    def decrypt(self, target: File, file_key: bytes, done: Progress) -> None:
         """Decrypts the content. Raises OSError, FileRejected; what a stream got by then must be discarded."""
+        self._header.verify(file_key)
         with _open_target(target) as plain:
-            decrypt_payload(self._source, plain, file_key, self._covered, self._mac, done)
+            decrypt_payload(self._payload, plain.write, file_key, done)
+
+    def rewrite(self, target: File, file_key: bytes, replaced: Mapping[int, Stanza], done: Progress) -> None:
+        """Writes the file with other stanzas at these indexes, and the same payload. Raises as `decrypt` does."""
+        self._header.verify(file_key)
+        stanzas = [replaced.get(index, stanza) for index, stanza in enumerate(self._header.stanzas)]
+        original = self._original
+        opening = _open_target(target) if original is None else open_replacement(original.path, original)
+        with opening as stream, _encode(stream, self._header.armored) as write:
+            write(encode_header(stanzas, file_key))
+            copy_payload(self._payload, write, file_key, done)
 
     def close(self) -> None:
         """Closes the file, unless it was given as a stream."""
-        self._context.__exit__(None, None, None)
+        self._stack.close()
+
+
+def is_same_path(source: File, target: File) -> bool:
+    """Whether both are paths, and lead to the same name."""
+    paths = [Path(file).resolve() for file in (source, target) if isinstance(file, str | Path)]
+    return len(paths) == 2 and paths[0] == paths[1]
+
+
+def _resolve_regular_file(source: File) -> Path:
+    if not isinstance(source, str | Path):
+        raise ValueError("a stream cannot be rewrapped in place; pass a target")
+    if not stat.S_ISREG(Path(source).stat().st_mode):
+        raise OSError(errno.EINVAL, "only a regular file can be rewrapped in place", str(source))
+    return Path(source).resolve()
+
+
+def _open_source(file: File) -> AbstractContextManager[BinaryIO]:
+    return Path(file).open("rb") if isinstance(file, str | Path) else nullcontext(file)
+
+
+def _open_target(file: File) -> AbstractContextManager[BinaryIO]:
+    return open_replacement(Path(file)) if isinstance(file, str | Path) else nullcontext(file)
 
 
 @contextmanager
-def _open_source(file: File) -> Iterator[BinaryIO]:
-    if isinstance(file, str | Path):
-        with Path(file).open("rb") as stream:
-            yield stream
-    else:
-        yield file
-
-
-@contextmanager
-def _open_target(file: File) -> Iterator[BinaryIO]:
-    """Writes to a temporary file beside `file`, which replaces it at the end."""
-    if not isinstance(file, str | Path):
-        yield file
+def _encode(stream: BinaryIO, armor: bool) -> Iterator[Callable[[bytes], object]]:
+    """Yields a function that writes to the stream, in armor or as it is."""
+    if not armor:
+        yield stream.write
         return
-    target = Path(file)
-    temporary = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
-    try:
-        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
-            yield stream
-            stream.flush()
-            os.fsync(stream.fileno())
-        temporary.replace(target)
-    finally:
-        temporary.unlink(missing_ok=True)
+    writer = ArmorWriter(stream)
+    yield writer.write
+    writer.finish()

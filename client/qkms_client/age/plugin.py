@@ -9,38 +9,54 @@ $QKMS_PROFILE, or the default file.
 
 import os
 import sys
-from collections import Counter
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import cache
 from pathlib import Path
 from typing import BinaryIO
 
 from qkms_client.age import bech32
-from qkms_client.age.files import AAD, STANZA
+from qkms_client.age.recipients import AAD, STANZA, Attempts, Recipient, build_stanza, find_recipients
 from qkms_client.age.stanzas import Stanza, read_stanza
 from qkms_client.errors import QkmsError
 from qkms_client.profile import VARIABLE
 from qkms_client.sync.client import Client
+from qkms_client.types import Grade
 from qkms_client.types.names import key_name
 
 PREFIX = f"age1{STANZA}"
-USAGE = """age-plugin-qkms KEY prints the recipient with which `age -r` encrypts to a key of the cluster:
+LABEL = "postquantum"
+"""age mixes a recipient that sends this label only with others that do, and never says which others there are. So
+the recipient itself asks for the label, after the key's name and a space."""
+OPTION = "--post-quantum"
+USAGE = f"""Usage: age-plugin-qkms [{OPTION}] KEY
+
+Prints the recipient with which `age -r` encrypts to a key of the cluster:
 
   age -r "$(age-plugin-qkms backups)" -o dump.sql.age dump.sql
   age -d -j qkms dump.sql.age > dump.sql
+
+age does not mix post-quantum recipients (age1pq1...) with classic ones (age1..., SSH keys). With {OPTION}
+the recipient counts as post-quantum, and without it as classic. The encryption is the same.
 """
+_POST_QUANTUM_GRADES = (Grade.PQC, Grade.QKD, Grade.QKD_PQC)
+
+Connect = Callable[[], Client]
 
 
-def recipient(key: str) -> str:
+def recipient(key: str, *, post_quantum: bool = False) -> str:
     """The text that names a key of the cluster to `age`."""
-    return bech32.encode(PREFIX, key_name(key).encode())
+    return bech32.encode(PREFIX, (f"{key_name(key)} {LABEL}" if post_quantum else key_name(key)).encode())
 
 
-def key_of(text: str) -> str:
+def parse_recipient(text: str) -> tuple[str, bool]:
     """The inverse of `recipient`. Raises ValueError."""
     prefix, data = bech32.decode(text)
     if prefix != PREFIX:
         raise ValueError(f"it is for another plugin: {prefix}")
-    return data.decode()
+    key = data.decode().removesuffix(f" {LABEL}")
+    return key, key != data.decode()
 
 
 class Connection:
@@ -72,52 +88,80 @@ class Connection:
         return line.rstrip(b"\n")
 
 
-def wrap(client: Client, connection: Connection) -> None:
-    """recipient-v1: encrypts each file key to each recipient."""
-    names, file_keys = [], []
-    for stanza in connection.read_phase():
-        if stanza.args[0] == "add-recipient":
-            names.append(stanza.args[1])
-        elif stanza.args[0] == "wrap-file-key":
-            file_keys.append(stanza.body)
-    for number, name in enumerate(names):
-        for file, file_key in enumerate(file_keys):
-            try:
-                key = key_of(name)
-                encrypted = client.encrypt(key, file_key, aad=AAD)
-            except (QkmsError, ValueError) as error:
-                connection.send("error", "recipient", str(number), body=str(error).encode())
-                break
-            connection.send("recipient-stanza", str(file), STANZA, key, body=encrypted.ciphertext)
-    connection.send("done")
-
-
-def unwrap(client: Client, connection: Connection) -> None:
-    """identity-v1: decrypts the file key of each file that has a stanza of ours."""
-    stanzas = [stanza for stanza in connection.read_phase() if stanza.args[0] == "recipient-stanza"]
-    numbers: Counter[str] = Counter()
-    decrypted: set[str] = set()
-    for stanza in stanzas:
-        _, file, kind, *rest = stanza.args
-        number, numbers[file] = numbers[file], numbers[file] + 1
-        if kind != STANZA or len(rest) != 1 or file in decrypted:
-            continue
+def wrap(connect: Connect, connection: Connection) -> None:
+    """recipient-v1: encrypts each file key to each recipient. After an error, it sends no stanza."""
+    commands = _read_commands(connection)
+    if commands["add-identity"]:
+        advice = b"an identity names no key; use -r with the output of: age-plugin-qkms KEY"
+        connection.send("error", "identity", "0", body=advice)
+        return
+    wrapped: list[tuple[int, Stanza]] = []
+    labelled: set[bool] = set()
+    for number, added in enumerate(commands["add-recipient"]):
         try:
-            file_key = client.decrypt(rest[0], stanza.body, aad=AAD).plaintext
+            key, post_quantum = parse_recipient(" ".join(added.args))
+            labelled.add(post_quantum)
+            if len(labelled) > 1 and commands["extension-labels"]:
+                raise ValueError(f"create all recipients of a file with {OPTION}, or none")
+            for file, command in enumerate(commands["wrap-file-key"]):
+                wrapped.append((file, _wrap_file_key(connect(), key, command.body, post_quantum)))
+        except (QkmsError, ValueError) as error:
+            connection.send("error", "recipient", str(number), body=str(error).encode())
+            return
+    if True in labelled and commands["extension-labels"]:
+        connection.send("labels", LABEL)
+    for file, stanza in wrapped:
+        connection.send("recipient-stanza", str(file), *stanza.args, body=stanza.body)
+
+
+def _wrap_file_key(client: Client, key: str, file_key: bytes, post_quantum: bool) -> Stanza:
+    """Only symmetric keys accept AAD, and none is shorter than the file key. So the origin of the key decides
+    whether the stanza is post-quantum.
+    """
+    encrypted = client.encrypt(key, file_key, aad=AAD)
+    if post_quantum and encrypted.grade not in _POST_QUANTUM_GRADES:
+        raise ValueError(
+            f"version {encrypted.version} of {key} has the grade {encrypted.grade}, so it is not known to be "
+            f"post-quantum; rotate the key, or create the recipient without {OPTION}"
+        )
+    return build_stanza(key, encrypted.ciphertext)
+
+
+def unwrap(connect: Connect, connection: Connection) -> None:
+    """identity-v1: decrypts the file key of each file with any stanza of ours.
+
+    age gives up at the first error, so one is sent only after all stanzas of the file have failed.
+    """
+    files: defaultdict[str, list[Stanza]] = defaultdict(list)
+    for command in _read_commands(connection)["recipient-stanza"]:
+        if command.args:
+            files[command.args[0]].append(Stanza(command.args[1:], command.body))
+    for file, stanzas in files.items():
+        if recipients := find_recipients(stanzas):
+            try:
+                file_key = _unwrap_file_key(connect(), recipients)
+            except QkmsError as error:
+                connection.send("error", "stanza", file, str(recipients[0].index), body=str(error).encode())
+            else:
+                connection.send("file-key", file, body=file_key)
+
+
+def _unwrap_file_key(client: Client, recipients: list[Recipient]) -> bytes:
+    attempts = Attempts(recipients, client.profile.timeout_s)
+    for each, seconds in attempts:
+        try:
+            return client.decrypt(each.key, each.ciphertext, aad=AAD, timeout=seconds).plaintext
         except QkmsError as error:
-            connection.send("error", "stanza", file, str(number), body=str(error).encode())
-            continue
-        decrypted.add(file)
-        connection.send("file-key", file, body=file_key)
-    connection.send("done")
+            attempts.record(each, error)
+    raise attempts.build_error()
 
 
-def refuse(connection: Connection, reason: str) -> None:
-    """Responds to either state machine with an error, which `age` shows."""
-    for _ in connection.read_phase():
-        pass
-    connection.send("error", "internal", body=reason.encode())
-    connection.send("done")
+def _read_commands(connection: Connection) -> defaultdict[str, list[Stanza]]:
+    """The stanzas of the first phase by their command, which is taken off their arguments."""
+    commands: defaultdict[str, list[Stanza]] = defaultdict(list)
+    for stanza in connection.read_phase():
+        commands[stanza.args[0]].append(Stanza(stanza.args[1:], stanza.body))
+    return commands
 
 
 def find_profile() -> Path | None:
@@ -133,25 +177,29 @@ def find_profile() -> Path | None:
 
 def main() -> int:
     """Runs the state machine that `age` asks for, or prints a recipient."""
-    [*arguments] = sys.argv[1:]
+    arguments = sys.argv[1:]
     machines = {"--age-plugin=recipient-v1": wrap, "--age-plugin=identity-v1": unwrap}
-    if len(arguments) != 1 or arguments[0] in ("-h", "--help"):
-        print(USAGE, end="", file=sys.stdout if arguments in (["-h"], ["--help"]) else sys.stderr)
-        return 0 if len(arguments) == 1 else 2
-    machine = machines.get(arguments[0])
-    if machine is None:
-        print(recipient(arguments[0]))
+    if len(arguments) == 1 and arguments[0] in machines:
+        return _serve(machines[arguments[0]])
+    if arguments in (["-h"], ["--help"]):
+        print(USAGE, end="")
         return 0
+    keys = [argument for argument in arguments if argument != OPTION]
+    if len(keys) != 1 or keys[0].startswith("-"):
+        print(USAGE, end="", file=sys.stderr)
+        return 2
+    print(recipient(keys[0], post_quantum=OPTION in arguments))
+    return 0
+
+
+def _serve(machine: Callable[[Connect, Connection], None]) -> int:
+    """Loads the profile on first use: a file without a stanza of ours is left to age's other identities."""
     connection = Connection(sys.stdin.buffer, sys.stdout.buffer)
     try:
-        try:
-            client = Client.from_profile(find_profile())
-        except QkmsError as error:
-            refuse(connection, str(error))
-            return 1
-        with client:
-            machine(client, connection)
-    except (QkmsError, EOFError) as error:
+        with ExitStack() as stack:
+            machine(cache(lambda: stack.enter_context(Client.from_profile(find_profile()))), connection)
+            connection.send("done")
+    except (QkmsError, EOFError, BrokenPipeError) as error:
         print(f"age-plugin-qkms: {error}", file=sys.stderr)
         return 1
     return 0

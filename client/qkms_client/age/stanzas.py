@@ -2,6 +2,7 @@
 
 import base64
 import binascii
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -11,6 +12,7 @@ COLUMNS = 64
 MAX_LINE = 4_096
 MAX_LINES = 4_096
 _START = b"-> "
+_ARGUMENTS = re.compile(rb"[!-~]+(?: [!-~]+)*")
 
 
 @dataclass(frozen=True, repr=False)
@@ -31,10 +33,9 @@ def read_stanza(first: bytes, line: Callable[[], bytes]) -> Stanza:
     """Reads the stanza that begins with the line `first`; `line` returns the next one. Raises FileRejected."""
     if not first.startswith(_START):
         raise FileRejected("the age header is damaged: a stanza has no arguments")
-    try:
-        args = tuple(first[len(_START) :].decode("ascii").split(" "))
-    except UnicodeDecodeError:
-        raise FileRejected("the age header is damaged: arguments that are not ASCII") from None
+    if not _ARGUMENTS.fullmatch(first, len(_START)):
+        raise FileRejected("the age header is damaged: arguments that are empty or not printable ASCII")
+    args = tuple(first[len(_START) :].decode("ascii").split(" "))
     text = bytearray()
     for _ in range(MAX_LINES):
         part = line()

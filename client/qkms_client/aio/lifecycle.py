@@ -286,6 +286,9 @@ class AsyncLifecycleCalls(AsyncRunner):
         needed it, the next call schedules the destruction with the cluster's grace period; `restore_version`
         reverts that. A member that the profile lacks and that does not respond is left out: check `unreached`.
         Requires `audit.query`. Raises VersionIsPrimary.
+
+        Only calls are checked, so backups and other data that nobody reads meanwhile are lost with the version.
+        Find sealed files with `inspect_file`, and move them with `rewrap_file`.
         """
         ids = (new_request_id(None), new_request_id(None))
         flow = retirement.retire_version(self._rules, key, version, quiet, datetime.now(UTC), ids, timeout)

@@ -22,6 +22,9 @@ COMMANDS = {
     "open-file": LazyCommand(
         "files", "open_file", "Decrypt a file that `seal-file` or `age` encrypted under a key."
     ),
+    "inspect-file": LazyCommand(
+        "inspect_file", "inspect_file", "Count sealed files by the key versions that open them."
+    ),
     "session": LazyCommand("session", "session", "Establish a session key with another service."),
     "links": LazyCommand("links", "links", "Show the state of the quantum links."),
     "root": LazyCommand("root", "root", "Show and rotate the root that wraps all keys."),
@@ -35,7 +38,7 @@ COMMANDS = {
     "audit": LazyCommand("audit", "audit", "Query, export and verify the audit log."),
     "rewrap": LazyCommand("crypto", "rewrap", "Re-encrypt a ciphertext with the key's primary version."),
     "rewrap-file": LazyCommand(
-        "rewrap_file", "rewrap_file", "Re-encrypt a file of ciphertexts with the primary version."
+        "rewrap_file", "rewrap_file", "Move sealed files or ciphertexts to the primary version."
     ),
     "sign": LazyCommand("signing", "sign", "Sign up to 64 KiB, or the digest of a longer message."),
     "verify": LazyCommand("signing", "verify", "Verify a signature."),

@@ -1,39 +1,61 @@
-"""Files of any size, encrypted in the age format under a key of the cluster."""
+"""Files of any size, encrypted in the age format under keys of the cluster."""
 
 # Generated from aio/files.py by `make sync-client`: edit that file.
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO
 
 from qkms_client.age import files
-from qkms_client.age.payload import FILE_KEY_BYTES
+from qkms_client.age.header import FILE_KEY_BYTES
+from qkms_client.age.recipients import (
+    AAD,
+    MAX_RECIPIENTS,
+    Attempts,
+    Deadline,
+    Recipient,
+    build_stanza,
+    combine_errors,
+)
+from qkms_client.consistency import linearizable
+from qkms_client.errors import QkmsError, Retryable
 from qkms_client.sync.crypto import CryptoCalls
-from qkms_client.types import Key
+from qkms_client.types import Encrypted, Key, Rewrapped, RewrappedFile, SealedFile
 from qkms_client.types.names import key_name
 
 
 class FileCalls(CryptoCalls):
-    """Encrypts files locally, in the age format. The cluster sees only the file key, which it wraps or unwraps."""
+    """Encrypts files locally, in the age format. The cluster sees only the file key, which it wraps or unwraps.
+
+    `timeout` limits all calls to the cluster together, but not reading and writing.
+    """
 
     def seal_file(
         self,
-        key: str | Key,
+        key: str | Key | Sequence[str | Key],
         source: str | Path | BinaryIO,
         target: str | Path | BinaryIO,
         *,
         context: Mapping[str, str] | None = None,
+        armor: bool = False,
         done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
-        """Encrypts a file of any size, for `open_file` or `age -d -j qkms`.
+        """Encrypts a file of any size, for `open_file` or `age -d -j qkms`. Of up to 64 keys, each opens it alone.
 
-        `done` is called with the size of each chunk in bytes. A path in `target` is replaced once the file is
-        complete. Raises the same errors as `encrypt`, and OSError.
+        `armor`: writes ASCII text. `done` is called with the size of each chunk in bytes. A path in `target` is
+        replaced once the file is complete. Raises the same errors as `encrypt`, and OSError.
         """
-        file_key = secrets.token_bytes(FILE_KEY_BYTES)
-        wrapped = self.encrypt(key, file_key, context=context, aad=files.AAD, timeout=timeout)
-        self._compute(files.encrypt_file, source, target, file_key, key_name(key), wrapped.ciphertext, done)
+        names = list(dict.fromkeys(map(key_name, [key] if isinstance(key, str | Key) else key)))
+        if not 1 <= len(names) <= MAX_RECIPIENTS:
+            raise ValueError(f"a file is sealed under 1 to {MAX_RECIPIENTS} keys, not {len(names)}")
+        file_key, stanzas = secrets.token_bytes(FILE_KEY_BYTES), []
+        deadline = Deadline(self._choose_timeout(timeout))
+        for name in names:
+            wrapped = self.encrypt(name, file_key, context=context, aad=AAD, timeout=deadline.left)
+            stanzas.append(build_stanza(name, wrapped.ciphertext))
+        self._compute(files.encrypt_file, source, target, file_key, stanzas, armor, done)
 
     def open_file(
         self,
@@ -44,14 +66,105 @@ class FileCalls(CryptoCalls):
         done: Callable[[int], None] = files.ignore_progress,
         timeout: float | None = None,
     ) -> None:
-        """Decrypts a file that `seal_file` or `age` encrypted. The file names its key.
+        """Decrypts a file that `seal_file` or `age` encrypted, binary or armored, with any of its first 64 keys.
 
         A path in `target` is replaced only if the whole file is intact. After an error, discard what was written
-        to a stream. Raises FileRejected, the same errors as `decrypt`, and OSError.
+        to a stream. Raises FileRejected, the same errors as `decrypt`, and OSError. If several keys fail, the
+        message lists them all, and the error is the first for which a retry may help, or else the first.
         """
-        file = self._compute(files.EncryptedFile, source)
-        try:
-            file_key = self.decrypt(file.name, file.wrapped, context=context, aad=files.AAD, timeout=timeout)
-            self._compute(file.write, target, file_key.plaintext, done)
-        finally:
-            file.close()
+        with closing(self._compute(files.EncryptedFile, source)) as file:
+            file_key = self._unwrap_file_key(file.recipients, context, timeout)
+            self._compute(file.decrypt, target, file_key, done)
+
+    def inspect_file(self, source: str | Path | BinaryIO) -> SealedFile:
+        """Reads from a file's header which key versions open it. Makes no call. Raises FileRejected, OSError."""
+        return self._compute(files.inspect_file, source)
+
+    def rewrap_file(
+        self,
+        key: str | Key,
+        source: str | Path | BinaryIO,
+        target: str | Path | BinaryIO | None = None,
+        *,
+        to: str | Key | None = None,
+        context: Mapping[str, str] | None = None,
+        done: Callable[[int], None] = files.ignore_progress,
+        timeout: float | None = None,
+    ) -> RewrappedFile:
+        """Moves a sealed file to the primary version of `key`, or from `key` to the key `to`. Its payload, its
+        armor and its other recipients stay as they are.
+
+        Without `target`, the file is replaced atomically, with the same owner and mode, unless it is already under
+        that version. Requires `crypto.rewrap`, and `crypto.decrypt` because the header's MAC needs the file key;
+        with `to`, `crypto.decrypt` on both keys and `crypto.encrypt` on the new one. Raises FileRejected, also
+        for a file that is not under `key`, the same errors as `rewrap`, and OSError.
+        """
+        old, new = key_name(key), key_name(key if to is None else to)
+        in_place = target is None or self._compute(files.is_same_path, source, target)
+        with closing(self._compute(files.EncryptedFile, source, in_place=in_place)) as file:
+            named = {each.key for each in file.recipients}
+            recipients = file.select(new if old not in named and new in named else old)  # it was moved before
+            deadline = Deadline(self._choose_timeout(timeout))
+            results, kept = self._rewrap_stanzas(recipients, new, context, deadline)
+            changed = [each for each, result in results.items() if result.ciphertext != each.ciphertext]
+            first = (changed or list(results))[0]
+            if changed or not in_place:
+                # From the new stanza, which proves that it opens the file before the old one is gone.
+                opened = self.decrypt(
+                    new, results[first].ciphertext, context=context, aad=AAD, timeout=deadline.left
+                )
+                replaced = {each.index: build_stanza(new, results[each].ciphertext) for each in changed}
+                destination = source if target is None else target
+                self._compute(file.rewrite, destination, opened.plaintext, replaced, done)
+            links = file.other_links if changed else 0
+            return RewrappedFile(new, results[first].version, first.version, bool(changed), kept, links)
+
+    def _choose_timeout(self, timeout: float | None) -> float:
+        return self._rules.timeout if timeout is None else timeout
+
+    def _unwrap_file_key(
+        self, recipients: list[Recipient], context: Mapping[str, str] | None, timeout: float | None
+    ) -> bytes:
+        attempts = Attempts(recipients, self._choose_timeout(timeout))
+        for each, seconds in attempts:
+            try:
+                opened = self.decrypt(each.key, each.ciphertext, context=context, aad=AAD, timeout=seconds)
+            except QkmsError as error:
+                attempts.record(each, error)
+            else:
+                return opened.plaintext
+        raise attempts.build_error()
+
+    def _rewrap_stanzas(
+        self, recipients: list[Recipient], key: str, context: Mapping[str, str] | None, deadline: Deadline
+    ) -> tuple[dict[Recipient, Rewrapped | Encrypted], tuple[str, ...]]:
+        """Returns the new ciphertexts, and why the cluster refused the others. Raises if it refused all.
+
+        Another cluster may have a key of the same name, so only a stanza that this one decrypts is replaced.
+        """
+        results: dict[Recipient, Rewrapped | Encrypted] = {}
+        errors: dict[Recipient, QkmsError] = {}
+        for each in recipients:
+            try:
+                results[each] = self._rewrap_stanza(each, key, context, deadline)
+            except Retryable:
+                raise
+            except QkmsError as error:
+                errors[each] = error
+        if not results:
+            raise combine_errors(errors)
+        return results, tuple(each.explain(error) for each, error in errors.items())
+
+    def _rewrap_stanza(
+        self, old: Recipient, key: str, context: Mapping[str, str] | None, deadline: Deadline
+    ) -> Rewrapped | Encrypted:
+        """Linearizable: a node that has not seen a rotation would call the old version current."""
+        latest = linearizable()
+        if old.key == key:
+            return self.rewrap(
+                key, old.ciphertext, context=context, aad=AAD, consistency=latest, timeout=deadline.left
+            )
+        opened = self.decrypt(old.key, old.ciphertext, context=context, aad=AAD, timeout=deadline.left)
+        return self.encrypt(
+            key, opened.plaintext, context=context, aad=AAD, consistency=latest, timeout=deadline.left
+        )

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
         VersionFormat,
         VersionState,
     )
+    from qkms_client.types.files import FileRecipient, RewrappedFile, SealedFile
     from qkms_client.types.header import Header
     from qkms_client.types.history import BackupStatus, History
     from qkms_client.types.keys import (
@@ -76,6 +77,7 @@ __all__ = [
     "EpochState",
     "EpochUse",
     "EventType",
+    "FileRecipient",
     "Grade",
     "Header",
     "History",
@@ -107,6 +109,7 @@ __all__ = [
     "RevocationImpact",
     "RevocationResult",
     "Rewrapped",
+    "RewrappedFile",
     "Role",
     "RootEpoch",
     "RootHop",
@@ -114,6 +117,7 @@ __all__ = [
     "RootRotation",
     "Rotation",
     "SealStatus",
+    "SealedFile",
     "Session",
     "SessionState",
     "Signature",
@@ -131,6 +135,7 @@ _MODULES = (
     "header",
     "keys",
     "crypto",
+    "files",
     "sessions",
     "cluster",
     "links",

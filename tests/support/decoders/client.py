@@ -22,7 +22,8 @@ from qkms import audit
 from qkms.crypto import backup, recovery
 from qkms.v1 import audit_pb2, cluster_pb2, common_pb2, crypto_pb2, key_pb2, policy_pb2, qkd_pb2, session_pb2
 from qkms_client.age import files
-from qkms_client.age.plugin import key_of, recipient
+from qkms_client.age.plugin import parse_recipient, recipient
+from qkms_client.age.recipients import build_stanza
 from qkms_client.agent.kubernetes.key_cache import read_keys
 from qkms_client.cli import batch_lines, data, secrets
 from qkms_client.cli.commands import policy_rules, rewrap_file
@@ -138,9 +139,11 @@ def _response(kind: type[Message], decoded: Callable[[Any], object]) -> Decoder:
     )
 
 
-def _age_file() -> bytes:
+def _age_file(armor: bool) -> bytes:
     encrypted = io.BytesIO()
-    files.encrypt_file(io.BytesIO(b"plaintext"), encrypted, KEY[:16], "keys/cards", b"wrapped", lambda _: None)
+    files.encrypt_file(
+        io.BytesIO(b"plaintext"), encrypted, KEY[:16], [build_stanza("cards", b"wrapped")], armor, abs
+    )
     return encrypted.getvalue()
 
 
@@ -311,15 +314,25 @@ DECODERS = (
         PRIVATE_P256.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo),
         (AnswerNotUnderstood,),
     ),
-    Decoder(
-        "age file",
-        ("qkms_client.age.stanzas",),
-        lambda raw: files.EncryptedFile(io.BytesIO(raw)).write(io.BytesIO(), KEY[:16], abs),
-        _age_file(),
-        (FileRejected,),
+    *(
+        Decoder(
+            name,
+            (module,),
+            lambda raw: files.EncryptedFile(io.BytesIO(raw)).decrypt(io.BytesIO(), KEY[:16], abs),
+            _age_file(armor),
+            (FileRejected,),
+        )
+        for name, module, armor in (
+            ("age file", "qkms_client.age.stanzas", False),
+            ("armored age file", "qkms_client.age.armor", True),
+        )
     ),
     Decoder(
-        "recipient of age", ("qkms_client.age.bech32",), text(key_of), recipient("cards").encode(), (ValueError,)
+        "recipient of age",
+        ("qkms_client.age.bech32",),
+        text(parse_recipient),
+        recipient("cards").encode(),
+        (ValueError,),
     ),
     Decoder(
         "refusal of a node",
@@ -477,7 +490,10 @@ DECODERS = (
     Decoder(
         "ciphertexts to rewrap",
         ("qkms_client.cli.commands.rewrap_file",),
-        file(INPUT / "sealed", lambda: list(rewrap_file.ciphertexts(INPUT / "sealed", 0))),
+        file(
+            INPUT / "sealed",
+            lambda: list(rewrap_file.ciphertexts(io.BytesIO((INPUT / "sealed").read_bytes()), "sealed", 0)),
+        ),
         b"AAAA\nAAAA\n",
         (click.UsageError,),
     ),

@@ -11,12 +11,12 @@ import click
 from qkms.cli.escaping import bypass_escaping
 from qkms.cli.parameters import STREAM
 from qkms.printable import escape_controls
+from qkms_client.age.recipients import MAX_RECIPIENTS
 from qkms_client.cli import options
 from qkms_client.cli.data import open_input, pairs
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output_files import Outputs
-
-SUFFIX = ".age"
+from qkms_client.cli.sealed_files import SUFFIX
 
 source_file = click.argument("source", type=options.FileName())
 
@@ -27,9 +27,25 @@ source_file = click.argument("source", type=options.FileName())
 @click.option(
     "--out", "target", type=options.FileName(), help="New file. Default: SOURCE.age; for stdin (-): stdout."
 )
+@click.option(
+    "--also",
+    multiple=True,
+    metavar="KEY",
+    callback=options.warn_about_lists,
+    help="Another key that opens the file alone; may be repeated.",
+)
+@click.option("--armor", "-a", is_flag=True, help="Write ASCII text (PEM), which is a third larger.")
 @options.context
 @options.common
-def seal_file(settings: Settings, key: str, source: str, target: str | None, context: tuple[str, ...]) -> None:
+def seal_file(
+    settings: Settings,
+    key: str,
+    source: str,
+    target: str | None,
+    also: tuple[str, ...],
+    armor: bool,
+    context: tuple[str, ...],
+) -> None:
     """Encrypt a file of any size under a key.
 
     SOURCE (- for stdin) is encrypted locally, in the age format (age-encryption.org). Only the file key (16 bytes)
@@ -40,12 +56,14 @@ def seal_file(settings: Settings, key: str, source: str, target: str | None, con
       qkms seal-file backups dump.sql
       tar c photos | qkms seal-file backups - > photos.tar.age
     """
+    if len(also) >= MAX_RECIPIENTS:
+        raise click.UsageError(f"a file is sealed under at most {MAX_RECIPIENTS} keys")
     context_pairs = pairs(context, "--context")
     with (
         _streams(source, target or _beside(source, f"{source}{SUFFIX}")) as (read, write, done),
         settings.client() as client,
     ):
-        client.seal_file(key, read, write, context=context_pairs, done=done)
+        client.seal_file([key, *also], read, write, context=context_pairs, armor=armor, done=done)
 
 
 @click.command("open-file")
@@ -61,8 +79,8 @@ def seal_file(settings: Settings, key: str, source: str, target: str | None, con
 def open_file(settings: Settings, source: str, target: str | None, context: tuple[str, ...]) -> None:
     """Decrypt a file that `seal-file` or `age` encrypted under a key.
 
-    SOURCE (- for stdin) names the key. A truncated or altered file writes nothing to --out. With stdout, discard
-    the output unless the exit code is 0.
+    SOURCE (- for stdin) is binary or armored. It names its keys, and any of them opens it. A truncated or altered
+    file writes nothing to --out. With stdout, discard the output unless the exit code is 0.
 
     \b
     Examples:
@@ -84,12 +102,12 @@ def _streams(source: str, target: str) -> Iterator[tuple[BinaryIO, BinaryIO, Cal
     """The open source, the new file, and a function that shows the progress at a terminal."""
     with open_input(source) as file, Outputs() as outputs:
         write = cast(BinaryIO, outputs.open(target))
-        if source == STREAM or not sys.stderr.isatty():
+        if source == STREAM or not file.seekable() or not sys.stderr.isatty():
             yield file, write, lambda _: None
             return
         path, terminal = Path(source), bypass_escaping(sys.stderr)
         with click.progressbar(length=path.stat().st_size, label=escape_controls(path.name), file=terminal) as bar:
-            yield file, write, bar.update
+            yield file, write, lambda _: bar.update(file.tell() - bar.pos)  # armor is longer than its content
 
 
 def _beside(source: str, name: str) -> str:

@@ -1,84 +1,146 @@
-"""`qkms rewrap-file`: re-encrypts many ciphertexts with the primary version; shows progress, can resume."""
+"""`qkms rewrap-file`: moves sealed files, or lines of ciphertexts, to the primary version; shows progress."""
 
 import base64
 import binascii
 import os
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from io import RawIOBase
+from io import BufferedReader, RawIOBase
 from itertools import chain
 from pathlib import Path
+from typing import BinaryIO
 
 import click
 
 from qkms.cli.parameters import STREAM, describe_input
+from qkms_client.age.header import START_BYTES, looks_sealed
 from qkms_client.cli import options
 from qkms_client.cli.batch_lines import read_lines
+from qkms_client.cli.commands.rewrap_sealed import SealedRewrap
 from qkms_client.cli.data import open_input, pairs
 from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json
 from qkms_client.cli.output_files import Output
-
-PROGRESS_INTERVAL_S = 2.0
+from qkms_client.cli.sealed_files import SUFFIX, Progress
 
 
 @click.command("rewrap-file")
 @click.argument("key")
-@click.argument("source", type=options.FileName())
+@click.argument("sources", metavar="SOURCE...", nargs=-1, required=True, type=options.FileName())
 @click.option(
     "--out",
     "target",
     type=options.FileName(),
-    required=True,
-    help="New file, in the same format; with --resume, the unfinished one.",
+    help="New file, in the same format; with --resume, the unfinished one. Default for sealed files: in place.",
 )
-@click.option("--resume", is_flag=True, help="Continue after the last complete line of the output.")
+@click.option("--to", metavar="KEY", help="Sealed files: move them to this other key.")
+@click.option("--resume", is_flag=True, help="Lines: continue after the last complete line of the output.")
 @click.option(
-    "--in-flight", type=click.IntRange(1, 64), default=8, show_default=True, help="Number of concurrent calls."
+    "--in-flight",
+    type=click.IntRange(1, 64),
+    default=8,
+    show_default=True,
+    help="Lines: number of concurrent calls.",
 )
 @options.context
-@click.option("--aad", default="", help="The --aad given to encrypt.")
+@click.option("--aad", default="", help="Lines: the --aad given to encrypt.")
 @options.common
 def rewrap_file(
     settings: Settings,
     key: str,
-    source: str,
-    target: str,
+    sources: tuple[str, ...],
+    target: str | None,
+    to: str | None,
     resume: bool,
     in_flight: int,
     context: tuple[str, ...],
     aad: str,
 ) -> None:
-    """Re-encrypt a file of ciphertexts with the primary version.
+    """Move sealed files or ciphertexts to the primary version.
 
-    SOURCE has one ciphertext per line, in base64. The output keeps the order; ciphertexts of the primary
-    version are copied. Progress goes to stderr. If the command is interrupted, run it again with --resume.
+    SOURCE is a sealed file, or a folder to search with its subfolders for files under KEY. Each gets a new header
+    and is replaced atomically, unless it is already current. You need crypto.rewrap and crypto.decrypt. The exit
+    code is 7 if some of several files failed.
+
+    Or SOURCE has one ciphertext per line, in base64, and needs --out. The output keeps the order; ciphertexts of
+    the primary version are copied. If the command is interrupted, run it again with --resume.
+
+    Progress goes to stderr.
 
     \b
-    Example:
+    Examples:
+      qkms rewrap-file backups dump.sql.age
       qkms rewrap-file payments secret.b64 --out secret.b64.new --context tenant=7
     """
     context_pairs = pairs(context, "--context")
     if resume and target == STREAM:
         raise click.UsageError("--resume needs the unfinished file as --out, not stdout (-)")
-    total = _count_lines(source)
+    if target is None and STREAM in sources:
+        raise click.UsageError("stdin (-) cannot be rewrapped in place; give it alone, with --out")
+    source, sealed = sources[0], SealedRewrap(settings, key, to, context_pairs)
+    if len(sources) > 1 or (source != STREAM and os.path.isdir(source)):  # noqa: PTH112 (never raises)
+        if target is not None:
+            raise click.UsageError("--out takes one file as SOURCE; omit it to rewrap sealed files in place")
+        _refuse_line_options(resume, aad)
+        sealed.replace_all(sources)
+        return
+    with open_input(source) as file:
+        if looks_sealed(_peek(file)) or (target is None and source.endswith(SUFFIX)):
+            _refuse_line_options(resume, aad)
+            if target is None:
+                sealed.replace_file(source)
+            else:
+                sealed.write_copy(source, file, target)
+        elif target is None or to is not None:
+            advice = "need --out" if to is None else "cannot move --to another key"
+            raise click.UsageError(
+                f"{describe_input(source)} is not a sealed file, and lines of ciphertexts {advice}"
+            )
+        else:
+            _rewrap_lines(settings, key, source, file, target, resume, in_flight, context_pairs, aad)
+
+
+def _refuse_line_options(resume: bool, aad: str) -> None:
+    if resume:
+        raise click.UsageError("sealed files need no --resume: run the same command again")
+    if aad:
+        raise click.UsageError("sealed files have no --aad; omit it")
+
+
+def _peek(file: BinaryIO) -> bytes:
+    """The start of a file, which stays unread. Of a pipe, what has arrived."""
+    if isinstance(file, BufferedReader):
+        return file.peek(START_BYTES)
+    start = file.read(START_BYTES)
+    file.seek(-len(start), os.SEEK_CUR)
+    return start
+
+
+def _rewrap_lines(
+    settings: Settings,
+    key: str,
+    source: str,
+    file: BinaryIO,
+    target: str,
+    resume: bool,
+    in_flight: int,
+    context: dict[str, str],
+    aad: str,
+) -> None:
+    total = None if source == STREAM else _count_lines(file)
     if STREAM not in (source, target) and Path(target).exists() and Path(target).samefile(source):
         raise click.UsageError(f"{target} is the input itself; choose a new file")
     done = _count_finished_lines(Path(target)) if resume else 0
-    changed = 0
-    reported_at = time.monotonic()
+    changed, progress = 0, Progress()
     with _open_output(target, resume) as write, settings.client() as client:
         rewrapped = client.rewrap_all(
-            key, ciphertexts(source, done), context=context_pairs, aad=aad.encode(), in_flight=in_flight
+            key, ciphertexts(file, source, done), context=context, aad=aad.encode(), in_flight=in_flight
         )
         for result in rewrapped:
             write(base64.b64encode(result.ciphertext) + b"\n")
             done += 1
             changed += result.source_version != result.version
-            if time.monotonic() - reported_at >= PROGRESS_INTERVAL_S:
-                reported_at = time.monotonic()
-                click.echo(f"{done} done" if total is None else f"{done} of {total}", err=True)
+            progress.report(f"{done} done" if total is None else f"{done} of {total}")
     total = done if total is None else total
     if settings.json:
         print_json({"total": total, "done": done, "changed": changed}, err=target == STREAM)
@@ -86,26 +148,26 @@ def rewrap_file(
         click.echo(f"{done} of {total} ciphertexts, {changed} re-encrypted with the primary version", err=True)
 
 
-def ciphertexts(source: str, skipped: int) -> Iterator[bytes]:
-    """Yields the ciphertexts of a file or stdin, without the first `skipped`. Raises click.UsageError."""
-    with open_input(source) as file:
-        for number, line in enumerate(chain.from_iterable(read_lines(file)), start=1):
-            if number <= skipped:
-                continue
-            if line is None:
-                raise click.UsageError(f"{describe_input(source)}: line {number} is too long for a ciphertext")
-            try:
-                yield base64.b64decode(line.strip(), validate=True)
-            except (binascii.Error, ValueError):
-                raise click.UsageError(f"{describe_input(source)}: line {number} is not base64") from None
+def ciphertexts(file: BinaryIO, source: str, skipped: int) -> Iterator[bytes]:
+    """Yields the ciphertexts of the file `source`, without the first `skipped`. Raises click.UsageError."""
+    for number, line in enumerate(chain.from_iterable(read_lines(file)), start=1):
+        if number <= skipped:
+            continue
+        if line is None:
+            raise click.UsageError(f"{describe_input(source)}: line {number} is too long for a ciphertext")
+        try:
+            yield base64.b64decode(line.strip(), validate=True)
+        except (binascii.Error, ValueError):
+            raise click.UsageError(f"{describe_input(source)}: line {number} is not base64") from None
 
 
-def _count_lines(source: str) -> int | None:
-    """None for a stream, which can be read only once. Raises click.UsageError."""
-    if source == STREAM or Path(source).is_fifo():
+def _count_lines(file: BinaryIO) -> int | None:
+    """None for a stream, which can be read only once."""
+    if not file.seekable():
         return None
-    with open_input(source) as file:
-        return sum(map(len, read_lines(file))) if file.seekable() else None
+    count = sum(map(len, read_lines(file)))
+    file.seek(0)
+    return count
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from qkms_client import Client
 from qkms_client import errors as e
 from qkms_client.age import bech32
 from qkms_client.age.payload import CHUNK
-from qkms_client.age.plugin import key_of, recipient
+from qkms_client.age.plugin import parse_recipient, recipient
 from qkms_client.cli.main import main
 from qkms_client.testing import MemoryServer
 
@@ -150,9 +150,9 @@ def test_commands_encrypt_and_decrypt_files(server: MemoryServer, kms: Client, t
     assert run("open-file", str(tmp_path / "dump.sql"))[0] == 2
 
 
-@given(st.text("abcz.-0189", min_size=1, max_size=120))
-def test_recipients_name_their_key(key: str) -> None:
-    assert key_of(recipient(key)) == f"keys/{key}"
+@given(st.text("abcz.-0189", min_size=1, max_size=120), st.booleans())
+def test_recipients_name_their_key(key, post_quantum):
+    assert parse_recipient(recipient(key, post_quantum=post_quantum)) == (f"keys/{key}", post_quantum)
 
 
 def test_bech32_matches_published_strings() -> None:

@@ -9,6 +9,7 @@ import click
 
 from qkms.cli.parameters import DiskPath, Duration
 from qkms_client.cli import options
+from qkms_client.cli.commands.keys.retire import warn_about_data_at_rest
 from qkms_client.cli.commands.keys.settings import arguments, create_options
 from qkms_client.cli.commands.keys.tables import show_event, show_keys, show_versions
 from qkms_client.cli.data import pairs
@@ -218,12 +219,14 @@ def destroy(
 ) -> None:
     """Schedule the destruction of a version.
 
-    Everything encrypted with it is then lost. `retire` first makes sure that nobody still needs the version.
+    Everything encrypted with it is then lost, backups too: see `qkms inspect-file` and `qkms rewrap-file`.
+    `retire` first makes sure that no caller still needs the version.
     """
     confirm_grace(grace, f"version {version} of {key}", yes=yes)
     delay = None if grace is None else timedelta(seconds=grace)
     with settings.client() as client:
         done = client.destroy_version(key, version, grace=delay, request_id=request_id)
+    warn_about_data_at_rest(done, "nothing has checked whether the version is still needed")
     show_versions(settings, [done], single=True)
 
 

@@ -10,7 +10,7 @@ from qkms_client.cli.options import Settings
 from qkms_client.cli.output import print_json, warn
 from qkms_client.cli.periods import Period
 from qkms_client.retirement import QUIET, Retirement
-from qkms_client.types import VersionState
+from qkms_client.types import KeyVersion, VersionState
 
 STILL_NEEDED = 3
 """Exit code if the version is still needed; the same as for other refusals."""
@@ -34,6 +34,9 @@ def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
       qkms keys retire invoices 1    # disables the version; calls that need it fail and are reported
       qkms keys retire invoices 1    # a day later: schedules its destruction, unless a call needed it
 
+    Only calls are checked. Backups and other data that nobody reads meanwhile are lost with the version: count
+    sealed files with `qkms inspect-file`, and move them with `qkms rewrap-file`.
+
     `enable` and `restore` undo the steps. You need permission for audit.query. The exit code is 3 if a call
     still needed the version.
     """
@@ -44,12 +47,27 @@ def retire(settings: Settings, key: str, version: int, quiet: float) -> None:
             f"{node} was not asked whether a call needed the version: it does not respond; if it runs, put its "
             f"address into your profile, and check: qkms audit query calls --node {node} --code VERSION_DISABLED"
         )
+    warn_about_data_at_rest(done.version, "the audit log shows only calls, not data at rest")
     if settings.json:
         print_json(done)
     else:
         click.echo(describe_retirement(done))
     if done.wanted:
         raise click.exceptions.Exit(STILL_NEEDED)
+
+
+def warn_about_data_at_rest(version: KeyVersion, reason: str) -> None:
+    """Warns that data under a version will be lost, and says how to save it, unless it is too late for that."""
+    if version.state is VersionState.DESTROYED:
+        return
+    key, number = version.name.split("/")[1], version.version
+    steps = [f"qkms keys enable {key} {number}", f"qkms rewrap-file {key} FOLDER"]
+    if version.state is VersionState.DESTROY_SCHEDULED:
+        steps.insert(0, f"qkms keys restore {key} {number}")
+    warn(
+        f"{reason}: backups, sealed files and ciphertexts under version {number} are lost when it is destroyed. "
+        f"To count sealed files: qkms inspect-file FOLDER; to save them: {'; '.join(steps)}"
+    )
 
 
 def describe_retirement(done: Retirement) -> str:

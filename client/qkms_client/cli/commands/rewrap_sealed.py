@@ -1,0 +1,125 @@
+"""`qkms rewrap-file` for sealed files: one into a new file, or any number in place."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, cast
+
+import click
+
+from qkms.cli.parameters import STREAM
+from qkms_client.cli.failure import SOME_FAILED
+from qkms_client.cli.options import Settings
+from qkms_client.cli.output import plain_fields, print_json, print_lines, warn
+from qkms_client.cli.output_files import Outputs
+from qkms_client.cli.sealed_files import Found, Progress, Search, find_sealed_files
+from qkms_client.errors import QkmsError, Retryable
+from qkms_client.types import RewrappedFile
+from qkms_client.types.names import key_name
+
+if TYPE_CHECKING:
+    from qkms_client.sync.client import Client
+
+_MIB = 1024 * 1024
+
+
+@dataclass
+class SealedRewrap:
+    """One run of the command, and its results so far."""
+
+    settings: Settings
+    key: str
+    to: str | None
+    context: Mapping[str, str]
+    _search: Search = field(default_factory=Search)
+    _results: dict[str, RewrappedFile] = field(default_factory=dict)
+    _progress: Progress = field(default_factory=Progress)
+    _total: int = 1
+    _copied: int = 0
+
+    def write_copy(self, source: str, file: BinaryIO, target: str) -> None:
+        """Writes the rewrapped `file` to a new file or to stdout."""
+        with Outputs() as outputs:
+            stream = cast(BinaryIO, outputs.open(target))
+            with self.settings.client() as client:
+                self._rewrap(client, source, file, stream)
+        self._print_summary(err=target == STREAM)
+
+    def replace_file(self, path: str) -> None:
+        """Rewraps one file in place. An error has its usual exit code."""
+        with self.settings.client() as client:
+            self._rewrap(client, path, path, None)
+        self._warn_of_links({path: self._results[path].other_links})
+        self._print_summary()
+
+    def replace_all(self, paths: tuple[str, ...]) -> None:
+        """Rewraps files and folders in place. Continues after a failure, unless the cluster is unavailable."""
+        self._search = search = find_sealed_files(paths)
+        wanted = [file.path for file in search.found if file.named or self._has_key(file)]
+        search.ignored += len(search.found) - len(wanted)
+        self._total = len(wanted) + len(search.failures)
+        if not wanted:
+            warn(f"no file is sealed under {key_name(self.key)}; qkms inspect-file shows the keys of files")
+        # By inode: the last name that was replaced, and how many others it had then.
+        links: dict[tuple[int, int], tuple[str, int]] = {}
+        with self.settings.client() as client:
+            try:
+                for path in wanted:
+                    self._replace(client, path, links)
+                    self._count(0)
+            finally:
+                self._warn_of_links(dict(links.values()))
+                self._print_summary()
+        if search.failures:
+            raise click.exceptions.Exit(SOME_FAILED)
+
+    def _has_key(self, file: Found) -> bool:
+        return any(
+            each.key in (key_name(self.key), key_name(self.to or self.key)) for each in file.header.recipients
+        )
+
+    def _replace(self, client: "Client", path: str, links: dict[tuple[int, int], tuple[str, int]]) -> None:
+        try:
+            status = Path(path).stat()
+            result = self._rewrap(client, path, path, None)
+        except Retryable:
+            raise
+        except (QkmsError, OSError) as error:
+            self._search.fail(path, error)
+            return
+        inode = status.st_dev, status.st_ino
+        if result.changed and (result.other_links or inode in links):
+            links[inode] = path, result.other_links
+
+    def _rewrap(
+        self, client: "Client", path: str, source: str | BinaryIO, target: BinaryIO | None
+    ) -> RewrappedFile:
+        result = client.rewrap_file(self.key, source, target, to=self.to, context=self.context, done=self._count)
+        self._results[path] = result
+        for reason in result.kept:
+            warn(f"{path} keeps a stanza that this cluster does not decrypt, perhaps another's: {reason}")
+        return result
+
+    def _count(self, size: int) -> None:
+        self._copied += size
+        finished = len(self._results) + len(self._search.failures)
+        self._progress.report(f"{finished} of {self._total} files, {self._copied // _MIB} MiB copied")
+
+    @staticmethod
+    def _warn_of_links(links: Mapping[str, int]) -> None:
+        for path, count in links.items():
+            if count:
+                warn(f"{path} had other hard links ({count}), which keep the old version; rewrap them too")
+
+    def _print_summary(self, *, err: bool = False) -> None:
+        done, changed = len(self._results), sum(result.changed for result in self._results.values())
+        failures, ignored = self._search.failures, self._search.ignored
+        if self.settings.json:
+            files = [{"path": path, **plain_fields(result)} for path, result in self._results.items()]
+            counts = {"total": self._total, "done": done, "changed": changed, "ignored": ignored}
+            print_json({**counts, "files": files, "failed": failures}, err=err)
+            return
+        parts = [f"{done} of {self._total} files: {changed} rewrapped, {done - changed} already current"]
+        parts += [f"{len(failures)} failed"] if failures else []
+        parts += [f"{ignored} others are not sealed under {key_name(self.key)}"] if ignored else []
+        print_lines("; ".join(parts), err=True)

@@ -1,0 +1,125 @@
+"""Finds sealed files among paths and in folders, by their content, and reports those that fail."""
+
+import os
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import click
+
+from qkms.cli.parameters import STREAM
+from qkms_client.age.files import inspect_file
+from qkms_client.age.header import START_BYTES, looks_sealed
+from qkms_client.age.replacing import TEMPORARY
+from qkms_client.cli.data import open_input
+from qkms_client.cli.output import print_lines, warn
+from qkms_client.errors import QkmsError
+from qkms_client.types import SealedFile
+
+SUFFIX = ".age"
+PROGRESS_INTERVAL_S = 2.0
+
+
+@dataclass(frozen=True)
+class Found:
+    """A sealed file. `named`: on the command line, rather than found in a folder."""
+
+    path: str
+    header: SealedFile
+    named: bool
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A file or folder that could not be read or changed. `reason` is the error's code."""
+
+    path: str
+    reason: str
+    message: str
+
+
+class Progress:
+    """Prints lines on stderr, but not more often than every two seconds."""
+
+    def __init__(self) -> None:
+        self._reported_at = time.monotonic()
+
+    def report(self, line: str) -> None:
+        """Prints the line if it is time for one."""
+        if time.monotonic() - self._reported_at >= PROGRESS_INTERVAL_S:
+            self._reported_at = time.monotonic()
+            click.echo(line, err=True)
+
+
+@dataclass
+class Search:
+    """The result of `find_sealed_files`. `ignored`: the number of files in folders that are not sealed."""
+
+    found: list[Found] = field(default_factory=list)
+    failures: list[Failure] = field(default_factory=list)
+    ignored: int = 0
+
+    def fail(self, path: str, error: QkmsError | OSError) -> None:
+        """Records a failure, and prints it on stderr."""
+        if isinstance(error, QkmsError):
+            failure = Failure(path, error.reason, error.message)
+        else:
+            failure = Failure(path, "FILE_ERROR", error.strerror or str(error))
+        self.failures.append(failure)
+        print_lines(f"qkms: {path}: {failure.reason}: {failure.message}", err=True)
+
+
+def find_sealed_files(paths: Iterable[str]) -> Search:
+    """Reads the headers of files, and of the files in folders and their subfolders; each file once.
+
+    Raises click.UsageError if one of the paths does not exist.
+    """
+    places = {path: Path(os.path.realpath(path)) for path in paths}
+    for path in places:
+        if path != STREAM and not os.path.exists(path):  # noqa: PTH110 (Path.exists raises without permission)
+            raise click.UsageError(f"cannot read {path}: no such file or folder")
+    search, progress, seen = Search(), Progress(), set[str]()
+    for given in places:
+        named = given == STREAM or not Path(given).is_dir()
+        for path in [given] if named else _walk(given, list(places.values()), search):
+            if (real := os.path.realpath(path)) not in seen:
+                seen.add(real)
+                _read(path, named, search)
+                progress.report(f"{len(seen)} files searched")
+    return search
+
+
+def is_sealed(path: str) -> bool:
+    """Whether a regular file is sealed, or is named like one. Raises OSError."""
+    with Path(path).open("rb") as file:
+        return looks_sealed(file.read(START_BYTES)) or path.endswith(SUFFIX)
+
+
+def _read(path: str, named: bool, search: Search) -> None:
+    try:
+        if path == STREAM:
+            with open_input(path) as file:
+                search.found.append(Found(path, inspect_file(file), named))
+        elif named or is_sealed(path):
+            search.found.append(Found(path, inspect_file(path), named))
+        else:
+            search.ignored += 1
+    except (QkmsError, OSError) as error:
+        search.fail(path, error)
+
+
+def _walk(top: str, places: list[Path], search: Search) -> Iterator[str]:
+    """Yields the regular files. Follows no symbolic link, and warns of one that leads out of all `places`."""
+    for folder, folders, names in os.walk(top, onerror=lambda error: search.fail(error.filename, error)):
+        folders.sort()
+        for name in sorted(names) + folders:
+            path = Path(folder, name)
+            try:
+                if path.is_symlink():
+                    if not any(map(Path(os.path.realpath(path)).is_relative_to, places)):
+                        warn(f"{path} is a symbolic link to another place; to include it, name it")
+                elif path.is_file() and not TEMPORARY.fullmatch(name):
+                    yield str(path)
+            except OSError as error:
+                search.fail(str(path), error)
