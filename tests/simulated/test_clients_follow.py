@@ -95,7 +95,7 @@ async def test_clients_spread_over_near_nodes_and_learners_with_one_connection_e
         quiet = [{await find_server(client) for _ in range(3)} for client in clients]
         assert all(len(nodes) == 1 for nodes in quiet)
         assert set().union(*quiet) == {"node-1", "node-2", "node-5"}
-        assert {len(client._channels) for client in clients} == {1}
+        assert {len(client._connections.main) for client in clients} == {1}
 
         busy = Counter([await find_server(clients[0]) for _ in range(600)])
         assert busy.keys() == {"node-1", "node-2", "node-5"}

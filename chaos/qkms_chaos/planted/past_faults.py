@@ -141,7 +141,7 @@ PAST_FAULTS: dict[str, PastFault] = {
         "44277ccd",
         (
             Edit(
-                f"{CLIENT}/aio/runner.py",
+                f"{CLIENT}/aio/stream.py",
                 "        await asyncio.wait([reading], timeout=left)\n",
                 "        try:\n"
                 "            await asyncio.wait([reading], timeout=left)\n"
@@ -150,7 +150,7 @@ PAST_FAULTS: dict[str, PastFault] = {
                 "            raise\n",
             ),
             Edit(
-                f"{CLIENT}/aio/runner.py",
+                f"{CLIENT}/aio/stream.py",
                 "        try:\n            message = reading.result()\n",
                 "        if reading.cancelled():\n"
                 "            raise asyncio.CancelledError\n"

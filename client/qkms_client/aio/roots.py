@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Sequence
 
-from qkms_client.aio.runner import AsyncRunner, AsyncStream
+from qkms_client.aio.runner import AsyncRunner
+from qkms_client.aio.stream import AsyncStream
 from qkms_client.flows import roots as flows
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import SealStatus

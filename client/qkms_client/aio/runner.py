@@ -4,7 +4,7 @@ import asyncio
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
@@ -15,11 +15,14 @@ import grpc
 import grpc.aio
 
 from qkms_client.aio.batching import StreamPool, StreamsUnsupported
-from qkms_client.errors import ClientClosed, DeadlineExceeded, QkmsError, Unavailable
+from qkms_client.aio.flights import AsyncFlights
+from qkms_client.aio.stream import AsyncStream
+from qkms_client.errors import ClientClosed
 from qkms_client.profile import Profile
 from qkms_client.transport.channel_options import options
 from qkms_client.transport.client_state import ClientState
-from qkms_client.transport.crypto_channels import PROBE_S, CryptoChannels, is_connection_error
+from qkms_client.transport.connections import Connections, error_of_call
+from qkms_client.transport.crypto_channels import PROBE_S, is_connection_error
 from qkms_client.transport.flow import (
     HEAD_START_S,
     MIN_CONNECT_S,
@@ -35,7 +38,7 @@ from qkms_client.transport.flow import (
     Step,
 )
 from qkms_client.transport.following import TICK_S
-from qkms_client.transport.status import NotSent, error_of
+from qkms_client.transport.status import NotSent
 
 T = TypeVar("T")
 A = TypeVar("A")
@@ -58,14 +61,25 @@ class AsyncRunner(ClientState):
     def _begin(self, loop: asyncio.AbstractEventLoop | None) -> None:
         """Channels belong to the event loop in which they were created."""
         self._loop = loop
-        self._channels: dict[str, grpc.aio.Channel] = {}
+        self._connections: Connections[grpc.aio.Channel] = Connections()
         self._stream_pools: dict[str, StreamPool] = {}
-        self._crypto: CryptoChannels[grpc.aio.Channel] = CryptoChannels()
-        # Channels with a certificate that has since been renewed; kept until their calls have ended.
-        self._retired: list[tuple[float, grpc.aio.Channel]] = []
+        self._flights = AsyncFlights()
         self._probe_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._open_streams: WeakSet[AsyncStream] = WeakSet()
         self._following: asyncio.TimerHandle | asyncio.Task[None] | None = None
+
+    def _adapt(self) -> None:
+        """Begins anew if the event loop has changed."""
+        if self._loop is not (loop := asyncio.get_running_loop()):
+            if self._loop is not None and self._following is not None:
+                with suppress(RuntimeError):  # the earlier loop is closed
+                    self._loop.call_soon_threadsafe(self._following.cancel)
+            self._begin(loop)
+
+    async def _share(self, key: Hashable, work: Callable[[float], Awaitable[None]], deadline: float) -> None:
+        """See `AsyncFlights.share`."""
+        self._adapt()
+        await self._flights.share(key, work, deadline)
 
     def _schedule_round(self) -> None:
         """The timer does not keep the client alive."""
@@ -111,10 +125,7 @@ class AsyncRunner(ClientState):
         self._closed = True
         for pool in self._stream_pools.values():
             pool.close()
-        channels = [*self._channels.values(), *(channel for _, channel in self._retired)]
-        channels += self._crypto.remove(self._crypto.endpoints)
-        self._channels, self._retired = {}, []
-        for channel in channels:
+        for channel in self._connections.take_all():
             await channel.close()
 
     async def _in_order(
@@ -141,13 +152,9 @@ class AsyncRunner(ClientState):
         """Runs slow code that does not wait for the network, without blocking the event loop."""
         return await asyncio.to_thread(function, *args, **kwargs)
 
-    async def _run(self, flow: Flow[T], stream: "AsyncStream | None" = None) -> T:
+    async def _run(self, flow: Flow[T], stream: AsyncStream | None = None) -> T:
         event: Event | None = None
-        if self._loop is not (loop := asyncio.get_running_loop()):
-            if self._loop is not None and self._following is not None:
-                with suppress(RuntimeError):  # the earlier loop is closed
-                    self._loop.call_soon_threadsafe(self._following.cancel)
-            self._begin(loop)
+        self._adapt()
         while True:
             try:
                 step = next(flow) if event is None else flow.send(event)
@@ -159,7 +166,7 @@ class AsyncRunner(ClientState):
                     self._schedule_round()
             event = await self._perform(step, stream)
 
-    async def _perform(self, step: Step, stream: "AsyncStream | None") -> Event:
+    async def _perform(self, step: Step, stream: AsyncStream | None) -> Event:
         if self._closed:
             raise ClientClosed("the client is closed")
         match step:
@@ -177,7 +184,10 @@ class AsyncRunner(ClientState):
                 return Event(time.monotonic(), endpoint=winner)
             case Disconnect(keep):
                 busy = {*keep, *(each.endpoint for each in self._open_streams if each.is_open)}
-                self._disconnect([endpoint for endpoint in self._channels if endpoint not in busy])
+                self._connections.disconnect(
+                    [endpoint for endpoint in self._connections.main if endpoint not in busy],
+                    self.profile.timeout_s,
+                )
                 return Event(time.monotonic())
             case OpenStream():
                 assert stream is not None
@@ -194,11 +204,11 @@ class AsyncRunner(ClientState):
     async def _send(self, step: Send) -> Event:
         begun = time.monotonic()
         self._renew(begun)
-        crypto = self._crypto.get(step)
+        crypto = self._connections.crypto.get(step)
         if crypto is not None:
             event, _ = await self._send_alone(crypto, step)
             if is_connection_error(event):
-                self._retire_crypto([step.endpoint])
+                self._connections.retire_crypto([step.endpoint], self.profile.timeout_s)
             if not isinstance(event.error, NotSent):
                 return event
         try:
@@ -213,7 +223,7 @@ class AsyncRunner(ClientState):
                 with suppress(StreamsUnsupported):
                     return self._record(step.endpoint, await pool.send(channel, step))
             event, metadata = await self._send_alone(channel, step)
-        if event.error is None and (port := self._crypto.wanted(step, metadata)):
+        if event.error is None and (port := self._connections.crypto.wanted(step, metadata)):
             await self._open_crypto(step.endpoint, port)
         return self._record(step.endpoint, event)
 
@@ -253,7 +263,7 @@ class AsyncRunner(ClientState):
         if not self._closed:
             credentials = self._credentials.current()
             made = grpc.aio.secure_channel(address, credentials, options=options(self.profile.proxy))
-            self._crypto.opened(endpoint, made)
+            self._connections.crypto.opened(endpoint, made)
 
     async def _send_alone(self, channel: grpc.aio.Channel, step: Send) -> tuple[Event, Metadata]:
         """The result and the trailing metadata."""
@@ -266,7 +276,7 @@ class AsyncRunner(ClientState):
             response = await call
             metadata = await call.trailing_metadata()
         except grpc.aio.AioRpcError as error:
-            return Event(time.monotonic(), error=_error(error)), ()
+            return Event(time.monotonic(), error=error_of_call(error)), ()
         except asyncio.CancelledError:
             if self._closed:
                 raise ClientClosed("the client was closed during the call") from None
@@ -277,8 +287,8 @@ class AsyncRunner(ClientState):
         """Raises NotSent if no node serves at the address, or none responds in time."""
         begun = time.monotonic()
         self._renew(begun)
-        if endpoint in self._channels:
-            return self._channels[endpoint]
+        if endpoint in self._connections.main:
+            return self._connections.main[endpoint]
         (address, node), lock = self._find_address(endpoint), self._probe_locks[endpoint]
         try:
             async with asyncio.timeout(timeout):
@@ -286,17 +296,17 @@ class AsyncRunner(ClientState):
         except TimeoutError:
             raise NotSent(f"{address} accepted no connection in time") from None
         try:
-            if endpoint not in self._channels:
+            if endpoint not in self._connections.main:
                 left = max(timeout - (time.monotonic() - begun), MIN_CONNECT_S)
                 credentials = self._credentials
                 await self._probe(address, left, node)
                 if self._closed:
                     raise ClientClosed("the client was closed during the call")
                 self._require_unchanged(endpoint, address, credentials)
-                self._channels[endpoint] = grpc.aio.secure_channel(
+                self._connections.main[endpoint] = grpc.aio.secure_channel(
                     address, self._credentials.current(), options=options(self.profile.proxy)
                 )
-            return self._channels[endpoint]
+            return self._connections.main[endpoint]
         finally:
             lock.release()
 
@@ -324,110 +334,13 @@ class AsyncRunner(ClientState):
         one.
         """
         if isinstance(event.error, NotSent):
-            self._retire([endpoint])
+            self._connections.retire([endpoint], self.profile.timeout_s)
         return event
 
     def _renew(self, now: float) -> None:
         if outdated := self._list_outdated(now):
-            self._disconnect(outdated)
-        while self._retired and self._retired[0][0] <= now:
-            channel = self._retired.pop(0)[1]
+            self._connections.disconnect(outdated, self.profile.timeout_s)
+        while (channel := self._connections.take_expired(now)) is not None:
             closing = asyncio.ensure_future(channel.close())
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
-
-    def _disconnect(self, endpoints: list[str]) -> None:
-        self._crypto.reset(endpoints)
-        self._retire(endpoints)
-
-    def _retire(self, endpoints: list[str]) -> None:
-        until = time.monotonic() + self.profile.timeout_s
-        gone = [self._channels.pop(endpoint, None) for endpoint in endpoints]
-        self._retired += [(until, channel) for channel in gone if channel is not None]
-        self._retire_crypto(endpoints)
-
-    def _retire_crypto(self, endpoints: Iterable[str]) -> None:
-        until = time.monotonic() + self.profile.timeout_s
-        self._retired += [(until, channel) for channel in self._crypto.remove(endpoints)]
-
-
-class AsyncStream:
-    """The open stream of one watch."""
-
-    def __init__(self) -> None:
-        self._call: Any = None
-        self._reading: asyncio.Task[Any] | None = None
-        self._reading_since = 0.0
-        self._cancelled = False
-        self.endpoint = ""
-
-    @property
-    def is_open(self) -> bool:
-        """Whether it may still need its channel."""
-        return not self._cancelled
-
-    def open(self, channel: grpc.aio.Channel, step: OpenStream) -> None:
-        """Starts the call in place of the previous one."""
-        self._end()
-        self.endpoint = step.endpoint
-        self._call = channel.unary_stream(
-            step.method.path,
-            request_serializer=step.method.request.SerializeToString,
-            response_deserializer=step.method.response.FromString,
-        )(step.request)
-
-    async def receive(self, timeout: float | None) -> Event:
-        """Returns the next message, or the reason why there is none."""
-        if self._cancelled:
-            raise ClientClosed("the watch is closed")
-        reading = self._read()
-        left = None if timeout is None else self._reading_since + timeout - time.monotonic()
-        await asyncio.wait([reading], timeout=left)
-        if not reading.done():
-            return Event(time.monotonic(), error=DeadlineExceeded("the node fell silent"))
-        if self._reading is reading:  # otherwise another task has taken it, and reads on
-            self._reading = None
-        if self._cancelled:
-            raise ClientClosed("the watch is closed")
-        try:
-            message = reading.result()
-        except grpc.aio.AioRpcError as error:
-            return Event(time.monotonic(), error=_error(error))
-        except asyncio.CancelledError:
-            return Event(time.monotonic(), error=Unavailable("the connection was closed"))
-        if message is grpc.aio.EOF:
-            return Event(time.monotonic(), error=Unavailable("the node ended the watch"))
-        return Event(time.monotonic(), response=message)
-
-    def cancel(self) -> None:
-        """Ends the stream permanently; a pending receive returns."""
-        self._cancelled = True
-        self._end()
-
-    def __del__(self) -> None:
-        if self._reading is not None:
-            with suppress(RuntimeError):  # the event loop is closed
-                self._reading.cancel()
-
-    def _read(self) -> "asyncio.Task[Any]":
-        """Reads in a task that continues if the caller is cancelled: gRPC would otherwise end the stream."""
-        if self._reading is None:
-            self._reading = asyncio.create_task(self._call.read())
-            self._reading.add_done_callback(_retrieve_error)
-            self._reading_since = time.monotonic()
-        return self._reading
-
-    def _end(self) -> None:
-        self._reading = None
-        if self._call is not None:
-            self._call.cancel()
-
-
-def _retrieve_error(reading: "asyncio.Task[Any]") -> None:
-    """Keeps asyncio from reporting an error that nobody waits for any more."""
-    if not reading.cancelled():
-        reading.exception()
-
-
-def _error(error: grpc.aio.AioRpcError) -> QkmsError:
-    return error_of(error.code(), error.details(), error.trailing_metadata() or ())

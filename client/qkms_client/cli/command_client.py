@@ -6,7 +6,7 @@ from qkms_client.cli.effects import Effect, Effects
 from qkms_client.cli.failure import RETRY_FIELDS
 from qkms_client.profile import Profile
 from qkms_client.sync.client import Client
-from qkms_client.sync.runner import Stream
+from qkms_client.sync.stream import Stream
 from qkms_client.transport.flow import Event, Flow, Send, Step
 
 T = TypeVar("T")

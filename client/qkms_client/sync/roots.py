@@ -4,7 +4,8 @@
 from collections.abc import Callable, Sequence
 
 from qkms_client.flows import roots as flows
-from qkms_client.sync.runner import Runner, Stream
+from qkms_client.sync.runner import Runner
+from qkms_client.sync.stream import Stream
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import SealStatus
 from qkms_client.types.arguments import Octets

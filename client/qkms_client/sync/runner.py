@@ -1,22 +1,27 @@
-"""Performs flows with blocking gRPC. Safe for use by several threads."""
+"""Performs flows with blocking gRPC. Safe for use by several threads or greenlets."""
 
+import os
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Hashable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from queue import Empty, SimpleQueue
+from functools import partial
+from queue import Empty, Queue
 from typing import Any, ParamSpec, TypeVar
-from weakref import WeakSet, ref
+from weakref import WeakSet, finalize, ref
 
 import grpc
 
-from qkms_client.errors import ClientClosed, DeadlineExceeded, QkmsError, Unavailable
+from qkms_client.errors import ClientClosed
 from qkms_client.profile import Profile
-from qkms_client.transport.channel_options import options
+from qkms_client.sync.flights import Flights
+from qkms_client.sync.stream import Stream
+from qkms_client.transport.background import clean_up, start
 from qkms_client.transport.client_state import ClientState
-from qkms_client.transport.crypto_channels import PROBE_S, CryptoChannels, is_connection_error
+from qkms_client.transport.connections import Connections, error_of_call
+from qkms_client.transport.crypto_channels import PROBE_S, is_connection_error
 from qkms_client.transport.flow import (
     HEAD_START_S,
     MIN_CONNECT_S,
@@ -33,7 +38,8 @@ from qkms_client.transport.flow import (
 )
 from qkms_client.transport.following import TICK_S
 from qkms_client.transport.forking import CALLS
-from qkms_client.transport.status import NotSent, error_of
+from qkms_client.transport.greenlets import call_unary, open_channel
+from qkms_client.transport.status import NotSent
 
 T = TypeVar("T")
 A = TypeVar("A")
@@ -52,10 +58,13 @@ class Runner(ClientState):
         CALLS.on_fork(self._reset_after_fork)
 
     def _begin(self) -> None:
-        self._channels: dict[str, grpc.Channel] = {}
-        # Channels with a certificate that has since been renewed; kept until their calls have ended.
-        self._retired: list[tuple[float, grpc.Channel]] = []
-        self._crypto: CryptoChannels[grpc.Channel] = CryptoChannels()
+        self._connections: Connections[grpc.Channel] = Connections()
+        # gRPC keeps every channel alive until it is closed.
+        close = partial(_close_channels, self._connections)
+        self._finalizer = finalize(self, clean_up, close, os.getpid())
+        self._finalizer.atexit = False
+        self._flights = Flights()
+        self._lock_type = threading.Lock
         self._lock = threading.Lock()
         self._background: list[threading.Thread] = []
         self._probe_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
@@ -67,8 +76,22 @@ class Runner(ClientState):
         closed, self._closed = self._closed.is_set(), threading.Event()
         if closed:
             self._closed.set()
+        self._finalizer.detach()
         self._begin()
         self._draw_again()
+
+    def _adapt(self) -> None:
+        """Begins anew if gevent has patched the process since: the earlier locks would block all greenlets."""
+        if self._lock_type is not threading.Lock:
+            earlier = self._connections
+            self._finalizer.detach()
+            self._begin()
+            _close_channels(earlier)
+
+    def _share(self, key: Hashable, work: Callable[[float], None], deadline: float) -> None:
+        """See `Flights.share`."""
+        self._adapt()
+        self._flights.share(key, work, deadline)
 
     def _run_round(self, *, closing: bool = False) -> None:
         with suppress(ClientClosed):
@@ -100,9 +123,8 @@ class Runner(ClientState):
         self._run_round(closing=True)
         self._closed.set()
         with self._lock:
-            channels = [*self._channels.values(), *(channel for _, channel in self._retired)]
-            channels += self._crypto.remove(self._crypto.endpoints)
-            self._channels, self._retired = {}, []
+            channels = self._connections.take_all()
+        self._finalizer.detach()
         for channel in channels:
             channel.close()
 
@@ -112,24 +134,27 @@ class Runner(ClientState):
         Takes no more of `values` than are in flight.
         """
         waiting: deque[Future[T]] = deque()
-        with ThreadPoolExecutor(in_flight) as pool:
-            try:
-                for value in values:
-                    waiting.append(pool.submit(call, value))
-                    if len(waiting) == in_flight:
-                        yield waiting.popleft().result()
-                while waiting:
+        pool, interrupted = ThreadPoolExecutor(in_flight), False
+        try:
+            for value in values:
+                waiting.append(pool.submit(call, value))
+                if len(waiting) == in_flight:
                     yield waiting.popleft().result()
-            finally:
-                for pending in waiting:
-                    pending.cancel()
+            while waiting:
+                yield waiting.popleft().result()
+        except BaseException as error:
+            interrupted = not isinstance(error, Exception | GeneratorExit)  # as by `gevent.Timeout`
+            raise
+        finally:
+            pool.shutdown(wait=not interrupted, cancel_futures=True)
 
     def _compute(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Runs slow code that does not wait for the network; here, as any other."""
         return function(*args, **kwargs)
 
-    def _run(self, flow: Flow[T], stream: "Stream | None" = None) -> T:
+    def _run(self, flow: Flow[T], stream: Stream | None = None) -> T:
         event: Event | None = None
+        self._adapt()
         while True:
             try:
                 # Flows share the router and the token; between two steps they do no IO.
@@ -138,13 +163,14 @@ class Runner(ClientState):
                         step = next(flow) if event is None else flow.send(event)
                     finally:
                         if not self._is_following and self._can_follow:
-                            self._is_following = _start("qkms-following", _follow_cluster, ref(self), self._closed)
+                            self._is_following = True
+                            start("qkms-following", _follow_cluster, ref(self), self._closed, self._connections)
             except StopIteration as done:
                 result: T = done.value
                 return result
             event = self._perform(step, stream)
 
-    def _perform(self, step: Step, stream: "Stream | None") -> Event:
+    def _perform(self, step: Step, stream: Stream | None) -> Event:
         if self._closed.is_set():
             raise ClientClosed("the client is closed")
         match step:
@@ -163,7 +189,10 @@ class Runner(ClientState):
             case Disconnect(keep):
                 with self._lock:
                     busy = {*keep, *(each.endpoint for each in self._open_streams if each.is_open)}
-                    self._disconnect([endpoint for endpoint in self._channels if endpoint not in busy])
+                    self._connections.disconnect(
+                        [endpoint for endpoint in self._connections.main if endpoint not in busy],
+                        self.profile.timeout_s,
+                    )
                 return Event(time.monotonic())
             case OpenStream():
                 assert stream is not None
@@ -182,12 +211,12 @@ class Runner(ClientState):
         begun = time.monotonic()
         with self._lock:
             self._renew(begun)
-            crypto = self._crypto.get(step)
+            crypto = self._connections.crypto.get(step)
         if crypto is not None:
             event, _ = self._send_over(crypto, step, step.timeout)
             if is_connection_error(event):
                 with self._lock:
-                    self._retire_crypto([step.endpoint])
+                    self._connections.retire_crypto([step.endpoint], self.profile.timeout_s)
             if not isinstance(event.error, NotSent):
                 return event
         try:
@@ -197,7 +226,7 @@ class Runner(ClientState):
         event, metadata = self._send_over(channel, step, step.timeout - (time.monotonic() - begun))
         if event.error is None:
             with self._lock:
-                port = self._crypto.wanted(step, metadata)
+                port = self._connections.crypto.wanted(step, metadata)
             if port is not None:
                 self._open_crypto(step.endpoint, port)
         return self._record(step.endpoint, event)
@@ -210,10 +239,9 @@ class Runner(ClientState):
             response_deserializer=step.method.response.FromString,
         )
         try:
-            with CALLS:
-                response, ended = call.with_call(step.request, timeout=timeout)
+            response, ended = call_unary(call, step.request, timeout)
         except grpc.RpcError as error:
-            return Event(time.monotonic(), error=_error(error)), ()
+            return Event(time.monotonic(), error=error_of_call(error)), ()
         except ValueError:
             if self._closed.is_set():
                 raise ClientClosed("the client was closed during the call") from None
@@ -222,7 +250,7 @@ class Runner(ClientState):
 
     def _race(self, step: Race) -> str:
         end, waiting, running = time.monotonic() + step.timeout, deque(step.endpoints), 0
-        results: SimpleQueue[str] = SimpleQueue()
+        results: Queue[str] = Queue()
 
         def connect(endpoint: str) -> None:
             try:
@@ -233,7 +261,7 @@ class Runner(ClientState):
 
         while (waiting or running) and (left := end - time.monotonic()) > 0:
             for _ in range(len(waiting) if running else 1):
-                running += _start("qkms-probe", connect, waiting.popleft())
+                running += start("qkms-probe", connect, waiting.popleft())
             if running:
                 with suppress(Empty):
                     if winner := results.get(timeout=min(left, HEAD_START_S) if waiting else left):
@@ -242,8 +270,7 @@ class Runner(ClientState):
         return ""
 
     def _create_channel(self, address: str) -> grpc.Channel:
-        with CALLS:
-            return grpc.secure_channel(address, self._credentials.current(), options=options(self.profile.proxy))
+        return open_channel(address, self._credentials.current(), self.profile.proxy)
 
     def _open_crypto(self, endpoint: str, port: str) -> None:
         try:
@@ -255,7 +282,7 @@ class Runner(ClientState):
         made = self._create_channel(address)
         with self._lock:
             if not self._closed.is_set():
-                self._crypto.opened(endpoint, made)
+                self._connections.crypto.opened(endpoint, made)
                 return
         made.close()
 
@@ -279,7 +306,7 @@ class Runner(ClientState):
                 if self._closed.is_set():
                     raise ClientClosed("the client was closed during the call")
                 self._require_unchanged(endpoint, address, credentials)
-                self._channels[endpoint] = made = self._create_channel(address)
+                self._connections.main[endpoint] = made = self._create_channel(address)
             return made
         finally:
             lock.release()
@@ -289,114 +316,30 @@ class Runner(ClientState):
             if self._closed.is_set():
                 raise ClientClosed("the client is closed")
             self._renew(time.monotonic())
-            return self._channels.get(endpoint)
+            return self._connections.main.get(endpoint)
 
     def _record(self, endpoint: str, event: Event) -> Event:
         """After a failed connection, probes the node before the next one: it may have a new certificate."""
         if isinstance(event.error, NotSent):
             with self._lock:
-                self._retire([endpoint])
+                self._connections.retire([endpoint], self.profile.timeout_s)
         return event
 
     def _renew(self, now: float) -> None:
         if outdated := self._list_outdated(now):
-            self._disconnect(outdated)
-        while self._retired and self._retired[0][0] <= now:
+            self._connections.disconnect(outdated, self.profile.timeout_s)
+        while (channel := self._connections.take_expired(now)) is not None:
             with CALLS:
-                self._retired.pop(0)[1].close()
-
-    def _disconnect(self, endpoints: list[str]) -> None:
-        self._crypto.reset(endpoints)
-        self._retire(endpoints)
-
-    def _retire(self, endpoints: list[str]) -> None:
-        until = time.monotonic() + self.profile.timeout_s
-        gone = [self._channels.pop(endpoint, None) for endpoint in endpoints]
-        self._retired += [(until, channel) for channel in gone if channel is not None]
-        self._retire_crypto(endpoints)
-
-    def _retire_crypto(self, endpoints: Iterable[str]) -> None:
-        until = time.monotonic() + self.profile.timeout_s
-        self._retired += [(until, channel) for channel in self._crypto.remove(endpoints)]
+                channel.close()
 
 
-class Stream:
-    """The open stream of one watch."""
-
-    def __init__(self) -> None:
-        self._call: Any = None
-        self._cancelled = False
-        self.endpoint = ""
-
-    @property
-    def is_open(self) -> bool:
-        """Whether it may still need its channel."""
-        return not self._cancelled
-
-    def open(self, channel: grpc.Channel, step: OpenStream) -> None:
-        """Begins the call, in place of the one before."""
-        self._end()
-        self.endpoint = step.endpoint
-        self._call = channel.unary_stream(
-            step.method.path,
-            request_serializer=step.method.request.SerializeToString,
-            response_deserializer=step.method.response.FromString,
-        )(step.request)
-
-    def receive(self, timeout: float | None) -> Event:
-        """The next message, or why there is none."""
-        if self._cancelled:
-            raise ClientClosed("the watch is closed")
-        silent = threading.Event()
-        timer = None if timeout is None else threading.Timer(timeout, _give_up, (self._call, silent))
-        if timer is not None:
-            timer.daemon = True
-            timer.start()
-        try:
-            message = next(self._call)
-            return Event(time.monotonic(), response=message)
-        except StopIteration:
-            return Event(time.monotonic(), error=Unavailable("the node ended the watch"))
-        except grpc.RpcError as error:
-            if self._cancelled:
-                raise ClientClosed("the watch is closed") from None
-            failure = DeadlineExceeded("the node fell silent") if silent.is_set() else _error(error)
-            return Event(time.monotonic(), error=failure)
-        finally:
-            if timer is not None:
-                timer.cancel()
-
-    def cancel(self) -> None:
-        """Ends the stream permanently; a receive in progress returns."""
-        self._cancelled = True
-        self._end()
-
-    def _end(self) -> None:
-        if self._call is not None:
-            self._call.cancel()
-
-
-def _start(name: str, function: Callable[..., None], *args: object) -> bool:
-    """Starts a thread that does not keep the program alive. Returns False if the interpreter is ending."""
-    try:
-        threading.Thread(target=function, args=args, name=name, daemon=True).start()
-    except RuntimeError:
-        return False
-    return True
-
-
-def _follow_cluster(client: "ref[Runner]", closed: threading.Event) -> None:
-    """Ends when the client is closed or no longer referenced."""
-    while not closed.wait(TICK_S) and (runner := client()) is not None:
+def _follow_cluster(client: "ref[Runner]", closed: threading.Event, connections: object) -> None:
+    """Ends when the client is closed, is no longer referenced, or has begun anew: greenlets survive a fork."""
+    while not closed.wait(TICK_S) and (runner := client()) is not None and runner._connections is connections:
         runner._run_round()
         del runner
 
 
-def _give_up(call: Any, silent: threading.Event) -> None:
-    silent.set()
-    call.cancel()
-
-
-def _error(error: Any) -> QkmsError:
-    # What gRPC raises for a failed call is a grpc.Call too; its type does not say so.
-    return error_of(error.code(), error.details(), error.trailing_metadata() or ())
+def _close_channels(connections: Connections[grpc.Channel]) -> None:
+    for channel in connections.take_all():
+        channel.close()

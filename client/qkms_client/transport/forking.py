@@ -39,7 +39,7 @@ class ForkGuard:
 
     def __exit__(self, *_: object) -> None:
         with self._changed:
-            self._in_flight -= 1
+            self._in_flight = max(0, self._in_flight - 1)  # a greenlet may have entered before a fork
             self._changed.notify_all()
 
     def _before(self) -> None:

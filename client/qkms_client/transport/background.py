@@ -1,0 +1,35 @@
+"""Starts work that no caller waits for: in a thread, which under gevent is a greenlet."""
+
+import _thread
+import os
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+
+from qkms_client.transport.forking import CALLS
+from qkms_client.transport.greenlets import spawn_in_main_hub
+
+
+def start(name: str, function: Callable[..., None], *args: object) -> bool:
+    """Starts a thread that does not keep the program alive. Returns False if the interpreter is ending."""
+    try:
+        threading.Thread(target=function, args=args, name=name, daemon=True).start()
+    except RuntimeError:
+        return False
+    return True
+
+
+def clean_up(function: Callable[[], object], pid: int) -> None:
+    """Releases objects of gRPC for a finalizer, unless they are inherited from the process `pid`.
+
+    A finalizer interrupts any code, also gRPC's own threads and gevent's hub, so it must neither lock nor wait.
+    """
+
+    def run() -> None:
+        if os.getpid() == pid:
+            with CALLS:
+                function()
+
+    if os.getpid() == pid and not spawn_in_main_hub(run):
+        with suppress(RuntimeError):  # the interpreter is ending
+            _thread.start_new_thread(run, ())

@@ -1,0 +1,49 @@
+"""The channels of one client. They are kept apart from it, so that a finalizer can close them."""
+
+import time
+from collections.abc import Iterable
+from typing import Any, Generic
+
+from qkms_client.errors import QkmsError
+from qkms_client.transport.crypto_channels import Channel, CryptoChannels
+from qkms_client.transport.status import error_of
+
+
+class Connections(Generic[Channel]):
+    """Channels by node. A retired channel takes no new calls, and is kept until its calls have ended."""
+
+    def __init__(self) -> None:
+        self.main: dict[str, Channel] = {}
+        self.crypto: CryptoChannels[Channel] = CryptoChannels()
+        self._retired: list[tuple[float, Channel]] = []
+
+    def disconnect(self, endpoints: list[str], grace_s: float) -> None:
+        """Like `retire`, and lets the nodes' crypto ports be tried again without delay."""
+        self.crypto.reset(endpoints)
+        self.retire(endpoints, grace_s)
+
+    def retire(self, endpoints: list[str], grace_s: float) -> None:
+        """Retires all channels to these nodes."""
+        until = time.monotonic() + grace_s
+        self._retired += [(until, self.main.pop(endpoint)) for endpoint in endpoints if endpoint in self.main]
+        self.retire_crypto(endpoints, grace_s)
+
+    def retire_crypto(self, endpoints: Iterable[str], grace_s: float) -> None:
+        """Retires the channels to the crypto ports of these nodes."""
+        until = time.monotonic() + grace_s
+        self._retired += [(until, channel) for channel in self.crypto.remove(endpoints)]
+
+    def take_expired(self, now: float) -> Channel | None:
+        """Removes a retired channel that is due to be closed."""
+        return self._retired.pop(0)[1] if self._retired and self._retired[0][0] <= now else None
+
+    def take_all(self) -> list[Channel]:
+        """Removes all channels, to be closed."""
+        channels = [*self.main.values(), *(channel for _, channel in self._retired)]
+        self.main, self._retired = {}, []
+        return channels + self.crypto.remove(self.crypto.endpoints)
+
+
+def error_of_call(call: Any) -> QkmsError:
+    """The error of a failed call. What gRPC raises is a grpc.Call too; its type does not say so."""
+    return error_of(call.code(), call.details(), call.trailing_metadata() or ())

@@ -1,0 +1,69 @@
+"""Makes blocking gRPC calls yield to other greenlets in a process that gevent has patched. Otherwise does nothing.
+
+gRPC waits in C, where gevent cannot switch. Its `init_gevent` moves those waits to the hub's thread pool, so the
+SDK calls it. Calls are then made as futures: they share one thread per channel, and a greenlet that waits for one
+can be killed. Killing one that is inside a blocking call would free the queue on which its thread still waits.
+"""
+
+import sys
+from collections.abc import Callable
+from typing import Any
+from weakref import WeakSet
+
+import grpc
+import grpc.experimental.gevent
+
+from qkms_client.transport.channel_options import options
+from qkms_client.transport.forking import CALLS
+
+SPARE_THREADS = 10
+"""Threads of the hub's pool beyond one per channel, for name resolution and the program; gevent's default size."""
+
+_channels: WeakSet[grpc.Channel] = WeakSet()
+_main_hub: Any = None
+
+
+def open_channel(address: str, credentials: grpc.ChannelCredentials, proxy: str) -> grpc.Channel:
+    """Creates a blocking channel. Make its calls with `call_unary`, and close it."""
+    is_greenlet = _cooperate()
+    with CALLS:
+        channel = grpc.secure_channel(address, credentials, options=options(proxy))
+    if is_greenlet:
+        _channels.add(channel)
+        pool = _main_hub.threadpool
+        pool.maxsize = max(pool.maxsize, len(_channels) + SPARE_THREADS)
+    return channel
+
+
+def call_unary(method: Any, request: object, timeout: float) -> tuple[Any, grpc.Call]:
+    """Calls a method of a channel or stub. Returns the response and the ended call; raises grpc.RpcError."""
+    with CALLS:
+        if not _cooperate():
+            ended: tuple[Any, grpc.Call] = method.with_call(request, timeout=timeout)
+            return ended
+        future = method.future(request, timeout=timeout)
+        try:
+            return future.result(), future
+        finally:
+            future.cancel()
+
+
+def spawn_in_main_hub(function: Callable[[], None]) -> bool:
+    """Starts a greenlet, from any thread and without waiting. Returns False if gRPC is not used with gevent."""
+    if _main_hub is None:
+        return False
+    _main_hub.loop.run_callback_threadsafe(sys.modules["gevent"].spawn, function)
+    return True
+
+
+def _cooperate() -> bool:
+    """Prepares gRPC for gevent if the caller is a greenlet of the main thread. Returns whether it is."""
+    global _main_hub
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is None or not monkey.is_module_patched("threading"):
+        return False
+    hub = sys.modules["gevent"].get_hub()
+    if hub.main_hub and hub is not _main_hub:
+        _main_hub = hub
+        grpc.experimental.gevent.init_gevent()
+    return bool(hub.main_hub)
