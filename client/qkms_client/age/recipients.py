@@ -1,8 +1,8 @@
 """The stanzas of a file that keys of a cluster decrypt, and the order and time in which to try them. No IO."""
 
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from time import monotonic
 
 from qkms.crypto.ciphertext import ciphertext_version
 from qkms.errors import CiphertextMalformed
@@ -58,12 +58,12 @@ class Deadline:
     """One time limit for several calls."""
 
     def __init__(self, seconds: float) -> None:
-        self._end = time.monotonic() + seconds
+        self._end = monotonic() + seconds
 
     @property
     def left(self) -> float:
         """Seconds until the deadline, or 0."""
-        return max(0.0, self._end - time.monotonic())
+        return max(0.0, self._end - monotonic())
 
 
 class Attempts:

@@ -40,12 +40,14 @@ class Original:
                 raise PermissionError(errno.EPERM, reason, str(self.path)) from None
         if _ACL in _list_attributes(copy):  # inherited from the folder
             os.removexattr(copy, _ACL)
-        for name in _list_attributes(self._descriptor):
+        os.fchmod(copy, 0o600)  # attributes need permission to write, which an ACL or the umask may have removed
+        for name in sorted(_list_attributes(self._descriptor), key=_ACL.__eq__):
             try:
                 os.setxattr(copy, name, os.getxattr(self._descriptor, name))
-            except PermissionError:
+            except OSError as error:
                 if not name.startswith("security."):  # the system sets these itself
-                    raise
+                    reason = f"cannot keep its attribute {name}: {error.strerror}"
+                    raise OSError(error.errno, reason, str(self.path)) from None
         os.fchmod(copy, stat.S_IMODE(self.status.st_mode))
 
     def require_unchanged(self) -> None:

@@ -124,7 +124,9 @@ def test_the_retire_command_explains_the_next_step(server: MemoryServer, tmp_pat
     assert run("keys", "create", key, "--max-staleness", "0").exit_code == 0
     sealed = run("encrypt", key, "--base64", data=b"x").stdout_bytes
     assert run("keys", "rotate", key).exit_code == 0
-    assert "Run this command again after" in run("keys", "retire", key, "1").output
+    disabled = run("keys", "retire", key, "1")
+    assert "Run this command again after" in disabled.stdout
+    assert "not data at rest" in disabled.stderr
     assert run("decrypt", key, "--base64", data=sealed).exit_code != 0
     needed = run("keys", "retire", key, "1")
     assert needed.exit_code == 3

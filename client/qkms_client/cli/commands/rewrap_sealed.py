@@ -121,5 +121,5 @@ class SealedRewrap:
             return
         parts = [f"{done} of {self._total} files: {changed} rewrapped, {done - changed} already current"]
         parts += [f"{len(failures)} failed"] if failures else []
-        parts += [f"{ignored} others are not sealed under {key_name(self.key)}"] if ignored else []
+        parts += [f"{ignored} not sealed under {key_name(self.key)}"] if ignored else []
         print_lines("; ".join(parts), err=True)

@@ -1,54 +1,21 @@
 """Files in the age format: `age` decrypts what the SDK and `qkms` encrypted, and the other way round."""
 
-import io
 import os
 import shutil
-import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
-from structlog.testing import capture_logs
-from tests.unit.qkms_client.conftest import write_profile
+from tests.unit.qkms_client.age.conftest import opened, sealed
 
 from qkms_client import Client
 from qkms_client import errors as e
 from qkms_client.age import bech32
 from qkms_client.age.payload import CHUNK
 from qkms_client.age.plugin import parse_recipient, recipient
-from qkms_client.cli.main import main
-from qkms_client.testing import MemoryServer
 
 SIZES = [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK]
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[MemoryServer]:
-    with MemoryServer() as one:
-        yield one
-
-
-@pytest.fixture(scope="module")
-def kms(server: MemoryServer) -> Iterator[Client]:
-    with server.client("backups") as one:
-        one.create_key("backups")
-        yield one
-
-
-def sealed(kms: Client, plain: bytes, **options: object) -> bytes:
-    target = io.BytesIO()
-    kms.seal_file("backups", io.BytesIO(plain), target, **options)
-    return target.getvalue()
-
-
-def opened(kms: Client, content: bytes, **options: object) -> bytes:
-    target = io.BytesIO()
-    kms.open_file(io.BytesIO(content), target, **options)
-    return target.getvalue()
 
 
 @pytest.mark.parametrize("size", SIZES)
@@ -92,21 +59,7 @@ def test_a_context_is_needed_again(kms: Client) -> None:
 
 
 @pytest.mark.skipif(shutil.which("age") is None, reason="needs age: make test-tools")
-def test_age_and_the_sdk_decrypt_each_others_files(
-    server: MemoryServer, kms: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    plugin = tmp_path / "bin" / "age-plugin-qkms"
-    plugin.parent.mkdir()
-    plugin.write_text(
-        f"#!{sys.executable}\nimport sys\nfrom qkms_client.age.plugin import main\nsys.exit(main())\n"
-    )
-    plugin.chmod(0o755)
-    profile = write_profile(server.profile("backups"), tmp_path / "profile.toml")
-    environment = os.environ | {"PATH": f"{plugin.parent}:{os.environ['PATH']}", "QKMS_PROFILE": str(profile)}
-
-    def age(*arguments: str) -> subprocess.CompletedProcess[bytes]:
-        return subprocess.run(["age", *arguments], capture_output=True, env=environment, check=False)
-
+def test_age_and_the_sdk_decrypt_each_others_files(kms, age, profile, tmp_path, monkeypatch):
     plain = os.urandom(CHUNK + 7)
     ours, theirs = tmp_path / "ours.age", tmp_path / "theirs.age"
     ours.write_bytes(sealed(kms, plain))
@@ -122,32 +75,41 @@ def test_age_and_the_sdk_decrypt_each_others_files(
     assert b"keys/absent" in refused.stderr
 
     # age starts plugins in another folder.
-    monkeypatch.chdir(tmp_path)
-    environment["QKMS_PROFILE"] = profile.name
-    assert age("-d", "-j", "qkms", str(ours)).stdout == plain
-    environment["QKMS_PROFILE"] = "absent.toml"
-    refused = age("-d", "-j", "qkms", str(ours))
+    monkeypatch.chdir(profile.parent)
+    assert age("-d", "-j", "qkms", ours, QKMS_PROFILE=profile.name).stdout == plain
+    refused = age("-d", "-j", "qkms", ours, QKMS_PROFILE="absent.toml")
     assert refused.returncode != 0
     assert b"absent.toml: no such file" in refused.stderr, refused.stderr
 
 
-def test_commands_encrypt_and_decrypt_files(server: MemoryServer, kms: Client, tmp_path: Path) -> None:
-    profile = str(write_profile(server.profile("backups"), tmp_path / "profile.toml"))
+@pytest.mark.skipif(shutil.which("age") is None, reason="needs age: make test-tools")
+@pytest.mark.parametrize("size", [0, 3 * CHUNK])
+def test_age_and_the_sdk_read_each_others_armor(kms, age, size):
+    plain = os.urandom(size)
+    assert opened(kms, age("-a", "-r", recipient("backups"), data=plain).stdout) == plain
+    done = age("-d", "-j", "qkms", data=sealed(kms, plain, armor=True))
+    assert (done.stdout, done.returncode) == (plain, 0), done.stderr
 
-    def run(*arguments: str, given: bytes = b"") -> tuple[int, bytes]:
-        with capture_logs():  # of the node, which is in this process
-            done = CliRunner().invoke(main, ["--profile", profile, *arguments], input=given)
-        return done.exit_code, done.stdout_bytes
 
+def test_commands_encrypt_and_decrypt_files(kms, qkms, tmp_path):
     (tmp_path / "dump.sql").write_bytes(b"plain")
-    assert run("seal-file", "backups", str(tmp_path / "dump.sql")) == (0, b"")
+    assert qkms("seal-file backups dump.sql").stdout == ""
     (tmp_path / "dump.sql").unlink()
-    assert run("open-file", str(tmp_path / "dump.sql.age")) == (0, b"")
+    assert qkms("open-file dump.sql.age").stdout == ""
     assert (tmp_path / "dump.sql").read_bytes() == b"plain"
-    code, content = run("seal-file", "backups", "-", given=b"piped")
-    assert code == 0
-    assert run("open-file", "-", given=content) == (0, b"piped")
-    assert run("open-file", str(tmp_path / "dump.sql"))[0] == 2
+    content = qkms("seal-file backups -", data=b"piped").stdout_bytes
+    assert qkms("open-file -", data=content).stdout == "piped"
+    qkms("open-file dump.sql", code=2)
+
+
+def test_seal_file_takes_more_keys_and_writes_armor(kms, key, qkms):
+    content = qkms(f"seal-file {key} - --also backups --armor", data=b"piped").stdout_bytes
+    assert content.startswith(b"-----BEGIN AGE ENCRYPTED FILE-----\n")
+    kms.disable_key(key)
+    assert qkms("open-file -", data=content).stdout == "piped"
+    assert qkms("seal-file backups - --also absent", code=3).stdout == ""
+    with pytest.raises(ValueError, match="1 to 64 keys"):
+        sealed(kms, b"", [])
 
 
 @given(st.text("abcz.-0189", min_size=1, max_size=120), st.booleans())

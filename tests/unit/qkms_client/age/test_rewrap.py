@@ -1,0 +1,301 @@
+"""Rewrapping sealed files, with the SDK and the command line."""
+
+import errno
+import fcntl
+import io
+import json
+import os
+import shutil
+import struct
+from datetime import timedelta
+
+import pytest
+from tests.unit.qkms_client.age.conftest import create_key, opened, sealed
+from tests.unit.qkms_client.age.test_recipients import build_file, wrap
+
+from qkms_client import FileRecipient, RewrappedFile
+from qkms_client import errors as e
+from qkms_client.age.header import read_header
+from qkms_client.age.payload import CHUNK
+from qkms_client.age.plugin import recipient
+from qkms_client.cli import failure
+from qkms_client.testing import MemoryServer
+from qkms_client.types.access import Rule
+
+PLAIN = os.urandom(2 * CHUNK + 5)
+
+
+@pytest.fixture
+def old(kms, key, tmp_path):
+    """A file under version 1 of a key that has been rotated since."""
+    path = tmp_path / "dump.age"
+    path.write_bytes(sealed(kms, PLAIN, key))
+    kms.rotate_key(key)
+    return path
+
+
+def versions(kms, path):
+    return [each.version for each in kms.inspect_file(path).recipients]
+
+
+def read_folder(folder):
+    return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+@pytest.mark.parametrize("armor", [False, True])
+def test_a_rewrapped_file_outlives_its_old_version(kms, key, tmp_path, armor):
+    path, before = tmp_path / ("n" * 255), sealed(kms, PLAIN, key, armor=armor)
+    path.write_bytes(before)
+    kms.rotate_key(key)
+    assert kms.rewrap_file(key, path) == RewrappedFile(f"keys/{key}", 2, 1, True)
+    kms.destroy_version(key, 1, grace=timedelta(0))
+    after = path.read_bytes()
+    assert opened(kms, after) == PLAIN
+    assert kms.inspect_file(path).armored == armor
+    assert read_header(io.BytesIO(after))[1].read() == read_header(io.BytesIO(before))[1].read()
+
+
+async def test_async_client_rewraps_and_inspects(server, key, old):
+    async with server.async_client("backups") as client:
+        assert (await client.rewrap_file(key, old)).changed
+        assert (await client.inspect_file(old)).recipients == (FileRecipient(f"keys/{key}", 2),)
+
+
+def test_a_current_file_is_not_written_but_can_be_copied(kms, key, old):
+    kms.rewrap_file(key, old)
+    before = old.stat()
+    assert kms.rewrap_file(key, old) == RewrappedFile(f"keys/{key}", 2, 2, False)
+    assert not kms.rewrap_file(key, old, str(old)).changed
+    assert (old.stat().st_ino, old.stat().st_ctime_ns) == (before.st_ino, before.st_ctime_ns)
+    kms.rewrap_file(key, old, copy := io.BytesIO())
+    assert copy.getvalue() == old.read_bytes()
+
+
+def test_a_target_leaves_the_source(kms, key, old, tmp_path):
+    kms.rewrap_file(key, old, tmp_path / "new")
+    assert (versions(kms, old), versions(kms, tmp_path / "new")) == ([1], [2])
+    with pytest.raises(ValueError, match="pass a target"):
+        kms.rewrap_file(key, io.BytesIO(old.read_bytes()))
+
+
+@pytest.mark.skipif(shutil.which("age") is None, reason="needs age: make test-tools")
+def test_other_recipients_still_open_the_file(kms, key, age, identity, tmp_path):
+    path = tmp_path / "dump.age"
+    age("-r", identity[1], "-r", recipient(key), "-r", recipient("backups"), "-o", path, data=PLAIN)
+    kms.rotate_key(key)
+    kms.rewrap_file(key, path)
+    assert (versions(kms, path), kms.inspect_file(path).others) == ([2, 1], ("X25519",))
+    assert age("-d", "-i", identity[0], path).stdout == PLAIN
+    kms.disable_key(key)
+    assert opened(kms, path.read_bytes()) == PLAIN
+
+
+@pytest.mark.parametrize("to", [None, "backups"])
+def test_the_stanza_of_another_cluster_with_the_same_key_name_stays(kms, abroad, key, tmp_path, to):
+    abroad.create_key(key)
+    path = tmp_path / "dump.age"
+    path.write_bytes(build_file(wrap(abroad, key), wrap(kms, key)))
+    kms.rotate_key(key)
+    [reason] = kms.rewrap_file(key, path, to=to).kept
+    assert "CIPHERTEXT_REJECTED" in reason
+    kms.destroy_version(key, 1, grace=timedelta(0))
+    assert opened(abroad, path.read_bytes()) == opened(kms, path.read_bytes()) == b"plain"
+
+
+def test_a_file_moves_only_to_a_key_that_opens_it(kms, key, old):
+    with pytest.raises(e.PermissionDenied):
+        kms.rewrap_file(key, old, to=create_key(kms, "denied"))
+    assert kms.rewrap_file(key, old, to="backups") == RewrappedFile("keys/backups", 1, 1, True)
+    assert not kms.rewrap_file(key, old, to="backups").changed
+    kms.disable_key(key)
+    assert opened(kms, old.read_bytes()) == PLAIN
+    with pytest.raises(e.FileRejected, match="but under keys/backups"):
+        kms.rewrap_file(key, old)
+
+
+def test_the_context_is_needed_and_kept(kms, key, tmp_path):
+    path, context = tmp_path / "dump.age", {"tenant": "acme"}
+    path.write_bytes(sealed(kms, PLAIN, key, context=context))
+    kms.rotate_key(key)
+    with pytest.raises(e.CiphertextRejected):
+        kms.rewrap_file(key, path)
+    assert kms.rewrap_file(key, path, context=context).changed
+    assert opened(kms, path.read_bytes(), context=context) == PLAIN
+
+
+def test_rewrap_and_decrypt_are_the_only_permissions_needed(server, tmp_path):
+    rules = [
+        Rule(("keys.*", "crypto.encrypt", "crypto.rewrap")),
+        Rule(("crypto.decrypt",), ("a",)),
+    ]
+    with MemoryServer(rules) as limited, limited.client("backups") as kms:
+        for name in "ab":
+            kms.create_key(name)
+            kms.seal_file(name, io.BytesIO(), tmp_path / name)
+            kms.rotate_key(name)
+        assert kms.rewrap_file("a", tmp_path / "a").changed
+        with pytest.raises(e.PermissionDenied, match=r"crypto\.decrypt"):
+            kms.rewrap_file("b", tmp_path / "b")
+
+
+def test_an_altered_header_gets_no_new_mac(kms, key, old):
+    altered = old.read_bytes().replace(b"\n--- ", b"\n-> intruder\n\n--- ", 1)
+    with pytest.raises(e.FileRejected, match="header of the file was altered"):
+        kms.rewrap_file(key, io.BytesIO(altered), target := io.BytesIO())
+    assert target.getvalue() == b""
+
+
+def test_a_file_that_is_still_being_written_stays(kms, key, old, tmp_path):
+    os.truncate(old, old.stat().st_size - 5 - 16)  # ends where a chunk ends
+    before = read_folder(tmp_path)
+    with pytest.raises(e.FileRejected, match="truncated"):
+        kms.rewrap_file(key, old)
+    assert read_folder(tmp_path) == before
+
+
+def test_mode_owner_and_symbolic_links_stay(kms, key, old, tmp_path):
+    owner = (12, 34) if os.geteuid() == 0 else (os.geteuid(), os.getegid())
+    os.chown(old, *owner)
+    old.chmod(0o440)
+    (tmp_path / "latest").symlink_to(old.name)
+    kms.rewrap_file(key, tmp_path / "latest")
+    assert (tmp_path / "latest").is_symlink()
+    assert versions(kms, old) == [2]
+    assert (old.stat().st_uid, old.stat().st_gid, old.stat().st_mode & 0o7777) == (*owner, 0o440)
+
+
+def test_extended_attributes_stay_and_the_folder_grants_no_new_access(kms, key, old, tmp_path):
+    entries = [(1, 6, -1), (2, 4, 77), (4, 0, -1), (16, 4, -1), (32, 0, -1)]  # user 77 may read
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    os.setxattr(tmp_path, "system.posix_acl_default", acl)
+    os.setxattr(old, "user.origin", b"db-1")
+    kms.rewrap_file(key, old)
+    assert "system.posix_acl_access" not in os.listxattr(old)
+    assert os.getxattr(old, "user.origin") == b"db-1"
+
+
+def test_content_is_synced_before_the_rename_and_the_folder_after(kms, key, old, tmp_path, monkeypatch):
+    synced, sync = [], os.fsync
+
+    def record(descriptor):
+        synced.append((os.fstat(descriptor).st_ino, versions(kms, old)))
+        sync(descriptor)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", record)
+        kms.rewrap_file(key, old)
+    ours = (old.stat().st_ino, tmp_path.stat().st_ino)  # the node syncs its audit log
+    assert [each for each in synced if each[0] in ours] == [(ours[0], [1]), (ours[1], [2])]
+
+
+@pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "full"), KeyboardInterrupt()], ids=["full", "interrupt"])
+def test_a_failure_while_writing_leaves_only_the_old_file(kms, key, old, tmp_path, error):
+    def fail(_):
+        raise error
+
+    before = read_folder(tmp_path)
+    with pytest.raises(type(error)):
+        kms.rewrap_file(key, old, done=fail)
+    assert read_folder(tmp_path) == before
+
+
+def test_a_concurrent_change_is_not_overwritten(kms, key, old, tmp_path):
+    def replace(_):
+        (tmp_path / "next").write_bytes(b"newer")
+        (tmp_path / "next").replace(old)
+
+    with old.open("rb") as other:
+        fcntl.flock(other, fcntl.LOCK_EX)
+        with pytest.raises(OSError, match="locked by another process"):
+            kms.rewrap_file(key, old)
+    with pytest.raises(OSError, match="changed by another process"):
+        kms.rewrap_file(key, old, done=replace)
+    assert read_folder(tmp_path) == {old.name: b"newer"}
+
+
+def test_commands_count_and_rewrap_a_folder(kms, key, old, qkms, tmp_path, tmp_path_factory):
+    outside = tmp_path_factory.mktemp("outside") / "dump.age"
+    shutil.copy(old, outside)
+    (tmp_path / "deep").mkdir()
+    shutil.copy(old, "deep/no-suffix")
+    (tmp_path / "deep/current.age").write_bytes(sealed(kms, b"", key, armor=True))
+    (tmp_path / "other.age").write_bytes(sealed(kms, b""))
+    (tmp_path / "notes.txt").write_text("not sealed")
+    (tmp_path / "away").symlink_to(outside)
+    (tmp_path / "latest").symlink_to(old.name)
+    os.mkfifo("pipe")
+
+    def count():
+        shown = json.loads(qkms("inspect-file . deep --json --profile absent").stdout)
+        return {each["version"]: each["files"] for each in shown["versions"] if each["key"] == f"keys/{key}"}
+
+    assert count() == {1: 2, 2: 1}
+    assert ["deep/no-suffix", f"keys/{key}", "1", "-"] in map(
+        str.split, qkms("inspect-file . --list").stdout.splitlines()
+    )
+    done = qkms(f"rewrap-file {key} . --json")
+    shown = json.loads(done.stdout)
+    assert [shown[name] for name in ("total", "done", "changed", "ignored", "failed")] == [3, 3, 2, 2, []]
+    assert done.stderr == "qkms: warning: away is a symbolic link to another place; to include it, name it\n"
+    assert (count(), versions(kms, outside)) == ({2: 3}, [1])
+    assert "3 of 3 files: 0 rewrapped, 3 already current" in qkms(f"rewrap-file {key} .").stderr
+    assert "no file is sealed under keys/typo" in qkms("rewrap-file typo .").stderr
+
+
+def test_command_continues_after_a_bad_file_but_not_without_the_cluster(server, kms, key, old, qkms, tmp_path):
+    (tmp_path / "a.age").write_bytes(b"")
+    (tmp_path / "b.age").write_bytes(old.read_bytes()[:-1])
+    server.cut()
+    try:
+        assert "0 of 3 files" in qkms(f"rewrap-file {key} . --timeout 1", code=failure.UNAVAILABLE).stderr
+    finally:
+        server.heal()
+    shown = json.loads(qkms(f"rewrap-file {key} . --json", code=failure.SOME_FAILED).stdout)
+    assert {each["path"]: each["reason"] for each in shown["failed"]} == dict.fromkeys(
+        ("a.age", "b.age"), "FILE_REJECTED"
+    )
+    assert versions(kms, old) == [2]
+    assert "a.age: FILE_REJECTED" in qkms("inspect-file .", code=failure.SOME_FAILED).stderr
+
+
+@pytest.mark.parametrize(("names", "warned"), [("dump.age", True), ("dump.age b", True), (".", False)])
+def test_command_warns_of_hard_links_that_it_has_not_reached(key, old, qkms, names, warned):
+    os.link(old, "b")
+    os.link(old, "c")
+    assert ("hard links" in qkms(f"rewrap-file {key} {names}").stderr) == warned
+
+
+def test_command_writes_a_copy_or_a_pipe(kms, key, old, qkms):
+    qkms(f"rewrap-file {key} dump.age --out new")
+    piped = qkms(f"rewrap-file {key} - --out - --json", data=old.read_bytes())
+    assert json.loads(piped.stderr)["changed"] == 1
+    assert [versions(kms, each) for each in (old, "new", io.BytesIO(piped.stdout_bytes))] == [[1], [2], [2]]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [
+        ("dump.age --out dump.age", "already exists"),
+        ("dump.age absent", "no such file"),
+        ("dump.age --resume", "no --resume"),
+        ("dump.age --aad x", "no --aad"),
+        (". --out new", "one file"),
+        ("-", "with --out"),
+        ("lines", "need --out"),
+        ("lines --out new --to backups", "--to"),
+    ],
+)
+def test_wrong_usage_changes_nothing(key, old, qkms, tmp_path, arguments, cause):
+    (tmp_path / "lines").write_text("AAAA\n")
+    before = read_folder(tmp_path)
+    assert cause in qkms(f"rewrap-file {key} {arguments}", code=failure.USAGE).stderr
+    assert read_folder(tmp_path) == before
+
+
+@pytest.mark.parametrize("command", ["retire", "destroy"])
+def test_the_warning_about_data_at_rest_has_the_commands_that_save_it(kms, key, old, qkms, command):
+    done = qkms(f"keys {command} {key} 1 --json")
+    assert json.loads(done.stdout)
+    for step in done.stderr.partition("to save them: ")[2].split("; "):
+        qkms(step.removeprefix("qkms ").replace("FOLDER", "."))
+    assert versions(kms, old) == [2]
