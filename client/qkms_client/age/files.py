@@ -51,7 +51,7 @@ class EncryptedFile:
         path = _resolve_regular_file(source) if in_place else None
         with ExitStack() as stack:
             stream = stack.enter_context(_open_source(path or source))
-            self._original = None if path is None else Original(path, stream.fileno())
+            self._original = None if path is None else Original(path, stream)
             self._header, self._payload = read_header(stream)
             self.recipients = find_recipients(self._header.stanzas)
             if not self.recipients:

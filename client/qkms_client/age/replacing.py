@@ -21,10 +21,10 @@ _ACL = "system.posix_acl_access"
 class Original:
     """A file that is open for reading, and will be replaced by a changed copy. `path` has no symbolic links."""
 
-    def __init__(self, path: Path, descriptor: int) -> None:
+    def __init__(self, path: Path, stream: BinaryIO) -> None:
         self.path = path
-        self._descriptor = descriptor
-        self.status = os.fstat(descriptor)
+        self._stream = stream  # not its descriptor: a cancelled task closes it while its thread runs on
+        self.status = os.fstat(stream.fileno())
 
     def copy_attributes(self, copy: int) -> None:
         """Gives the copy the same owner, extended attributes and mode. Raises OSError if access would differ.
@@ -41,9 +41,9 @@ class Original:
         if _ACL in _list_attributes(copy):  # inherited from the folder
             os.removexattr(copy, _ACL)
         os.fchmod(copy, 0o600)  # attributes need permission to write, which an ACL or the umask may have removed
-        for name in sorted(_list_attributes(self._descriptor), key=_ACL.__eq__):
+        for name in sorted(_list_attributes(self._stream.fileno()), key=_ACL.__eq__):
             try:
-                os.setxattr(copy, name, os.getxattr(self._descriptor, name))
+                os.setxattr(copy, name, os.getxattr(self._stream.fileno(), name))
             except OSError as error:
                 if not name.startswith("security."):  # the system sets these itself
                     reason = f"cannot keep its attribute {name}: {error.strerror}"
@@ -53,7 +53,7 @@ class Original:
     def require_unchanged(self) -> None:
         """Raises OSError if the file has changed. Locks it until it is closed, against a second rewrap."""
         try:
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(self._stream.fileno(), fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise OSError(errno.EBUSY, "locked by another process; try again", str(self.path)) from None
         except OSError:

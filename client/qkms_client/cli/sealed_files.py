@@ -76,9 +76,11 @@ def find_sealed_files(paths: Iterable[str]) -> Search:
     Raises click.UsageError if one of the paths does not exist.
     """
     places = {path: Path(os.path.realpath(path)) for path in paths}
-    for path in places:
-        if path != STREAM and not os.path.exists(path):  # noqa: PTH110 (Path.exists raises without permission)
-            raise click.UsageError(f"cannot read {path}: no such file or folder")
+    for path in places.keys() - {STREAM}:
+        try:
+            os.stat(path)  # noqa: PTH116 (Path takes an empty name for the current folder)
+        except OSError as error:
+            raise click.UsageError(f"cannot read {path}: {error.strerror}") from None
     search, progress, seen = Search(), Progress(), set[str]()
     for given in places:
         named = given == STREAM or not Path(given).is_dir()

@@ -276,7 +276,7 @@ def test_command_writes_a_copy_or_a_pipe(kms, key, old, qkms):
     ("arguments", "cause"),
     [
         ("dump.age --out dump.age", "already exists"),
-        ("dump.age absent", "no such file"),
+        ("dump.age absent", "No such file"),
         ("dump.age --resume", "no --resume"),
         ("dump.age --aad x", "no --aad"),
         (". --out new", "one file"),
