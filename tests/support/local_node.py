@@ -37,6 +37,7 @@ from qkms_node.config.sections import (
     SealSection,
     TlsSection,
     TracingSection,
+    TrustDomain,
 )
 from qkms_node.config.tls import IntegrationsSection
 from qkms_node.consensus.memory_replica import LocalReplica
@@ -139,6 +140,7 @@ def config(
     northbound: NorthboundSection | None = None,
     limits: LimitsSection | None = None,
     integrations: IntegrationsSection | None = None,
+    trust_domains: tuple[TrustDomain, ...] = (),
 ) -> Config:
     raft, rpc, crypto = (f"127.0.0.1:{port}" for port in free_ports(3))
     member = Member(id="node-1", raft_address=raft, rpc_address=rpc, sae_id="node-1")
@@ -147,7 +149,12 @@ def config(
         cluster=ClusterSection(id=cluster_id, members=(member,)),
         raft=RaftSection(listen=raft),
         rpc=RpcSection(listen=rpc, drain_ms=int(patient(500)), crypto_listen=crypto),
-        tls=TlsSection(ca=material.ca, certificate=material.certificate, private_key=material.private_key),
+        tls=TlsSection(
+            ca=material.ca,
+            certificate=material.certificate,
+            private_key=material.private_key,
+            trust_domains=trust_domains,
+        ),
         seal=seal or SealSection(mode="keyfile", key_file=folder / "seal.key"),
         root=root or RootSection(policy="pqc_only"),
         access=AccessSection(rules=rules, admin=admin),
@@ -179,6 +186,7 @@ async def local_node(
     northbound: NorthboundSection | None = None,
     limits: LimitsSection | None = None,
     integrations: IntegrationsSection | None = None,
+    trust_domains: tuple[TrustDomain, ...] = (),
 ) -> AsyncIterator[LocalNode]:
     """Starts a node and stops it at the end. The node seeds its own root, with grade PQC.
 
@@ -202,6 +210,7 @@ async def local_node(
         northbound,
         limits,
         integrations,
+        trust_domains,
     )
     settings.node.data_dir.mkdir(parents=True, exist_ok=True)
     replicas: list[LocalReplica] = []

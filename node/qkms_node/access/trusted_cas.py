@@ -4,10 +4,12 @@ import hashlib
 import re
 import ssl
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from qkms.fs.atomic import stamp
 from qkms.fs.pem import read_pem
+from qkms.tls import TlsFilesError
 
 RECHECK_S = 0.5
 # Not parsed as X.509: OpenSSL trusts some certificates that a stricter parser refuses.
@@ -17,8 +19,9 @@ _CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-
 class TrustedCas:
     """The SHA-256 fingerprints, in hexadecimal, of the certificates in a file; none while it is unreadable."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, read: Callable[[Path], bytes] = read_pem) -> None:
         self._path = path
+        self._read = read
         self._stamp: object = None
         self._recheck_s = 0.0
         self._fingerprints: frozenset[str] = frozenset()
@@ -35,9 +38,9 @@ class TrustedCas:
         if seen == self._stamp:
             return
         try:
-            blocks = _CERTIFICATE.findall(read_pem(self._path).decode("ascii", "replace"))
+            blocks = _CERTIFICATE.findall(self._read(self._path).decode("ascii", "replace"))
             found = frozenset(hashlib.sha256(ssl.PEM_cert_to_DER_cert(block)).hexdigest() for block in blocks)
-        except (OSError, ValueError):
+        except (OSError, ValueError, TlsFilesError):
             self._stamp, self._fingerprints = None, frozenset()  # try again: the error may be temporary
         else:
             self._stamp, self._fingerprints = seen, found

@@ -3,8 +3,11 @@
 from collections.abc import Callable
 from dataclasses import replace
 
+from msgspec import structs
+
 from qkms.tls import Chain
 from qkms_node.access.revocations import RevocationCheck, describe_refusal, identify_chain
+from qkms_node.access.trust_domains import read_platform
 from qkms_node.api.caller import Caller
 from qkms_node.ledger.certificates.records import CertificateId
 
@@ -31,6 +34,8 @@ class Screen:
             certificate = identify_chain(chain, caller.principal)
         except ValueError:
             return replace(caller, principal="", problem="your certificate cannot be read")
+        if platform := read_platform(chain):
+            certificate = structs.replace(certificate, platform=platform)
         if certificate.platform and caller.principal.startswith(self._nodes):
             return replace(caller, principal="", problem="a platform identity cannot have the name of a node")
         if certificate.platform:  # not for the inventory: such certificates are many, and short-lived

@@ -1,6 +1,8 @@
 """Builds the pipeline, the use cases, and the handlers between them."""
 
+from qkms_node.access.ca_bundles import read_bundle
 from qkms_node.access.rule_warnings import RuleWarnings
+from qkms_node.access.trust_domains import TRUST_DOMAINS
 from qkms_node.access.trusted_cas import TrustedCas
 from qkms_node.api.catalog import Api
 from qkms_node.api.convert.header import Headers
@@ -39,6 +41,7 @@ from qkms_node.api.reporting import Reporter
 from qkms_node.api.screen import Screen
 from qkms_node.assembly.background import Background
 from qkms_node.assembly.foundation import Foundation, now_ms
+from qkms_node.config.trust_domains import find_bundle_errors, find_bundle_warnings
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.access.policies import Access
 from qkms_node.service.access.tokens import Tokens
@@ -130,7 +133,11 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
     vault = config.integrations.vault
     client_cas = TrustedCas(vault.client_ca) if vault and vault.client_ca else frozenset[str]()
     access = Access(guard, store, proposer, freshness)
-    tokens = Tokens(guard, store, proposer, freshness, now_ms, TrustedCas(config.tls.ca), client_cas)
+    domain_cas = {
+        TRUST_DOMAINS + domain.name: TrustedCas(domain.ca, lambda path: read_bundle(path).pem)
+        for domain in config.tls.trust_domains
+    }
+    tokens = Tokens(guard, store, proposer, freshness, now_ms, TrustedCas(config.tls.ca), client_cas, domain_cas)
 
     revocations = Revocations(
         config.access.admin, guard, base.inventory, store, proposer, base.versions, freshness, now_ms
@@ -206,6 +213,8 @@ def _build_status(base: Foundation, background: Background, archiving: Archiver)
             *background.attachment.list_warnings(),
             *rules.collect(),
             *base.inventory.warnings,
+            *find_bundle_errors(config.tls),
+            *find_bundle_warnings(config.tls, config.access.admin),
             *filter(None, [base.rejoining.warning]),
         ]
 

@@ -29,10 +29,11 @@ from qkms.tls.psk import read_psks
 from qkms_node.access.rule_warnings import check_configured
 from qkms_node.cli.options import BAD_INPUT, NodeCommand, config_option, find_config, load_config
 from qkms_node.config.kme_checks import find_kme_errors, find_kme_warnings
-from qkms_node.config.listeners import ListenerSettings, list_listeners, list_own_listeners
+from qkms_node.config.listeners import ListenerSettings, build_rpc_tls, list_listeners, list_own_listeners
 from qkms_node.config.node import Config
 from qkms_node.config.qkd import NorthboundSection
 from qkms_node.config.site_checks import describe_layout, find_site_warnings
+from qkms_node.config.trust_domains import find_bundle_errors, find_bundle_warnings
 from qkms_node.consensus.net.identity import PeerRefused, node_id
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.xks.credentials import Credentials
@@ -89,6 +90,7 @@ def errors(config: Config) -> Iterator[str]:
         except TlsFilesError as error:
             yield f"qkd.ca: {error}"
     yield from find_kme_errors(config)
+    yield from find_bundle_errors(config.tls)
     for listener in list_own_listeners(config).values():
         yield from _listener_errors(config, listener)
     if config.integrations.xks is not None:
@@ -132,6 +134,7 @@ def warnings(config: Config) -> Iterator[str]:
         if folder is not None and not (os.access(folder, os.W_OK | os.X_OK) and folder.is_dir()):
             yield f"{field}: {folder} is no folder that this user can write; create it, or mount its disk"
     yield from check_configured(config.access.rules, config.access.admin)
+    yield from find_bundle_warnings(config.tls, config.access.admin)
     yield from find_kme_warnings(config)
     yield from find_site_warnings(config)
     with suppress(QkmsError):  # `errors` reports it
@@ -167,8 +170,8 @@ def _certificate_errors(config: Config) -> Iterator[str]:
 
 
 def _listener_errors(config: Config, listener: ListenerSettings) -> Iterator[str]:
-    tls = listener.tls
-    if tls is None or tls.paths == (config.tls.ca, config.tls.certificate, config.tls.private_key):
+    tls, own = listener.tls, build_rpc_tls(config).paths
+    if tls is None or tls.paths in (own, own[:3]):
         return
     if problems := list(_pair_errors(listener.section, tls.certificate, tls.private_key)):
         yield from problems

@@ -4,7 +4,7 @@ Every field is in one of three groups:
 
     own         describes one node; `join` writes it anew
     shared      equal on all nodes; comes from the enrolling node
-    inherited   the seal, listeners and duties; comes from the replaced node, or else from the enrolling one
+    inherited   the seal, listeners, trust domains and duties; comes from the replaced or the enrolling node
 
 The result names files, but never holds their content or any other secret.
 """
@@ -23,7 +23,10 @@ OWN = frozenset(
     {
         "node",
         "cluster",
-        "tls",
+        "tls.ca",
+        "tls.certificate",
+        "tls.private_key",
+        "tls.trust_domain",
         "ca.key_file",
         "ca.passphrase_file",
         "raft.listen",
@@ -38,6 +41,7 @@ SHARED = ("raft", "root", "access", "audit", "limits")
 INHERITED = (
     "seal",
     "rpc",
+    "tls",
     "qkd",
     "ca",
     "enrol",

@@ -1,20 +1,25 @@
 """Lists the listeners of a configuration, with the TLS settings of each."""
 
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
-from qkms.fs.pem import read_pem
+from qkms.fs.pem import PemSource, read_pem
 from qkms.tls import ClientCertificates, Context, server_context
 from qkms.tls.psk import accept_psks, read_psks
 from qkms_node.access.identity import ExternalNames
+from qkms_node.access.trust_domains import DomainContext
 from qkms_node.config.node import Config
+from qkms_node.config.sections import TrustDomain
 from qkms_node.config.tls import ListenerTls
 
 IDLE_S = {"crypto": 3_600.0, "vault": 120.0, "xks": 120.0, "kmip": 600.0, "etsi014": 3_600.0, "skip": 3_600.0}
 METRICS_IDLE_S = 120.0
 _CERTIFICATE = re.compile(rb"^-----BEGIN [A-Z0-9 ]*CERTIFICATE", re.MULTILINE)
+_FOR_WORKLOADS = ("vault", "kmip", "metrics")
+"""Not for encryptors: a field of their certificates is their SAE id, which a foreign CA could choose freely."""
 _CLIENT_CERTIFICATES: dict[str, ClientCertificates] = {
     "vault": "optional",  # a token is the other way to authenticate
     "xks": "none",  # AWS presents a certificate of its own CA if it is asked for one, and signs every request
@@ -36,11 +41,13 @@ class TlsSettings:
     first_common_name: bool = False
     """Whether a certificate with several common names is accepted as the first."""
     psk_file: Path | None = None
+    trust_domains: tuple[TrustDomain, ...] = ()
 
     @property
     def paths(self) -> tuple[Path, ...]:
         """The files that `build_context` reads."""
-        return self.ca, self.certificate, self.private_key, *filter(None, [self.psk_file])
+        bundles = (domain.ca for domain in self.trust_domains)
+        return self.ca, self.certificate, self.private_key, *filter(None, [self.psk_file]), *bundles
 
     @property
     def trusts_nobody(self) -> bool:
@@ -52,15 +59,22 @@ class TlsSettings:
 
     def build_context(self) -> Context:
         """Reads the files. Raises TlsFilesError."""
+        if self.trust_domains:
+            bundles = {domain.name: domain.ca for domain in self.trust_domains}
+            return DomainContext(self.ca, bundles, partial(self._build, partial_chain=True))
+        # A company's issuing CA is trusted without its root.
+        return self._build([] if self.trusts_nobody else [self.ca], partial_chain=self.external is not None)
+
+    def _build(self, cas: Sequence[PemSource], *, partial_chain: bool) -> Context:
         context = server_context(
-            [] if self.trusts_nobody else [self.ca],
+            cas,
             self.certificate,
             self.private_key,
             client_certificates=self.client_certificates,
             alpn=self.alpn,
             legacy_ciphers=self.legacy_ciphers,
             require_hybrid=self.require_hybrid,
-            partial_chain=self.external is not None,  # a company's issuing CA is trusted without its root
+            partial_chain=partial_chain,
         )
         if self.psk_file is not None:
             accept_psks(context, read_psks(self.psk_file), legacy_ciphers=self.legacy_ciphers)
@@ -83,14 +97,19 @@ class ListenerSettings:
         return self.field.rpartition(".")[0]
 
 
+def build_rpc_tls(config: Config) -> TlsSettings:
+    """Returns whom the two listeners of [rpc] trust."""
+    tls = config.tls
+    return TlsSettings(
+        tls.ca, tls.certificate, tls.private_key, first_common_name=True, trust_domains=tls.trust_domains
+    )
+
+
 def list_own_listeners(config: Config) -> dict[str, ListenerSettings]:
     """Returns by name the listeners that `frontends.listener` serves: all but those of Raft and grpcio."""
     listeners = []
     if (address := config.rpc.crypto_listen) is not None:
-        files = (config.tls.ca, config.tls.certificate, config.tls.private_key)
-        tls = TlsSettings(
-            *files, alpn=("h2",), require_hybrid=config.rpc.crypto_require_hybrid, first_common_name=True
-        )
+        tls = replace(build_rpc_tls(config), alpn=("h2",), require_hybrid=config.rpc.crypto_require_hybrid)
         listeners.append(ListenerSettings("crypto", "rpc.crypto_listen", address, IDLE_S["crypto"], tls))
     if (metrics := config.metrics) is not None:
         listeners.append(ListenerSettings("metrics_local", "metrics.listen", metrics.listen, METRICS_IDLE_S))
@@ -135,4 +154,5 @@ def _build_tls(config: Config, name: str, section: ListenerTls) -> TlsSettings:
         require_hybrid=section.require_hybrid,
         external=external,
         psk_file=northbound.psk_file if northbound else None,
+        trust_domains=config.tls.trust_domains if external is None and name in _FOR_WORKLOADS else (),
     )

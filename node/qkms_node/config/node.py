@@ -37,6 +37,7 @@ from qkms_node.config.sections import (
 )
 from qkms_node.config.sites import check_sites
 from qkms_node.config.tls import IntegrationsSection, ListenerSection, ListenerTls, check_listener_tls
+from qkms_node.config.trust_domains import check_trust_domains
 
 
 class Config(Section, frozen=True):
@@ -130,6 +131,7 @@ def _check(path: Path, config: Config) -> None:
         raise ConfigError(f"{path}: ca.key_file, ca.passphrase_file: give both or neither")
     check_seal(path, config.seal)
     _check_listeners(path, config)
+    check_trust_domains(path, config.tls)
     check_sites(path, config.cluster)
     if config.me.witness and config.qkd is not None:
         raise ConfigError(f"{path}: qkd: {config.node.id} is a witness, which uses no KME; remove this section")

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from qkms_node.access.trust_domains import DOMAIN
 from qkms_node.config.fields import Address, ConfigError, KmeName, Milliseconds, Name, Section
 from qkms_node.config.tls import ListenerTls
 
@@ -117,6 +118,15 @@ class RpcSection(Section, frozen=True):
     """Whether clients of `crypto_listen` must negotiate X25519MLKEM768. grpcio cannot enforce this at `listen`."""
 
 
+class TrustDomain(Section, frozen=True):
+    """[[tls.trust_domains]] a foreign trust domain, such as that of SPIRE or cert-manager."""
+
+    name: Annotated[str, msgspec.Meta(pattern=rf"^{DOMAIN}\Z")]
+    """Such as `example.org`. Its CAs may name only clients, and only `spiffe://NAME/...`."""
+    ca: Path
+    """Its CAs, in PEM or as a SPIFFE bundle. A replaced file takes effect without a restart."""
+
+
 class TlsSection(Section, frozen=True):
     """[tls] PEM files for Raft, gRPC, and as SAE towards the KME."""
 
@@ -128,6 +138,8 @@ class TlsSection(Section, frozen=True):
     """Private key of `certificate`."""
     trust_domain: str = "qkms.dev"
     """Trust domain of the SPIFFE ids."""
+    trust_domains: Annotated[tuple[TrustDomain, ...], msgspec.Meta(max_length=16)] = ()
+    """Foreign trust domains whose workloads may be clients."""
 
 
 class CaSection(Section, frozen=True):

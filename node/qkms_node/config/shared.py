@@ -13,8 +13,11 @@ from cryptography.hazmat.primitives import hashes
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import read_pem
 from qkms.pki.chains import find_issuers
+from qkms.tls import TlsFilesError
+from qkms_node.access.ca_bundles import read_bundle
 from qkms_node.config.fields import Address, Section
 from qkms_node.config.node import Config
+from qkms_node.config.sections import TrustDomain
 
 ON_ALL_NODES = ("limits", "access", "tls", "ca", "audit.on_failure", "raft.require_hybrid")
 ON_ROOT_HOLDERS = ("root", "northbound", "integrations", "seal.mode", "raft.link_keys")
@@ -36,7 +39,9 @@ def describe_shared(config: Config) -> dict[str, str]:
     for name, kinds, value in _flatten("", config):
         if not f"{name}.".startswith(shared) or name in _COMPARED_ELSEWHERE:
             continue
-        if name.endswith(_CA_FILES) and isinstance(value, Path):
+        if name == "tls.trust_domains":
+            described[name] = _describe(tuple(map(_describe_domain, config.tls.trust_domains)))
+        elif name.endswith(_CA_FILES) and isinstance(value, Path):
             described[name] = _describe_cas(value)
         elif name.endswith(_CA_FILES) or not (Path in kinds or Address in kinds):
             described[name] = _describe(value)
@@ -58,6 +63,13 @@ def _describe(value: object) -> str:
         entries = sorted({msgspec.json.encode(entry) for entry in value})  # their order has no effect
         return f"a list of {len(entries)} ({hashlib.sha256(b''.join(entries)).hexdigest()[:_DIGITS]})"
     return "unset" if value is None else msgspec.json.encode(value).decode().strip('"')
+
+
+def _describe_domain(domain: TrustDomain) -> tuple[str, list[bytes]]:
+    try:
+        return domain.name, sorted(ca.fingerprint(hashes.SHA256()) for ca in read_bundle(domain.ca).cas)
+    except TlsFilesError:
+        return domain.name, []
 
 
 def _describe_cas(path: Path) -> str:

@@ -18,6 +18,7 @@ import structlog
 from qkms.tls import Chain, Context, Session
 from qkms.tls.reload import Reloader
 from qkms_node.access.identity import certificate_principal, psk_principal
+from qkms_node.access.trust_domains import DomainContext, ForeignChain, read_platform
 from qkms_node.api.caller import PSK, Caller
 from qkms_node.api.screen import Screen
 from qkms_node.config.listeners import ListenerSettings
@@ -179,29 +180,39 @@ class Listener:
         session, tracked = connection.session, self._open[connection]
         assert session is not None
         self._metrics.handshake_succeeded(self._name, session.group)
-        tracked.chain, tracked.verified_by = session.peer, session.context
-        caller = self._identify(session)
+        caller, tracked.chain = self._identify(session)
+        tracked.verified_by = session.context
         if caller.principal and not connection.authenticate(caller.principal):
             # Before the protocol greets: gRPC clients then back off, while a later refusal leaves calls hanging.
             connection.drop("share")
         else:
-            connection.serve(self._protocol(), caller, session.peer)
+            connection.serve(self._protocol(), caller, tracked.chain)
 
-    def _identify(self, session: Session) -> Caller:
-        chain, group = session.peer, session.group
+    def _identify(self, session: Session) -> tuple[Caller, Chain | None]:
+        chain, context, group = session.peer, session.context, session.group
         if identity := session.psk_identity:
-            return Caller(self._name, psk_principal(identity), credential=PSK + identity, tls_group=group)
+            return Caller(self._name, psk_principal(identity), credential=PSK + identity, tls_group=group), chain
         if chain is None:
-            return Caller(self._name, problem="there is no client certificate", tls_group=group)
-        tls = self.settings.tls
-        assert tls is not None
+            return Caller(self._name, problem="there is no client certificate", tls_group=group), None
         try:
-            principal, problem = certificate_principal(chain, tls.external, first_name=tls.first_common_name), ""
+            if isinstance(context, DomainContext):
+                presented = [chain.certificates[0], *session.unverified_certificates]
+                if (verified := context.verify(presented)) is None:
+                    raise Unidentified(context.explain_refusal(presented))
+                chain = verified
+            principal, problem = self._read_principal(chain), ""
         except Unidentified as error:
             principal, problem = "", error.message
         issuer = hashlib.sha256(chain.anchor).hexdigest()
         caller = Caller(self._name, principal, problem, expires_s=chain.expires, issuer=issuer, tls_group=group)
-        return self._screen.check(self._screen.identify(caller, chain))
+        return self._screen.check(self._screen.identify(caller, chain)), chain
+
+    def _read_principal(self, chain: Chain) -> str:
+        if isinstance(chain, ForeignChain):
+            return chain.principal
+        tls = self.settings.tls
+        assert tls is not None
+        return certificate_principal(chain, tls.external, first_name=tls.first_common_name)
 
     def handshake_failed(self, connection: Connection, reason: str) -> None:
         """Counts and logs a failed handshake."""
@@ -270,7 +281,7 @@ class Listener:
                 verified[chain] = context.verify(chain.certificates)
                 await asyncio.sleep(0)
             tracked.verified_by, now_trusted = context, verified[chain]
-            if now_trusted is None:
+            if now_trusted is None or read_platform(now_trusted) != read_platform(chain):
                 self._distrust(connection)
             elif now_trusted.anchor != chain.anchor:  # the CA was renewed, and the caller names the old one
                 connection.drain("untrusted")

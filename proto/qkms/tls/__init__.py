@@ -189,6 +189,14 @@ def client_context(
     return Context(context, server_side=False, require_hybrid=require_hybrid)
 
 
+def verifying_context(cas: Sequence[PemSource], *, partial_chain: bool = False) -> Context:
+    """Builds a context only for `Context.verify` of client certificates. Raises TlsFilesError."""
+    context = SSL.Context(SSL.TLS_METHOD)
+    _load(context, cas, None, None)
+    _set_trust(context, _lib.X509_PURPOSE_SSL_CLIENT, partial_chain)
+    return Context(context, server_side=True)
+
+
 def unverified_context(
     certificate: PemSource | None = None, private_key: PemSource | None = None, *, alpn: Sequence[str] = ()
 ) -> Context:
@@ -309,7 +317,7 @@ class Session:
 
     @property
     def unverified_certificates(self) -> list[bytes]:
-        """The certificates (DER) that a server has sent, whether or not they are trusted."""
+        """The certificates (DER) that the peer has sent, trusted or not; of a client, only the intermediates."""
         sent = self._connection.get_peer_cert_chain() or []
         return [crypto.dump_certificate(crypto.FILETYPE_ASN1, one) for one in sent]
 

@@ -21,6 +21,7 @@ from qkms.crypto.unreadable import UNREADABLE
 from qkms.pki.renewal import validity
 from qkms.tls.reload import Reloader
 from qkms_node.access.identity import principal
+from qkms_node.access.trust_domains import UNTRUSTED, DomainContext, ForeignChain
 from qkms_node.api.caller import ANONYMOUS, Caller
 from qkms_node.api.screen import Screen
 from qkms_node.errors import Unidentified
@@ -81,7 +82,10 @@ class CertificateCallers(Callers):
         if caller.principal and self._screen.is_revoked(caller):
             return False
         pem = caller.certificate
-        return not pem or bool(self._look_up(pem, lambda: caller.principal).certificate)
+        if not pem:
+            return True
+        current = self._look_up(pem, lambda: caller.principal)
+        return bool(current.certificate) and current.platform == caller.platform
 
     @asynccontextmanager
     async def while_valid(self, caller: Caller) -> AsyncIterator[None]:
@@ -127,15 +131,16 @@ class CertificateCallers(Callers):
             if len(self._known) >= MAX_CACHED:
                 self._known.clear()
             try:
-                caller = self._verify(read_name(), pem)
+                caller = self._verify(read_name, pem)
             except Unidentified as error:
                 caller = Caller("rpc", problem=error.message)
             self._known[pem] = caller
         return caller
 
-    def _verify(self, name: str, pem: bytes) -> Caller:
-        chain = self._context.verify(_split(pem))
-        if chain is not None:
+    def _verify(self, read_name: Callable[[], str], pem: bytes) -> Caller:
+        context, presented = self._context, _split(pem)
+        if (chain := context.verify(presented)) is not None:
+            name = chain.principal if isinstance(chain, ForeignChain) else read_name()
             issuer = hashlib.sha256(chain.anchor).hexdigest()
             caller = Caller("rpc", name, expires_s=chain.expires, issuer=issuer, certificate=pem)
             return self._screen.identify(caller, chain)
@@ -143,9 +148,13 @@ class CertificateCallers(Callers):
             expires_s = validity(pem)[1].timestamp()
         except UNREADABLE:
             raise Unidentified("your certificate cannot be read") from None
-        if expires_s > time.time():
-            raise Unidentified("this node no longer trusts the CA of your certificate; get a new certificate")
-        return Caller("rpc", name, expires_s=expires_s)
+        has_expired = expires_s <= time.time()
+        if isinstance(context, DomainContext):  # a foreign CA may have written any name, so none is used
+            expiry = Caller("rpc", expires_s=expires_s).describe_expiry
+            raise Unidentified(expiry() if has_expired else context.explain_refusal(presented))
+        if not has_expired:
+            raise Unidentified(UNTRUSTED)
+        return Caller("rpc", read_name(), expires_s=expires_s)
 
 
 def _split(pem: bytes) -> list[bytes]:

@@ -12,10 +12,15 @@ have time to start.
 """
 
 import time
+from collections.abc import Sequence
+from pathlib import Path
 
 import grpc
 import structlog
 
+from qkms.fs.atomic import stamp
+from qkms.tls import TlsFilesError
+from qkms_node.access.ca_bundles import read_bundle
 from qkms_node.pki import tls_files
 
 log = structlog.get_logger(__name__)
@@ -28,13 +33,14 @@ class ReloadingCredentials:
     """Reads the files of `tls`, and reloads them when they change.
 
     Without `mutual`, no client certificate is requested, and the CA is sent along for callers that only know
-    its fingerprint. Raises TlsFilesInvalid.
+    its fingerprint. `bundles`: the CAs of foreign trust domains, which `callers` confines. Raises TlsFilesInvalid.
     """
 
-    def __init__(self, tls: tls_files.TlsPaths, *, mutual: bool = True) -> None:
+    def __init__(self, tls: tls_files.TlsPaths, *, mutual: bool = True, bundles: Sequence[Path] = ()) -> None:
         self._tls = tls
         self._mutual = mutual
-        self._seen = tls_files.stamp(tls)
+        self._bundles = bundles
+        self._seen = self._stamp()
         self._first = self._read()
 
     def credentials(self) -> grpc.ServerCredentials:
@@ -50,7 +56,7 @@ class ReloadingCredentials:
 
         If the files do not match each other, as in the middle of a renewal, the previous ones stay in use.
         """
-        now = tls_files.stamp(self._tls)
+        now = self._stamp()
         if now == self._seen:
             return None
         self._seen = now
@@ -59,11 +65,17 @@ class ReloadingCredentials:
         except tls_files.TlsFilesInvalid as problem:
             log.warning("rpc.certificate_unusable", problem=str(problem))
             return None
+        except TlsFilesError:  # transient, so the next handshake reads them again
+            self._seen = ()
+            return None
         time.sleep(HANDSHAKES_BEGIN_S)
         return configuration
+
+    def _stamp(self) -> tls_files.Stamp:
+        return tls_files.stamp(self._tls) + stamp(*self._bundles)
 
     def _read(self) -> grpc.ServerCertificateConfiguration:
         pem = tls_files.read(self._tls)
         chain = pem.certificate if self._mutual else pem.certificate + pem.ca
-        roots = pem.ca if self._mutual else None
+        roots = b"".join([pem.ca, *(read_bundle(path).pem for path in self._bundles)]) if self._mutual else None
         return grpc.ssl_server_certificate_configuration([(pem.private_key, chain)], root_certificates=roots)

@@ -13,12 +13,12 @@ import grpc.aio
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
-from qkms import tls
 from qkms.addresses import split_address
 from qkms.batchable import CRYPTO_GROUP, CRYPTO_PORT, SERVICE
 from qkms.tls.reload import Reloader
 from qkms.v1 import enrol_pb2
 from qkms_node.api.catalog import SERVICES, Api
+from qkms_node.config.listeners import build_rpc_tls
 from qkms_node.config.node import Config
 from qkms_node.frontends.descriptors import ENROL_CONNECTIONS, max_rpc_connections
 from qkms_node.frontends.grpc.callers import Callers, CertificateCallers
@@ -52,10 +52,9 @@ class GrpcListeners:
         dropped: Callable[[str, str], None],
     ) -> None:
         """`dropped` counts a connection by listener and reason."""
-        files = config.tls
-        paths = (files.ca, files.certificate, files.private_key)
+        files = build_rpc_tls(config)
         # `credentials` logs unusable files.
-        trust = Reloader(paths, lambda: tls.server_context([files.ca], *paths[1:]), lambda _: None)
+        trust = Reloader(files.paths, files.build_context, lambda _: None)
         eviction = Eviction(config.rpc.listen, max_rpc_connections(), partial(dropped, "rpc"))
         self._callers = CertificateCallers(trust, eviction, api.screen)
         self._servers = [self._build_main(config, api, health)]
@@ -82,7 +81,7 @@ class GrpcListeners:
         server = _bind(
             "rpc.listen",
             config.rpc.listen,
-            ReloadingCredentials(config.tls),
+            ReloadingCredentials(config.tls, bundles=[domain.ca for domain in config.tls.trust_domains]),
             {
                 "max_receive_message_length": MAX_MESSAGE_BYTES,
                 "max_send_message_length": 4 * 1024 * 1024,

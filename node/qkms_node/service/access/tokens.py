@@ -8,7 +8,7 @@ retried.
 import asyncio
 import hashlib
 import secrets
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from heapq import nsmallest
 from math import inf
 from typing import TypeVar
@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from qkms.access_patterns import EXTERNAL
 from qkms_node.access.guard import Guard
+from qkms_node.access.trust_domains import TRUST_DOMAINS
 from qkms_node.audit.trail import trail
 from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.ledger.access.records import TokenRecord
@@ -76,8 +77,11 @@ class Tokens:
         now_ms: Callable[[], int],
         cluster_cas: Container[str],
         client_cas: Container[str],
+        domain_cas: Mapping[str, Container[str]] | None = None,
     ) -> None:
-        """The last two hold the fingerprints in `tls.ca`, and in the `client_ca` of the listener for tokens."""
+        """The last three hold the fingerprints of CAs: in `tls.ca`, in the `client_ca` of the listener for tokens,
+        and of each foreign trust domain by `trustDomains/NAME`.
+        """
         self._guard = guard
         self._store = store
         self._proposer = proposer
@@ -85,6 +89,7 @@ class Tokens:
         self._now_ms = now_ms
         self._cluster_cas = cluster_cas
         self._client_cas = client_cas
+        self._domain_cas = domain_cas or {}
         self._evicting: set[str] = set()
         self._next_barrier: asyncio.Task[bool] | None = None
         self._one_barrier = asyncio.Lock()
@@ -210,8 +215,14 @@ class Tokens:
                 return None
             if record is None or not is_live(state, record, self._now_ms()):
                 return None
-        trusted = self._client_cas if record.principal.startswith(EXTERNAL) else self._cluster_cas
-        return record if not record.ca or record.ca in trusted else None
+        return record if not record.ca or record.ca in self._select_cas(record) else None
+
+    def _select_cas(self, login: TokenRecord) -> Container[str]:
+        """The CAs that may vouch for a login."""
+        platform = login.certificate.platform if login.certificate else ""
+        if platform and platform.startswith(TRUST_DOMAINS):
+            return self._domain_cas.get(platform, ())
+        return self._client_cas if login.principal.startswith(EXTERNAL) else self._cluster_cas
 
     async def _catch_up(self) -> bool:
         """Runs one read barrier for all lookups that arrive before it starts."""
