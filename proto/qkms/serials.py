@@ -41,6 +41,11 @@ def parse_serial(text: str) -> str:
     return format_serial(int(match[1], 16))
 
 
+def has_lineage(serial: str) -> bool:
+    """Whether a normalised serial number has the layout above, as those of a cluster's CAs do."""
+    return _LAYOUT.fullmatch(serial) is not None
+
+
 def read_lineage(serial: str) -> str:
     """Returns the lineage of a normalised serial number, in upper-case hexadecimal."""
     match = _LAYOUT.fullmatch(serial)

@@ -87,6 +87,10 @@ ELSEWHERE = {
         "qkms_client.cli.commands.revocation",
         "qkms_node.cli.recover_admin",
     },
+    "bundles and certificates of foreign trust domains: test_trust_domains": {
+        *("qkms_node.access.ca_bundles", "qkms_node.access.trust_domains", "qkms_node.config.trust_domains"),
+    },
+    "certificates that a node has refused: test_foreign_clients": {"qkms.pki.refusals"},
     "CA files of a node: test_shared": {"qkms_node.config.shared"},
     "certificates of a profile: verdict/test_credentials": {"qkms_client.verdict.credentials"},
     "the site file: test_site_file": {"qkms_node.service.cluster.site_file"},

@@ -107,7 +107,8 @@ class Authenticator(Redacted):
         except (crypto.X509StoreContextError, crypto.Error, *UNREADABLE) as error:
             raise SessionNotAuthenticated(
                 f"{principal}'s certificate is not valid under the CA of this profile ({error}); renew it, append "
-                "intermediate certificates to its file, or add its CA to the ca file of this profile"
+                "intermediate certificates to its file, or add its CA to the ca file of this profile, unless "
+                "that is the CA of a foreign trust domain"
             ) from None
 
 

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 
-from qkms.pki.renewal import is_due, is_expiring, needs_new_ca, validity
+from qkms.pki.renewal import FOREIGN_ADVICE, is_due, is_expiring, is_foreign, needs_new_ca, validity
 from qkms_client.errors import ProfileInvalid, QkmsError
 from qkms_client.profile import Profile
 from qkms_client.transport.renewal import expired, renew
@@ -25,7 +25,7 @@ class Expiry:
         self._profile = profile
         self._renews = renews
         self._begin = self._end = datetime.max.replace(tzinfo=UTC)
-        self._changes_ca = False
+        self._changes_ca = self._is_foreign = False
         self._next_try = datetime.min.replace(tzinfo=UTC)
         self._thread: threading.Thread | None = None
         self._reported = ""
@@ -34,11 +34,12 @@ class Expiry:
         """Records the valid files (PEM) that the client has loaded."""
         self._begin, self._end = validity(certificate)
         self._changes_ca = needs_new_ca(certificate, ca)
+        self._is_foreign = is_foreign(certificate, ca)
 
     @property
     def problem(self) -> str:
         """The error message if the certificate has expired; else empty."""
-        return expired(self._profile, self._end)
+        return expired(self._profile, self._end, is_foreign=self._is_foreign)
 
     def check(self, signers: Callable[[], Profile] | None = None) -> None:
         """Starts a renewal if one is due; otherwise warns if the certificate expires soon."""
@@ -52,8 +53,8 @@ class Expiry:
         if self._thread is not None and self._thread.is_alive():
             return
         self._next_try = now + min(RETRY_MAX, (self._end - self._begin) / 50)
-        if not self._renews:
-            self._warn("renew it")
+        if self._is_foreign or not self._renews:
+            self._warn(FOREIGN_ADVICE if self._is_foreign else "renew it")
             return
         # No daemon: a command that ends at once would otherwise never complete its renewal.
         profile = self._profile if signers is None else signers()

@@ -21,7 +21,7 @@ from typing import NamedTuple
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.pem import PemSource
 from qkms.pki.chains import der_to_pem
-from qkms.pki.renewal import create_renewal_request, is_due, needs_new_ca, validity
+from qkms.pki.renewal import FOREIGN_ADVICE, create_renewal_request, is_due, is_foreign, needs_new_ca, validity
 from qkms.tls.node_identity import NotANode
 from qkms.tls.pair_files import NotReplaced, recover_replacement, replace_pair
 from qkms.v1 import enrol_pb2 as pb
@@ -40,14 +40,13 @@ def is_needed(profile: Profile) -> bool:
         raise ProfileInvalid(f"certificate: {profile.certificate} or {profile.ca} is not valid PEM") from None
 
 
-def expired(profile: Profile, end: datetime) -> str:
+def expired(profile: Profile, end: datetime, *, is_foreign: bool = False) -> str:
     """Returns the error message if the certificate has expired; else an empty one."""
     if datetime.now(UTC) < end:
         return ""
-    return (
-        f"your certificate {profile.certificate} cannot be used: it expired on {end:%Y-%m-%d %H:%M} UTC; have an "
-        "operator renew it: qkms cert renew FILE --ca FOLDER"
-    )
+    advice = FOREIGN_ADVICE if is_foreign else "have an operator renew it: qkms cert renew FILE --ca FOLDER"
+    when = f"{end:%Y-%m-%d %H:%M} UTC"
+    return f"your certificate {profile.certificate} cannot be used: it expired on {when}; {advice}"
 
 
 def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
@@ -59,6 +58,9 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
     files = _find_files(profile)
     if files is None:
         raise ProfileInvalid("PEM text cannot be renewed; give certificate and private_key as files")
+    ca, certificate, _ = profile.read_tls()
+    if is_foreign(certificate, ca):
+        raise ProfileInvalid(f"certificate: {profile.certificate} cannot be renewed here: {FOREIGN_ADVICE}")
     try:
         with _locked(files, wait=False) as acquired:
             if not acquired:

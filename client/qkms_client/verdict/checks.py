@@ -131,6 +131,8 @@ def check_caller(caller: Caller, now: datetime) -> Iterator[Finding]:
     if own and own.end - now < CALLER_EXPIRY and (not caller.renews or is_expiring(own.begin, own.end, now)):
         message = f"your certificate {own.name} {_describe_end(own.end, now)}; renew it"
         advice = "Run qkms cert renew" if own.end > now else "See docs/operate/certificates.md"
+        if caller.is_foreign:
+            advice = "Check its issuer, such as SPIRE or cert-manager (docs/operate/trust-domains.md)"
         yield Finding("caller-certificate-expiring", message, advice)
     for ca in caller.cas:
         if ca.end - now < CA_EXPIRY and is_expiring(ca.begin, ca.end, now):

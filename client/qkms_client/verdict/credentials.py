@@ -8,6 +8,7 @@ from cryptography import x509
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.pki.authority import is_node_intermediate
 from qkms.pki.chains import find_issuers
+from qkms.pki.renewal import is_foreign
 from qkms_client.errors import ProfileInvalid
 from qkms_client.profile import Profile
 
@@ -23,9 +24,10 @@ class Certificate:
 
 @dataclass(frozen=True)
 class Caller:
-    """`endpoints`: the nodes in its profile. `renews`: its client renews `certificate`. `cas`: those in use.
+    """`endpoints`: the nodes in its profile. `renews`: `certificate` is renewed for it. `cas`: those in use.
 
-    `has_intermediates`: its files hold the intermediate of a signing node, under whatever root.
+    `has_intermediates`: its files hold the intermediate of a signing node, under whatever root. `is_foreign`:
+    `certificate` is from a foreign trust domain.
     """
 
     endpoints: tuple[str, ...] = ()
@@ -33,22 +35,24 @@ class Caller:
     renews: bool = False
     cas: tuple[Certificate, ...] = ()
     has_intermediates: bool = False
+    is_foreign: bool = False
 
 
 def read_caller(profile: Profile) -> Caller:
     """Reads the profile's certificates. Raises ProfileInvalid."""
     ca_pem, certificate_pem, _ = profile.read_tls()
+    foreign = is_foreign(certificate_pem, ca_pem)
     try:
         trusted = x509.load_pem_x509_certificates(ca_pem)
         chain = x509.load_pem_x509_certificates(certificate_pem)
         # A bundle may hold CAs that nobody here uses. The first one issues the cluster's next certificates.
-        used = dict.fromkeys([trusted[0], *find_issuers(chain[0], [*trusted, *chain[1:]])])
+        used = dict.fromkeys([trusted[0], *([] if foreign else find_issuers(chain[0], [*trusted, *chain[1:]]))])
         cas = tuple(_describe(ca.subject.rfc4514_string(), ca) for ca in used)
         has_intermediates = any(map(is_node_intermediate, [*trusted, *chain[1:]]))
     except UNREADABLE:
         raise ProfileInvalid(f"{profile.ca} or {profile.certificate} is not a PEM certificate") from None
     own = _describe(str(profile.certificate), chain[0])
-    return Caller(tuple(profile.endpoints), own, profile.renew, cas, has_intermediates)
+    return Caller(tuple(profile.endpoints), own, profile.renew or foreign, cas, has_intermediates, foreign)
 
 
 def _describe(name: str, certificate: x509.Certificate) -> Certificate:

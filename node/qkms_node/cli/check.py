@@ -24,6 +24,7 @@ from qkms.fs.redaction import redact
 from qkms.pki.authority import AuthorityUnusable
 from qkms.pki.leaf import host_names, list_names, list_uris
 from qkms.pki.pem_pair import PairInvalid, check_pair
+from qkms.pki.refusals import explain_unfit_key
 from qkms.tls import TlsError, TlsFilesError, client_context
 from qkms.tls.psk import read_psks
 from qkms_node.access.rule_warnings import check_configured
@@ -112,6 +113,8 @@ def warnings(config: Config) -> Iterator[str]:
             f"tls.certificate: expires on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC; a running node renews it "
             "at a signing node"
         )
+    if unfit := explain_unfit_key(leaf):
+        yield f"tls.certificate: the SDK and other nodes cannot call this node: {unfit}"
     host, _ = split_address(config.me.rpc_address)
     try:
         names = set(list_names(leaf))

@@ -216,7 +216,7 @@ class Authority:
         except UNREADABLE:
             raise AuthorityUnusable("this CA did not issue the certificate, or it cannot be read") from None
         if not isinstance(key, LeafKey):
-            raise AuthorityUnusable("the certificate's key is neither EC nor RSA")
+            raise AuthorityUnusable("the certificate's key is not EC, RSA or Ed25519")
         renewed = self.sign_for_period(key, old.subject, names, *self._plan_period(lifetime), usages, serial)
         return to_pem([renewed, *self.chain])
 

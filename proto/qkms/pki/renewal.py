@@ -6,12 +6,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from qkms.crypto.unreadable import UNREADABLE
-from qkms.pki.chains import find_issuers, is_issued_by, is_root
-from qkms.pki.leaf import create_request, list_names
+from qkms.pki.chains import find_issuers, is_issued_by, is_root, leads_to
+from qkms.pki.leaf import create_request, list_names, list_uris
+from qkms.serials import format_serial, has_lineage
 
 RENEW_AT = 1 / 3
 WARN_AT = 1 / 6
 """The fractions of the lifetime that remain at renewal, and at the warning."""
+FOREIGN_ADVICE = (
+    "it is not from the cluster's CA, so its own issuer, such as SPIRE or cert-manager, must replace it"
+)
 
 
 def validity(certificate: bytes) -> tuple[datetime, datetime]:
@@ -41,6 +45,19 @@ def needs_new_ca(certificate: bytes, ca: bytes) -> bool:
         first, *others = x509.load_pem_x509_certificates(ca)
         path = [leaf, *find_issuers(leaf, [first, *others, *chain])]
         return not any(is_issued_by(each, first) for each in path) and path[-1] in others and is_root(path[-1])
+    except UNREADABLE:
+        return False
+
+
+def is_foreign(certificate: bytes, ca: bytes) -> bool:
+    """Whether a certificate is from a foreign trust domain, whose platform replaces it. Both are PEM."""
+    try:
+        chain = x509.load_pem_x509_certificates(certificate)
+        return (
+            not has_lineage(format_serial(chain[0].serial_number))
+            and any(uri.startswith("spiffe://") for uri in list_uris(chain[0]))
+            and not leads_to(chain, x509.load_pem_x509_certificates(ca))
+        )
     except UNREADABLE:
         return False
 

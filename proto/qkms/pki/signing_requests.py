@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from qkms.crypto.unreadable import UNREADABLE
@@ -14,7 +14,7 @@ from qkms.pki.leaf import LeafKey, build_name
 
 MAX_BYTES = 65536
 _RSA_BITS = range(2048, 8193)
-_KEYS = "RSA of 2048 to 8192 bits, EC P-256 or EC P-384"  # what the TLS of every listener accepts
+_KEYS = "RSA of 2048 to 8192 bits, EC P-256 or EC P-384"  # every listener accepts these; see `refusals`
 
 
 class CsrRefused(Exception):
@@ -54,8 +54,10 @@ def read_request(content: bytes, subject: Subject) -> SigningRequest:
 
 def _accept_key(request: x509.CertificateSigningRequest) -> LeafKey:
     key = request.public_key()
+    if isinstance(key, ed25519.Ed25519PublicKey):
+        return key
     if isinstance(key, ec.EllipticCurvePublicKey):
-        if isinstance(key.curve, ec.SECP256R1 | ec.SECP384R1):
+        if isinstance(key.curve, ec.SECP256R1 | ec.SECP384R1 | ec.SECP521R1):
             return key
         found = f"on the curve {key.curve.name}"
     elif isinstance(key, rsa.RSAPublicKey):
@@ -76,8 +78,10 @@ def _is_signed(request: x509.CertificateSigningRequest, key: LeafKey) -> bool:
             return request.is_signature_valid
         if isinstance(key, rsa.RSAPublicKey):
             key.verify(request.signature, request.tbs_certrequest_bytes, padding.PKCS1v15(), digest)
-        else:
+        elif isinstance(key, ec.EllipticCurvePublicKey):
             key.verify(request.signature, request.tbs_certrequest_bytes, ec.ECDSA(digest))
+        else:
+            return False
     except UNREADABLE:
         return False
     return True

@@ -419,9 +419,15 @@ def _load(
             why = error.strerror or str(error)
         else:
             why = ", ".join(reason for *_, reason in error.args[0] if reason)
+        is_weak = "too small" in why or "too weak" in why
+        advice = (
+            "use RSA keys of 2048 bits or more, and SHA-256"
+            if is_weak
+            else "check that they exist and belong together"
+        )
         raise TlsFilesError(
             f"cannot load the TLS files ca={', '.join(map(str, cas))}, certificate={certificate}, "
-            f"private_key={redact(str(private_key))}: {why}; check that they exist and belong together"
+            f"private_key={redact(str(private_key))}: {why}; {advice}"
         ) from None
 
 

@@ -19,6 +19,7 @@ from qkms.fs.pem import PemSource, normalize_pem, read_pem
 from qkms.pki.authority import BUNDLE, AuthorityUnusable, Subject, create_successor
 from qkms.pki.chains import to_pem
 from qkms.pki.intermediates import add_intermediates
+from qkms.pki.refusals import explain_unfit_key
 from qkms.pki.signing_requests import CsrRefused, SigningRequest, read_request
 from qkms.tls.node_identity import NotANode, node_certificate
 from qkms_client.cli import options
@@ -141,15 +142,16 @@ def issue(
     revocation.register_if_reachable(settings, certificate)
     if request is not None and request.ignored:
         warn(f"ignored in the request: {'; '.join(request.ignored)}. KIND, NAME and --host set the names")
+    if unfit := explain_unfit_key(x509.load_pem_x509_certificate(certificate)):
+        warn(f"the SDK, qkms and other gRPC clients cannot use this certificate: {unfit}")
     if settings.json:
         print_json({"principal": principal, "folder": str(target), "profile": str(target / "profile.toml")})
     elif request is None:
         print_lines(f"{target / 'profile.toml'} is the profile of {principal}")
     else:
-        print_lines(
-            f"{target / f'{name}.pem'} is the certificate of {principal}",
-            f"To use {target / 'profile.toml'}, put the private key beside it as {name}.key",
-        )
+        print_lines(f"{target / f'{name}.pem'} is the certificate of {principal}")
+        if not unfit:
+            print_lines(f"To use {target / 'profile.toml'}, put the private key beside it as {name}.key")
 
 
 def _read_request(path: str, subject: Subject) -> SigningRequest:

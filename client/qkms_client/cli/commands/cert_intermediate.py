@@ -153,7 +153,7 @@ class _Root:
         except CsrRefused as error:
             raise click.UsageError(f"{source}: {error}") from None
         if not isinstance(key, ec.EllipticCurvePublicKey):
-            raise click.UsageError(f"{source}: its key is RSA; get the node's request with --request")
+            raise click.UsageError(f"{source}: its key is not EC; get the node's request with --request")
         return self.authority.sign_intermediate(key, node, self.lifetime)
 
     def record(self, node: str, certificate: x509.Certificate) -> None:

@@ -130,7 +130,10 @@ def revoke(
     for risk in result.impact.risks:
         warn(risk)
     if not (result.impact.revoked_count or result.impact.remaining or path):
-        warn("the inventory has no such certificate; check the name with qkms cert inventory")
+        warn(
+            "the inventory has no such certificate, and none of platform identities; check the name with "
+            "qkms cert inventory"
+        )
 
 
 def _show_result(result: RevocationResult, dry_run: bool) -> None:

@@ -57,6 +57,18 @@ def test_certificate_fits_the_key_of_the_request_and_can_be_renewed(options):
     check_handshake(Path("box/ca.pem"), Path("box/box.pem"), Path("box/box.key"))
 
 
+@pytest.mark.parametrize(
+    ("options", "kind"), [("ed25519", "Ed25519"), ("ec -pkeyopt ec_paramgen_curve:P-521", "P-521")]
+)
+def test_key_that_grpc_cannot_verify_is_certified_with_a_warning(options, kind):
+    request(options)
+    result = issue()
+    assert result.exit_code == 0
+    assert f"{kind}, which the TLS library of gRPC cannot verify" in " ".join(result.stderr.split())
+    assert CliRunner().invoke(main, ["cert", "renew", "box/box.pem", "--ca", "example/ca"]).exit_code == 0
+    check_handshake(Path("box/ca.pem"), Path("box/box.pem"), Path("box.key"))
+
+
 def test_names_and_extensions_of_the_request_are_reported_and_not_granted():
     names = "subjectAltName=URI:spiffe://example/node/node-1,DNS:box.example,DNS:other.example"
     request(f"{P256} -addext {names} -addext basicConstraints=CA:TRUE", "/O=Vendor/CN=admin")
@@ -76,7 +88,7 @@ def test_names_and_extensions_of_the_request_are_reported_and_not_granted():
     [
         ("rsa:1024", bytes, "RSA of 1024 bits"),
         ("rsa-pss", bytes, "RSA-PSS"),
-        ("ed25519", bytes, "Ed25519"),
+        ("ed448", bytes, "Ed448"),
         ("ec -pkeyopt ec_paramgen_curve:secp256k1", bytes, "secp256k1"),
         (P256, lambda der: der.replace(b"service box", b"service fox"), "signature is wrong"),
         (f"{P256} -sha1", lambda der: der.replace(b"service box", b"service fox"), "signature is wrong"),

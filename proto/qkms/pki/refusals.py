@@ -1,0 +1,58 @@
+"""Explains from a certificate itself why a node's gRPC listener refuses it: TLS only closes the connection.
+
+grpcio's BoringSSL asks for no signatures by Ed25519 or P-521 keys, and has no option for it. The node's other
+listeners, on OpenSSL, accept them.
+"""
+
+from datetime import UTC, datetime
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID, PublicKeyAlgorithmOID, SignatureAlgorithmOID
+
+from qkms.crypto.unreadable import UNREADABLE
+
+GRPC_KEYS = "EC P-256, EC P-384 or RSA of at least 2048 bits"
+
+_FOR_CLIENTS = {ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
+
+
+def explain_unfit_key(certificate: x509.Certificate) -> str:
+    """Why gRPC cannot use the key of a certificate, and what to do; empty if it can. Raises UNREADABLE."""
+    key = certificate.public_key()
+    if isinstance(key, ec.EllipticCurvePublicKey):
+        if isinstance(key.curve, ec.SECP256R1 | ec.SECP384R1):
+            return ""
+        kind = "EC P-521" if isinstance(key.curve, ec.SECP521R1) else f"on the curve {key.curve.name}"
+    elif certificate.public_key_algorithm_oid == PublicKeyAlgorithmOID.RSASSA_PSS:
+        kind = "restricted to RSA-PSS"
+    elif isinstance(key, rsa.RSAPublicKey):
+        return ""
+    else:
+        kind = type(key).__name__.removesuffix("PublicKey")
+    works_elsewhere = kind == "EC P-521" or isinstance(key, ed25519.Ed25519PublicKey)
+    others = " (Vault's API, KMIP and the other listeners accept it)" if works_elsewhere else ""
+    return f"its key is {kind}, which the TLS library of gRPC cannot verify{others}; use {GRPC_KEYS}"
+
+
+def explain_refusal(pem: bytes) -> str:
+    """The likely reason why a node has refused a client certificate, and what to do."""
+    try:
+        leaf, *chain = x509.load_pem_x509_certificates(pem)
+        return explain_unfit_key(leaf) or _explain_content(leaf, chain)
+    except UNREADABLE:
+        return "it cannot be read"
+
+
+def _explain_content(leaf: x509.Certificate, chain: list[x509.Certificate]) -> str:
+    now = datetime.now(UTC)
+    if leaf.not_valid_after_utc < now:
+        return f"it expired on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC"
+    if leaf.not_valid_before_utc > now:
+        return f"it is valid only from {leaf.not_valid_before_utc:%Y-%m-%d %H:%M} UTC; check the clocks"
+    usages = (each.value for each in leaf.extensions if isinstance(each.value, x509.ExtendedKeyUsage))
+    if any(map(_FOR_CLIENTS.isdisjoint, usages)):
+        return "its extended key usage lacks client authentication; issue it with that usage"
+    if any(each.signature_algorithm_oid == SignatureAlgorithmOID.ED448 for each in (leaf, *chain)):
+        return "its CA has an Ed448 key, which the TLS library of gRPC cannot verify; use another CA"
+    return "check that the cluster's CA issued it, or a CA in the node's tls.trust_domains"
