@@ -14,14 +14,14 @@ from scripts.reference.markdown import code, fence, inline, prose, table
 from scripts.reference.source import find_definition, list_own_bases, parse_module, read_docstring
 
 import qkms_client
-from qkms_client import batch, errors, testing, types
+from qkms_client import batch, errors, jwt, key_objects, sqlalchemy, testing, types
 
 INTRODUCTION = """\
 The package `qkms_client`; the [SDK guide](../develop/sdk.md) shows how to use it. `AsyncClient` has the methods of
 `Client` as coroutines, and its iterators and context managers are asynchronous. `AsyncKeyWatch` and
 `AsyncLeasedKey` differ from their blocking forms in the same way. `Octets` stands for `bytes`, `bytearray` or
 `memoryview`."""
-MODULES = (qkms_client, types, batch, testing, errors)
+MODULES = (qkms_client, types, batch, testing, errors, key_objects, jwt, sqlalchemy)
 WIDTH = 88
 Members = dict[str, tuple[type, Any]]
 """By name: the class that defines a member, and griffe's model of it."""
@@ -50,6 +50,14 @@ def render() -> Iterator[str]:
     for kind in _list_exports(testing).values():
         yield from _render_class(kind)
         classes.remove(kind)
+    for module in (key_objects, jwt, sqlalchemy):
+        yield from (f"## {module.__name__}", prose(module.__doc__))
+        for name, thing in _list_exports(module).items():
+            if inspect.isfunction(thing):
+                yield from _render_function(f"### {name}", find_definition(thing))
+            else:
+                yield from _render_class(thing)
+                classes.remove(thing)
     yield "## Classes and records"
     yield "The [gRPC reference](rpc.md#messages) describes the fields and enum values of the same names."
     for kind in classes:
@@ -176,9 +184,10 @@ def _list_exports(module: ModuleType) -> dict[str, Any]:
 
 def _list_members(kind: type) -> Members:
     members: Members = {}
+    hooks = {name for base in kind.__mro__ if base.__module__.startswith("sqlalchemy") for name in vars(base)}
     for base in list_own_bases(kind):
         for name, member in find_definition(base).members.items():
-            if not name.startswith("_") and not member.is_alias:
+            if not name.startswith("_") and not member.is_alias and name not in hooks:
                 members.setdefault(name, (base, member))
     return members
 

@@ -9,6 +9,7 @@ import base64
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from qkms.crypto.unreadable import UNREADABLE
@@ -57,12 +58,16 @@ def _read_mldsa(algorithm: str, spki: bytes) -> dict[str, str]:
     return {"pub": _text(spki[-size:])}
 
 
-def _numbers(spki: bytes) -> dict[str, str]:
+def load_public_key(spki: bytes) -> PublicKeyTypes:
+    """Loads the public key of a response. Raises AnswerNotUnderstood."""
     try:
-        public = load_der_public_key(spki)
+        return load_der_public_key(spki)
     except UNREADABLE:
         raise AnswerNotUnderstood("the response has a public key that cannot be read") from None
-    match public:
+
+
+def _numbers(spki: bytes) -> dict[str, str]:
+    match load_public_key(spki):
         case EllipticCurvePublicKey() as key:
             point, size = key.public_numbers(), (key.key_size + 7) // 8
             return {"x": _text(point.x.to_bytes(size, "big")), "y": _text(point.y.to_bytes(size, "big"))}

@@ -70,6 +70,8 @@ SESSION_OF_OWNER = b"qkms/session-of-owner/v1"
 AGENT_SESSION = b"qkms/agent-session/v2"
 AGENT_SESSION_V1 = b"qkms/agent-session/v1"
 AGENT_KEY = b"qkms/agent-key/v1"
+# Encrypted columns (qkms_client.sqlalchemy)
+BLIND_INDEX = b"qkms/blind-index/v1"
 # Audit (qkms.audit)
 AUDIT_MUTATIONS = b"qkms/audit-mutations/v1"
 AUDIT_CALLS = b"qkms/audit-calls/v1"

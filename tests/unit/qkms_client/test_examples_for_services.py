@@ -1,7 +1,5 @@
 """The code in the SDK guide and in the page on testing works as they say."""
 
-import base64
-import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,9 +7,6 @@ from runpy import run_path
 from typing import Any
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
-from cryptography.hazmat.primitives.hashes import SHA256
 
 from qkms_client import Client
 from qkms_client.errors import InvalidField, PlaintextTooLarge, QkmsError, RateLimited
@@ -66,20 +61,3 @@ def test_a_batch_returns_an_error_for_the_failed_item_only(page: dict[str, Any])
 @pytest.mark.parametrize("name", re.findall(r"^def (test_\w+)", PAGES[1].read_text(), re.MULTILINE))
 def test_the_example_of_a_test_passes(page: dict[str, Any], name: str) -> None:
     page[name]()
-
-
-def test_a_token_verifies_with_the_published_keys(page: dict[str, Any], kms: Client) -> None:
-    kms.create_key("tokens", algorithm="ECDSA_P256_SHA256")
-    tokens = [page["sign_jwt"](kms, {"sub": "alice"})]
-    kms.rotate_key("tokens")
-    tokens.append(page["sign_jwt"](kms, {"sub": "bob"}))
-    published = {jwk["kid"]: jwk for jwk in kms.get_jwks("tokens")["keys"]}
-    for number, text in enumerate(tokens, 1):
-        header, claims, signature = (base64.urlsafe_b64decode(part + "===") for part in text.split("."))
-        assert json.loads(header) == {"alg": "ES256", "kid": f"tokens/{number}"}
-        assert json.loads(claims)["sub"] in ("alice", "bob")
-        jwk = published[json.loads(header)["kid"]]
-        x, y = (int.from_bytes(base64.urlsafe_b64decode(jwk[name] + "==="), "big") for name in "xy")
-        r, s = (int.from_bytes(half, "big") for half in (signature[:32], signature[32:]))
-        public = ec.EllipticCurvePublicNumbers(x, y, ec.SECP256R1()).public_key()
-        public.verify(encode_dss_signature(r, s), text.rpartition(".")[0].encode(), ec.ECDSA(SHA256()))

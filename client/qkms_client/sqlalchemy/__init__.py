@@ -1,0 +1,12 @@
+"""Encrypted columns for SQLAlchemy 2, with an optional blind index. Needs the extra `qkms[sqlalchemy]`."""
+
+try:
+    from qkms_client.sqlalchemy import guard  # noqa: F401  Listens to SQLAlchemy's events.
+    from qkms_client.sqlalchemy.columns import EncryptedBytes, EncryptedString, blind_index, render_item
+    from qkms_client.sqlalchemy.rotation import Reencryption, reencrypt
+except ModuleNotFoundError as error:
+    raise ImportError(
+        f"qkms_client.sqlalchemy needs the package {error.name}: in the checkout, run pip install '.[sqlalchemy]'"
+    ) from error
+
+__all__ = ["EncryptedBytes", "EncryptedString", "Reencryption", "blind_index", "reencrypt", "render_item"]

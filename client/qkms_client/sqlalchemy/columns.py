@@ -1,0 +1,231 @@
+"""The column types, and the comparisons that a blind index allows."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, ClassVar, Literal, TypeVar
+from uuid import uuid4
+
+from sqlalchemy import (
+    ColumnElement,
+    Dialect,
+    LargeBinary,
+    TypeDecorator,
+    bindparam,
+    func,
+    text,
+    type_coerce,
+)
+from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.sql import ClauseElement, ColumnExpressionArgument, operators
+from sqlalchemy.sql.lambdas import PyWrapper
+
+from qkms_client.errors import QkmsError
+from qkms_client.sqlalchemy.cells import INDEX_BYTES, Cells
+from qkms_client.sync.client import Client
+from qkms_client.types import Key
+from qkms_client.types.arguments import checked
+from qkms_client.types.names import key_name
+
+T = TypeVar("T")
+
+
+class Stored(LargeBinary):
+    """Cells and indexes as the database holds them."""
+
+    def literal_processor(self, dialect: Dialect) -> Callable[[bytes], str]:
+        """Renders bytes that are not text, which LargeBinary cannot."""
+        template = "decode('{}', 'hex')" if dialect.name == "postgresql" else "X'{}'"
+        return lambda value: template.format(value.hex())
+
+
+class _Indexes:
+    """The list of an IN, computed at each execution, so that a statement that is kept follows rotations.
+
+    A `callable_` would not do: the ORM loses it when it reuses the cached criteria of a loader.
+    """
+
+    def __init__(self, cells: Cells, values: Sequence[bytes | None]) -> None:
+        self._cells = cells
+        self._values = values
+
+    def __bool__(self) -> bool:
+        return bool(self._values)
+
+    def __iter__(self) -> Iterator[bytes | None]:
+        yield from self._cells.list_indexes([value for value in self._values if value is not None])
+        yield from (value for value in self._values if value is None)
+
+    def __repr__(self) -> str:
+        """Never the same twice, because caches of results take it as their key."""
+        return f"<indexes of {self._cells.name} {uuid4()}>"
+
+
+class EncryptedType(TypeDecorator[T]):
+    """The base of the encrypted column types."""
+
+    impl = LargeBinary
+    cache_ok = True
+    _accepted: ClassVar[tuple[type, ...]]
+
+    @checked
+    def __init__(
+        self,
+        kms: Client | Callable[[], Client],
+        key: str | Key,
+        *,
+        index_key: str | Key | None = None,
+        name: str | None = None,
+    ) -> None:
+        """`kms`: a client, or a function that returns one at each use. `key` encrypts the values; `index_key`, an
+        HMAC key with `allow_older_versions`, adds a blind index. `name`: what the values are bound to, by default
+        `table.column` or `schema.table.column`. Pass the former name when you rename any of them.
+        """
+        super().__init__()
+        if name == "":
+            raise ValueError("name must not be empty")
+        self.kms = kms
+        self.key = key_name(key)
+        self.index_key = None if index_key is None else key_name(index_key)
+        self.name = self._given_name = name
+        self._cells = Cells(kms, self.key, self.index_key, name) if name else None
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.key!r}, index_key={self.index_key!r}, name={self.name!r})"
+
+    def _bind(self, name: str) -> "EncryptedType[T]":
+        """Returns a copy for one column, since several may share an instance."""
+        bound = type(self)(self.kms, self.key, index_key=self.index_key, name=self._given_name or name)
+        bound._given_name = self._given_name
+        return bound
+
+    def _get_cells(self) -> Cells:
+        if self._cells is None:
+            raise InvalidRequestError(f"{self!r} is not the type of a table's column; pass name='table.column'")
+        return self._cells
+
+    def _encode(self, value: Any) -> bytes:
+        """No error quotes the value."""
+        if not isinstance(value, self._accepted):
+            raise TypeError(f"{self.name} takes {self._accepted[0].__name__}, not {type(value).__name__}")
+        data: Any = value
+        try:
+            return data.encode() if isinstance(data, str) else bytes(data)
+        except UnicodeError:
+            pass
+        raise ValueError(f"{self.name} takes only text that UTF-8 can encode, without lone surrogates")
+
+    def _decode(self, data: bytes) -> T:
+        raise NotImplementedError
+
+    def process_bind_param(self, value: T | None, dialect: Dialect) -> bytes | None:
+        """Encrypts a value."""
+        return None if value is None else self._get_cells().encrypt(self._encode(value))
+
+    def process_result_value(self, value: Any, dialect: Dialect) -> T | None:
+        """Decrypts a value."""
+        try:
+            return None if value is None else self._decode(self._get_cells().decrypt(bytes(value)))
+        except QkmsError as error:
+            error.add_note(f"while decrypting a value of {self.name}")
+            raise
+
+    def literal_processor(self, dialect: Dialect) -> Callable[[Any], str]:
+        """Encrypts a value for `literal_binds`, as in Alembic's offline mode."""
+        render = Stored().literal_processor(dialect)
+        return lambda value: render(self._get_cells().encrypt(self._encode(value)))
+
+    class Comparator(TypeDecorator.Comparator[Any]):
+        """Turns comparisons with values into look-ups in the blind index, and refuses other operators."""
+
+        def operate(self, op: Any, *other: Any, **options: Any) -> ColumnElement[Any]:
+            """Raises InvalidRequestError for what the database cannot compute from ciphertexts."""
+            kind = self.type
+            assert isinstance(kind, EncryptedType)
+            if op in (operators.eq, operators.ne, operators.is_, operators.is_not):
+                # SQLAlchemy itself compares columns to find them in collections. The guard refuses to run that.
+                if other[0] is None or _is_sql(other[0]):
+                    return super().operate(op, *other, **options)
+                if op in (operators.eq, operators.ne):
+                    return self._look_up(kind, other, negated=op is operators.ne)
+            elif op in (operators.in_op, operators.not_in_op) and not _is_sql(other[0]):
+                if isinstance(other[0], str | bytes) or not isinstance(other[0], Iterable):
+                    raise TypeError(f"{kind.name}: in_() takes a list of values, not {type(other[0]).__name__}")
+                return self._look_up(kind, list(other[0]), negated=op is operators.not_in_op)
+            raise refuse_use(kind)
+
+        def reverse_operate(self, op: Any, other: Any, **options: Any) -> ColumnElement[Any]:
+            """Raises InvalidRequestError."""
+            assert isinstance(self.type, EncryptedType)
+            raise refuse_use(self.type)
+
+        def _look_up(
+            self, kind: "EncryptedType[Any]", values: Sequence[Any], *, negated: bool
+        ) -> ColumnElement[bool]:
+            if not kind.index_key:
+                raise refuse_use(kind)
+            encoded = [None if value is None else kind._encode(value) for value in values]
+            indexes = bindparam(None, _Indexes(kind._get_cells(), encoded), type_=Stored(), expanding=True)
+            index = blind_index(self.expr)
+            return index.not_in(indexes) if negated else index.in_(indexes)
+
+    comparator_factory = Comparator
+
+
+class EncryptedBytes(EncryptedType[bytes]):
+    """A column of up to 65,536 bytes, encrypted by the cluster or under a lease. NULL stays NULL."""
+
+    cache_ok = True
+    _accepted = (bytes, bytearray, memoryview)
+
+    @property
+    def python_type(self) -> type[bytes]:
+        """`bytes`."""
+        return bytes
+
+    def _decode(self, data: bytes) -> bytes:
+        return data
+
+
+class EncryptedString(EncryptedType[str]):
+    """Like EncryptedBytes, for text in UTF-8."""
+
+    cache_ok = True
+    _accepted = (str,)
+
+    @property
+    def python_type(self) -> type[str]:
+        """`str`."""
+        return str
+
+    def _decode(self, data: bytes) -> str:
+        try:
+            return data.decode()
+        except UnicodeError:  # holds the value
+            pass
+        raise ValueError(f"a value of {self.name} is not UTF-8; read it with EncryptedBytes")
+
+
+def blind_index(column: ColumnExpressionArgument[Any]) -> ColumnElement[bytes]:
+    """Returns the blind index of a column as an SQL expression, for an `Index` of several columns."""
+    stored = type_coerce(column, Stored())
+    # A database uses an index on an expression only if the constants are part of the statement.
+    return func.substr(stored, text("1"), text(str(INDEX_BYTES)), type_=Stored())
+
+
+def render_item(kind: str, item: Any, context: Any) -> str | Literal[False]:
+    """For Alembic's `context.configure(render_item=...)`: migrations declare encrypted columns as LargeBinary."""
+    if kind == "type" and isinstance(item, EncryptedType):
+        return f"{context.opts['sqlalchemy_module_prefix'] or ''}LargeBinary()"
+    return False
+
+
+def refuse_use(kind: EncryptedType[Any]) -> InvalidRequestError:
+    """Returns the error for an operator, function or ordering that would see only ciphertexts."""
+    if kind.index_key:
+        possible = "only compare it with None, or with Python values (not bindparam or lambda) by ==, != and in_()"
+    else:
+        possible = "only compare it with None; for ==, != and in_(), give it an index_key"
+    return InvalidRequestError(f"{kind.name} is encrypted: a statement can {possible}")
+
+
+def _is_sql(value: Any) -> bool:
+    return isinstance(value, ClauseElement | PyWrapper) or hasattr(value, "__clause_element__")

@@ -1,0 +1,456 @@
+"""Encrypted columns in SQLAlchemy's Core and ORM, and in Alembic."""
+
+import logging
+import os
+import traceback
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+import sqlalchemy as sa
+from alembic.autogenerate import compare_metadata, produce_migrations, render_python_code
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy import orm
+from sqlalchemy.dialects import postgresql, sqlite
+from sqlalchemy.exc import ArgumentError, IntegrityError, InvalidRequestError, ResourceClosedError, StatementError
+from tests.unit.qkms_client.adapters.conftest import count_calls, create_key, load_guide
+
+from qkms_client import errors as e
+from qkms_client.sqlalchemy import (
+    EncryptedBytes,
+    EncryptedString,
+    Reencryption,
+    blind_index,
+    cells,
+    reencrypt,
+    render_item,
+    rotation,
+)
+from qkms_client.testing import MemoryServer
+from qkms_dev.cluster.waits import patient
+from qkms_node.config.sections import Rule
+
+ADA, BOB, EVE = "ada@example.com", "bob@example.com", "ève@example.com"
+
+
+@pytest.fixture
+def engine(tmp_path):
+    """SQLite, or the scratch database at QKMS_TEST_DATABASE, whose tables are dropped."""
+    engine = sa.create_engine(os.environ.get("QKMS_TEST_DATABASE", f"sqlite:///{tmp_path}/test.db"))
+    yield engine
+    with engine.begin() as connection:
+        for name in sa.inspect(connection).get_table_names():
+            connection.exec_driver_sql(f"DROP TABLE {name}")
+    engine.dispose()
+
+
+@pytest.fixture
+def db(kms, engine):
+    key = create_key(kms, allow_leases=True)
+    index_key = create_key(kms, "HMAC_SHA256", allow_older_versions=True)
+    indexed = EncryptedString(lambda: kms, key, index_key=index_key)
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class User(Base):
+        __tablename__ = "users"
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+        email: orm.Mapped[str | None] = orm.mapped_column(indexed, unique=True)
+        backup: orm.Mapped[str | None] = orm.mapped_column(indexed)
+        photo: orm.Mapped[bytes | None] = orm.mapped_column(EncryptedBytes(kms, key))
+        edits: orm.Mapped[int] = orm.mapped_column(default=0, onupdate=sa.text("edits + 1"))
+
+    Base.metadata.create_all(engine)
+
+    def run(statement, parameters=None):
+        with orm.Session(engine) as session, session.begin():
+            result = session.execute(sa.text(statement) if isinstance(statement, str) else statement, parameters)
+            with suppress(ResourceClosedError):  # no rows
+                return result.all()
+
+    def find(condition):
+        return [row.id for row in run(sa.select(User.id).where(condition).order_by(User.id))]
+
+    def add(*emails):
+        run(sa.insert(User), [{"email": email} for email in emails])
+
+    return SimpleNamespace(User=User, key=key, index_key=index_key, run=run, find=find, add=add)
+
+
+def test_guide_works_with_its_permissions_through_retirement(engine, tmp_path):
+    allowed = ("crypto.encrypt", "crypto.decrypt", "crypto.lease", "crypto.mac")
+    rules = [Rule(principals=("*/operator",), actions=("*",)), Rule(principals=("*/shop",), actions=allowed)]
+    with MemoryServer(rules, timeout_s=patient(15)) as server, server.client("operator") as operator:
+        operator.create_key("users", allow_leases=True)
+        operator.create_key("users-index", algorithm="HMAC_SHA256", allow_older_versions=True)
+        with server.client("shop") as kms, orm.Session(engine) as session:
+            guide = load_guide("columns.md", kms, tmp_path)
+            guide["Base"].metadata.create_all(engine)
+            session.add(guide["User"](email=ADA, passport=b"P1"))
+            session.commit()
+            for key in ("users", "users-index"):
+                operator.rotate_key(key)
+            assert guide["reencrypt_users"](engine)
+        operator.update_key("users-index", min_encrypt_version=2)
+        for key in ("users", "users-index"):
+            operator.retire_version(key, 1)
+        with server.client("shop") as kms, orm.Session(engine) as session:
+            assert load_guide("columns.md", kms, tmp_path)["find_user"](session, ADA).passport == b"P1"
+
+
+def test_values_return_unchanged_and_are_stored_encrypted(db, engine):
+    rows = [(ADA, b"\0\xff"), ("", b""), (None, None), (EVE, bytes(65_536))]
+    with orm.Session(engine) as session, session.begin():
+        session.add_all(db.User(email=email, photo=photo) for email, photo in rows)
+    assert db.run(sa.select(db.User.email, db.User.photo).order_by(db.User.id)) == rows
+    stored = db.run("SELECT email, photo FROM users ORDER BY id")
+    assert [len(cell) for cell in stored[0]] == [len(ADA) + 109, 2 + 77]
+    assert ADA.encode() not in bytes(stored[0].email)
+    assert stored[2] == (None, None)
+
+
+def test_leased_values_need_no_call(db, kms, monkeypatch):
+    calls = count_calls(monkeypatch, kms, "encrypt", "decrypt", "mac")
+    added = db.run(sa.insert(db.User).returning(db.User.photo), [{"photo": bytes([n])} for n in range(20)])
+    assert sorted(row.photo[0] for row in added) == list(range(20))
+    assert calls == []
+
+
+def test_comparison_needs_one_call(db, kms, monkeypatch):
+    calls = count_calls(monkeypatch, kms, "batch")
+    for _ in range(2):
+        condition = db.User.email.in_([ADA, BOB])
+        assert ADA not in f"{condition} {condition.right!r}"
+        db.find(condition)
+    assert calls == ["batch"] * 2
+
+
+def test_comparisons_match_exactly(db):
+    db.add(ADA, BOB, None, EVE, "")
+    email = db.User.email
+    for _ in range(2):  # compiled, then cached
+        assert [db.find(email == value) for value in (ADA, EVE, "", ADA.upper(), None)] == [[1], [4], [5], [], [3]]
+    assert db.find(email != ADA) == db.find(~(email == ADA)) == [2, 4, 5]
+    assert db.find(email.in_([ADA, EVE, None])) == db.find((email == ADA) | (email == EVE)) == [1, 4]
+    assert db.find(email.not_in({ADA, EVE})) == [2, 5]
+    assert db.find(email.in_([])) == db.find(email.not_in([ADA, None])) == []
+    assert db.find(email.is_not(None)) == [1, 2, 4, 5]
+    assert db.run(sa.select(db.User.id).filter_by(email=BOB)) == [(2,)]
+    assert db.run(sa.select(sa.func.count(email))) == [(4,)]
+    alias, inner = orm.aliased(db.User), sa.select(db.User).subquery()
+    assert db.run(sa.select(alias.id).where(alias.email == BOB)) == [(2,)]
+    assert db.run(sa.select(inner.c.email).where(inner.c.email == BOB)) == [(BOB,)]
+    assert db.run(sa.select(sa.select(email).where(email == BOB).exists())) == [(True,)]
+    assert len(db.run(sa.select(db.User).distinct())) == 5
+
+
+def test_cached_loaders_search_for_each_value_anew(db, engine):
+    @db.User.registry.mapped
+    class Order:
+        __tablename__ = "orders"
+        id = sa.Column(sa.Integer, primary_key=True)
+        user_id = sa.Column(sa.Integer)
+        user = orm.relationship(db.User, primaryjoin=orm.foreign(user_id) == db.User.id)
+
+    Order.__table__.create(engine)
+    db.add(ADA, BOB)
+    db.run(sa.insert(Order), [{"id": 1, "user_id": 1}, {"id": 2, "user_id": 2}])
+    for number, email in [(1, ADA), (2, BOB)] * 2:
+        matches = db.User.email == email
+        loaders = (orm.selectinload, orm.joinedload, orm.subqueryload, orm.lazyload)
+        options = [
+            orm.with_loader_criteria(db.User, matches),
+            *(load(Order.user.and_(matches)) for load in loaders),
+        ]
+        for option in options:
+            with orm.Session(engine) as session:
+                orders = session.query(Order).options(option)
+                assert [(order.id, order.user.email) for order in orders if order.user] == [(number, email)]
+        assert db.run(sa.select(Order.id).where(Order.user.has(email=email))) == [(number,)]
+
+
+def test_search_uses_the_index_of_the_database(db, engine):
+    query = sa.select(db.User.id).where(db.User.email == ADA)
+    sql = query.compile(engine, compile_kwargs={"literal_binds": True})
+    with engine.connect() as connection:
+        explain = "EXPLAIN QUERY PLAN" if engine.name == "sqlite" else "EXPLAIN"
+        assert "ix_users_email" in str(connection.exec_driver_sql(f"{explain} {sql}").all())
+
+
+def test_every_kind_of_write_keeps_the_index(db, engine):
+    user, table = db.User, db.User.__table__
+    insert = (sqlite if engine.name == "sqlite" else postgresql).insert(table)
+    db.run(insert.values([{"id": 1, "email": "a"}, {"id": 2, "email": "b"}]))
+    upsert = insert.values(id=1, email="f")
+    writes = {
+        "c": (sa.update(user).where(user.email == "a").values(email="c"), None),
+        "d": (sa.update(user), [{"id": 1, "email": "d"}]),
+        "e": (table.update().where(table.c.id == 1).values(email=sa.bindparam("new")), [{"new": "e"}] * 2),
+        "f": (upsert.on_conflict_do_update(index_elements=["id"], set_={"email": upsert.excluded.email}), None),
+        "g": (upsert.on_conflict_do_update(index_elements=["id"], set_={"email": "g"}), None),
+    }
+    for value, write in writes.items():
+        db.run(*write)
+        assert db.find(user.email == value) == db.find(user.email.in_(list("acdefg"))) == [1]
+    with orm.Session(engine) as session, session.begin():
+        session.get(user, 1).email = "h"
+    db.run(sa.delete(user).where(user.email != "h"))
+    assert db.run(sa.select(user.email)) == [("h",)]
+
+
+def test_kept_statement_finds_rows_of_every_version(db, kms, server):
+    query = sa.select(db.User.id).where(db.User.backup == ADA).order_by(db.User.id)
+    with server.client("operator") as operator:
+        for count in range(1, 4):
+            db.run(sa.insert(db.User).values(backup=ADA))
+            operator.rotate_key(db.index_key)
+            assert len(db.run(query)) == count
+    assert db.find(db.User.backup != ADA) == []
+    assert len(db.run("SELECT DISTINCT substr(backup, 1, 32) FROM users")) == 3
+
+
+def test_search_fails_rather_than_miss_rows(db, kms, server, skipped_pauses, monkeypatch):
+    db.add(ADA)
+    kms.rotate_key(db.index_key)
+    server.cut()
+    try:
+        with skipped_pauses(), pytest.raises(e.NoQuorum):
+            db.find(db.User.email == ADA)
+    finally:
+        server.heal()
+    monkeypatch.setattr(cells, "MAX_INDEXES", 3)
+    with pytest.raises(StatementError, match="compare fewer values"):
+        db.find(db.User.email.in_([ADA, BOB]))
+    kms.disable_version(db.index_key, 1)
+    with pytest.raises(e.VersionDisabled):
+        db.find(db.User.email == ADA)
+    kms.update_key(db.index_key, allow_older_versions=False)
+    with pytest.raises(e.InvalidField, match="--allow-older-versions"):
+        db.find(db.User.email == ADA)
+
+
+def test_statements_that_would_go_wrong_are_refused(db, engine):
+    db.add(ADA)
+    user, email, value = db.User, db.User.email, ADA
+    ids, upsert = sa.select(user.id), (sqlite if engine.name == "sqlite" else postgresql).insert(user).values(id=1)
+    statements = [
+        lambda: ids.where(email.like("a%")),
+        lambda: ids.where(email > "a"),
+        lambda: ids.where("a" + email == "b"),
+        lambda: ids.where(email.is_distinct_from(ADA)),
+        lambda: ids.where(user.photo == b"a"),
+        lambda: ids.where(email == user.backup),
+        lambda: ids.where(sa.literal(ADA) == email),
+        lambda: ids.where(email == sa.bindparam("email", ADA)),
+        lambda: ids.where(email.in_(sa.select(user.backup))),
+        lambda: ids.where(sa.func.lower(email) == ADA),
+        lambda: ids.where(sa.cast(email, sa.Text) == ADA),
+        lambda: ids.where(sa.tuple_(user.id, email).in_([(1, ADA)])),
+        lambda: ids.where(user.id.in_(ids.order_by(email).limit(1))),
+        lambda: sa.lambda_stmt(lambda: sa.select(user.id).where(user.email == value)),
+        lambda: ids.order_by(email),
+        lambda: ids.order_by(sa.desc(email)),
+        lambda: ids.order_by(email.desc()),
+        lambda: sa.select(email.label("address")).order_by(sa.desc("address")),
+        lambda: sa.select(user).order_by("email"),
+        lambda: sa.select(sa.func.count()).select_from(user).group_by(email),
+        lambda: sa.select(sa.func.count(sa.distinct(email))),
+        lambda: sa.select(sa.func.rank().over(order_by=email)),
+        lambda: sa.select(email).distinct(),
+        lambda: sa.update(user).values(email=user.backup),
+        lambda: sa.update(user).values(email=sa.literal(BOB)),
+        lambda: sa.update(user).values(photo=sa.literal(b"a", sa.LargeBinary)),
+        lambda: sa.update(user).ordered_values(("email", sa.text("'a'"))),
+        lambda: sa.update(user).values(email=sa.case((user.id == 1, BOB))),
+        lambda: sa.insert(user).values([{"email": sa.func.lower(BOB)}]),
+        lambda: sa.insert(user).values([{"email": EVE}, {"email": sa.bindparam("a", callable_=lambda: BOB)}]),
+        lambda: sa.update(user).values(email=sa.bindparam("a", callable_=lambda: BOB).label("b")),
+        lambda: sa.insert(user).from_select(["email"], sa.select(user.backup)),
+        lambda: sa.insert(user).from_select(["email"], sa.select(sa.literal(BOB))),
+        lambda: upsert.on_conflict_do_update(index_elements=["id"], set_={"email": sa.literal(BOB)}),
+    ]
+    accepted = []
+    for number, build in [*enumerate(statements)] * 2:  # compiled, then cached
+        try:
+            db.run(build())
+            accepted.append(number)
+        except InvalidRequestError as error:
+            assert "is encrypted" in str(error)  # noqa: PT017
+    assert accepted == []
+    with orm.Session(engine) as session:
+        session.get(user, 1).email = sa.func.lower(BOB)
+        with pytest.raises(InvalidRequestError, match=r"users\.email is encrypted"):
+            session.flush()
+    assert db.run(sa.select(email)) == [(ADA,)]
+
+
+@pytest.mark.parametrize(
+    ("options", "items"),
+    [
+        ({"primary_key": True}, list),
+        ({"unique": True}, list),
+        ({"server_default": "a"}, list),
+        ({"default": sa.func.now()}, list),
+        ({}, lambda: [sa.UniqueConstraint("id", "secret")]),
+        ({}, lambda: [sa.PrimaryKeyConstraint("secret")]),
+        ({}, lambda: [sa.Index("ix", "secret", unique=True)]),
+    ],
+)
+def test_constraints_that_would_not_hold_are_refused(kms, options, items):
+    column = sa.Column("secret", EncryptedString(kms, "key"), **options)
+    with pytest.raises(ArgumentError, match=r"t\.secret is encrypted"):
+        sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer), column, *items())
+
+
+def test_value_is_bound_to_its_column_and_its_index(db):
+    db.run(sa.insert(db.User), [{"email": ADA, "backup": ADA}, {"email": BOB, "backup": BOB}])
+    (ada, backup), (bob, _) = db.run("SELECT email, backup FROM users ORDER BY id")
+    assert bytes(ada[:32]) != bytes(backup[:32])
+    for forged in (bytes(backup), bytes(ada[:32]) + bytes(bob[32:]), bytes(ada[32:])):
+        db.run("UPDATE users SET email = :cell WHERE id = 1", {"cell": forged})
+        with pytest.raises(e.CiphertextRejected, match=r"a value of users\.email"):
+            db.run(sa.select(db.User.email))
+
+
+def test_renamed_column_keeps_its_values_by_name(db, kms):
+    db.add(ADA)
+    db.run("ALTER TABLE users RENAME COLUMN email TO address")
+    kind = EncryptedString(kms, db.key, index_key=db.index_key, name="users.email")
+    table = sa.Table("users", sa.MetaData(), sa.Column("address", kind))
+    assert db.run(sa.select(table).where(table.c.address == ADA)) == [(ADA,)]
+
+
+def test_mixins_and_annotations_bind_each_column_separately(db, kms, engine):
+    kind = EncryptedString(kms, db.key, index_key=db.index_key)
+
+    class Base(orm.DeclarativeBase):
+        type_annotation_map = {str: kind}
+
+    class Contact:
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+        phone: orm.Mapped[str] = orm.mapped_column(unique=True)
+
+    class Buyer(Contact, Base):
+        __tablename__ = "buyers"
+
+    class Seller(Contact, Base):
+        __tablename__ = "sellers"
+        name: orm.Mapped[str] = orm.mapped_column(default="nobody")
+
+    sa.Index("ix_pair", blind_index(Seller.name), Seller.id)
+    Base.metadata.create_all(engine)
+    for model in (Buyer, Seller):
+        db.run(sa.insert(model).values(phone="1"))
+        assert db.run(sa.select(model.phone).where(model.phone == "1")) == [("1",)]
+        with pytest.raises(IntegrityError):
+            db.run(sa.insert(model).values(phone="1"))
+    assert db.run(sa.select(Seller.id).where(Seller.name == "nobody")) == [(1,)]
+    db.run("UPDATE buyers SET phone = (SELECT phone FROM sellers)")
+    with pytest.raises(e.CiphertextRejected):
+        db.run(sa.select(Buyer.phone))
+
+
+def test_logs_and_errors_show_no_plaintext(db, kms, engine, caplog):
+    caplog.set_level(logging.INFO, "sqlalchemy.engine")
+    secret, texts = "hunter" + "2", []
+
+    def fail(kind, statement, parameters=None):
+        with pytest.raises(kind) as caught:
+            db.run(statement, parameters)
+        texts.extend([*traceback.format_exception(caught.value), repr(caught.value)])
+
+    insert = sa.insert(db.User)
+    db.add(secret)
+    assert db.find(db.User.email == secret) == [1]
+    fail(IntegrityError, insert, [{"email": secret}])
+    fail(StatementError, insert, [{"email": secret.encode()}])
+    fail(StatementError, insert, [{"email": secret + "\ud800"}])
+    fail(StatementError, insert.values(id=sa.bindparam("missing")), {"email": secret})
+    fail(e.PlaintextTooLarge, insert, [{"email": secret * 10_000}])
+    texts.append(str(insert.values(email=secret).compile(engine, compile_kwargs={"literal_binds": True})))
+    kms.disable_key(db.index_key)
+    fail(e.KeyDisabled, insert, [{"email": secret}])
+    assert "INSERT INTO users" in caplog.text
+    assert secret not in caplog.text + "".join(texts)
+
+
+@pytest.mark.filterwarnings("ignore:.*expression-based index")
+def test_alembic_migration_needs_no_client(db, engine):
+    metadata = db.User.metadata
+    metadata.drop_all(engine)
+    with engine.begin() as connection:
+        context = MigrationContext.configure(connection)
+        code = render_python_code(produce_migrations(context, metadata).upgrade_ops, render_item=render_item)
+        assert "sa.Column('email', sa.LargeBinary()" in code
+        exec(f"if True:\n    {code}", {"sa": sa, "op": Operations(context)})  # noqa: S102
+        assert compare_metadata(context, metadata) == []
+    db.add(ADA)
+    assert db.find(db.User.email == ADA) == [1]
+    if engine.name != "sqlite":
+        with pytest.raises(IntegrityError):
+            db.add(ADA)
+
+
+@pytest.mark.parametrize("rotated", ["key", "index_key"])
+def test_reencrypt_frees_the_old_version(db, kms, engine, monkeypatch, rotated):
+    monkeypatch.setattr(rotation, "PAGE_ROWS", 3)
+    emails = [None, None, None, *(f"{n}@example.com" for n in range(6))]
+    db.add(*emails)
+    assert reencrypt(engine, db.User.email) == Reencryption(0, 0, {})
+    key = getattr(db, rotated)
+    kms.rotate_key(key)
+    assert reencrypt(engine, db.User.email) == Reencryption(6, 0, {})
+    assert reencrypt(engine, db.User.__table__.c.email) == Reencryption(0, 0, {})
+    kms.update_key(key, min_decrypt_version=2)
+    assert len(db.find(db.User.email.in_(emails))) == 6
+    for (cell,), email in zip(db.run("SELECT email FROM users WHERE id > 3 ORDER BY id"), emails[3:], strict=True):
+        decrypted = kms.decrypt(db.key, cell[32:], context={"column": "users.email"}, aad=cell[:32])
+        assert decrypted.plaintext.decode() == email
+    assert set(db.run(sa.select(db.User.edits))) == {(0,)}
+
+
+def test_reencrypt_keeps_a_concurrent_write(db, kms, engine, monkeypatch):
+    db.add(ADA, BOB)
+    kms.rotate_key(db.index_key)
+    renew = cells.Cells.reencrypt
+
+    def renew_during_a_write(self, page):
+        db.run(sa.update(db.User).where(db.User.id == 1).values(email=EVE))
+        return renew(self, page)
+
+    monkeypatch.setattr(cells.Cells, "reencrypt", renew_during_a_write)
+    assert reencrypt(engine, db.User.email) == Reencryption(1, 0, {})
+    assert db.run(sa.select(db.User.email).order_by(db.User.id)) == [(EVE,), (BOB,)]
+
+
+def test_reencrypt_reports_duplicates_and_unreadable_values(db, kms, engine):
+    db.add(ADA, BOB, EVE)
+    kms.rotate_key(db.index_key)
+    db.add(ADA)
+    db.run("UPDATE users SET email = :cell WHERE id = 2", {"cell": b"plain"})
+    result = reencrypt(engine, db.User.email)
+    assert (result.rewritten, result.remaining, list(result.failed)) == (1, 2, [(1,), (2,)])
+    assert "unique index" in result.failed[1,]
+    assert "CIPHERTEXT_MALFORMED" in result.failed[2,]
+    assert db.find(db.User.email == ADA) == [1, 4]
+    with pytest.raises(ValueError, match="must be an encrypted column"):
+        reencrypt(engine, db.User.id)
+
+
+def test_reencrypt_adds_or_replaces_an_index(db, kms, engine, monkeypatch):
+    monkeypatch.setattr(rotation, "PAGE_ROWS", 2)
+
+    def define(index_key):
+        keys = [sa.Column("a", sa.Text, primary_key=True), sa.Column("b", sa.Integer, primary_key=True)]
+        return sa.Table(
+            "t", sa.MetaData(), *keys, sa.Column("v", EncryptedBytes(kms, db.key, index_key=index_key))
+        )
+
+    define(None).create(engine)
+    db.run(define(None).insert(), [{"a": a, "b": b, "v": b"v"} for a in "xy" for b in range(3)])
+    for index_key in (db.index_key, create_key(kms, "HMAC_SHA512", allow_older_versions=True)):
+        table = define(index_key)
+        assert reencrypt(engine, table.c.v) == Reencryption(6, 0, {})
+        assert len(db.run(table.select().where(table.c.v == b"v"))) == 6
