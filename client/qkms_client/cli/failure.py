@@ -89,6 +89,6 @@ def explanation(error: e.QkmsError, retry_advice: str = "") -> str:
         lines.append(f"  incident: {incident}")
     if isinstance(error, e.OutcomeUnknown) and error.request_id:
         lines.append(f"  what to do: {retry_advice or describe_retry(error.request_id, error.metadata)}")
-    elif error.advice:
+    elif error.advice and "platform" not in error.metadata:  # no access rule helps a platform identity
         lines.append(f"  what to do: {error.advice}")
     return "\n".join(map(escape_controls, lines))

@@ -36,4 +36,5 @@ def refuse_administration(principal: str, platform: str, action: str) -> QkmsErr
         f"{advice}",
         principal=principal,
         action=action,
+        platform=platform,
     )
