@@ -140,7 +140,7 @@ async def test_guide_rejects_no_token_across_gradual_rotations(tmp_path):
                 kid = jwt.get_unverified_header(token)["kid"]
 
         for version in (2, 3):
-            operator.rotate_key_gradually("tokens")
+            operator.begin_rotation("tokens")
             list(pool.map(use_until, [version] * 3))
 
 
