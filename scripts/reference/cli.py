@@ -16,8 +16,8 @@ PROGRAMS = {
 }
 INTRODUCTION = """\
 Every command prints the same text with `--help`. The [guide](../develop/command-line.md) shows how to use `qkms`
-in scripts, and [Errors](errors.md) explains its exit codes. `age-plugin-qkms KEY` has no options: it prints the
-recipient for `age -r` ([local encryption](../develop/local-encryption.md))."""
+in scripts, and [Errors](errors.md) explains its exit codes. `age-plugin-qkms [--post-quantum] KEY` prints the
+recipient for `age -r` ([files](../develop/files.md#with-age))."""
 
 
 def render() -> Iterator[str]:
