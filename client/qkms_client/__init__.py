@@ -99,6 +99,7 @@ if TYPE_CHECKING:
         Tenant,
     )
     from qkms_client.types.invitation import Invitation
+    from qkms_client.types.issuers import Issuer
     from qkms_client.types.pending import PendingSession
     from qkms_client.types.secret import (
         DataKey,
@@ -149,6 +150,7 @@ __all__ = [
     "ImportParameters",
     "Invitation",
     "IssuedToken",
+    "Issuer",
     "Key",
     "KeyEvent",
     "KeyImport",
@@ -205,7 +207,7 @@ __all__ = [
 
 _MODULES = (
     *("errors", "types", "types.access", "consistency", "profile", "types.secret", "types.invitation"),
-    *("retirement", "types.pending", "sync.client", "sync.watch", "aio.client", "aio.watch"),
+    *("retirement", "types.pending", "types.issuers", "sync.client", "sync.watch", "aio.client", "aio.watch"),
 )
 """The modules that define the names, the fastest to load first."""
 

@@ -11,6 +11,7 @@ from qkms_client.aio.certificates import AsyncCertificateCalls
 from qkms_client.aio.cluster import AsyncClusterCalls
 from qkms_client.aio.crypto import AsyncCryptoCalls
 from qkms_client.aio.files import AsyncFileCalls
+from qkms_client.aio.issuers import AsyncIssuerCalls
 from qkms_client.aio.keys import AsyncKeyCalls
 from qkms_client.aio.leasing import AsyncLeaseCalls
 from qkms_client.aio.lifecycle import AsyncLifecycleCalls
@@ -42,6 +43,7 @@ class AsyncClient(
     AsyncAccessCalls,
     AsyncTenantCalls,
     AsyncTokenCalls,
+    AsyncIssuerCalls,
     AsyncCertificateCalls,
     AsyncAuditCalls,
     AsyncRestoreCalls,

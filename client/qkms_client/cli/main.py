@@ -35,6 +35,7 @@ COMMANDS = {
     "tenant": LazyCommand("tenant", "tenant", "Manage tenants and their quotas."),
     "grant": LazyCommand("tenant", "grant", "Delegate your permissions on keys to another principal."),
     "token": LazyCommand("token", "token", "Manage access tokens."),
+    "issuer": LazyCommand("issuer", "issuer", "Manage the issuers whose tokens let services log in."),
     "audit": LazyCommand("audit", "audit", "Query, export and verify the audit log."),
     "rewrap": LazyCommand("crypto", "rewrap", "Re-encrypt a ciphertext with the key's primary version."),
     "rewrap-file": LazyCommand(

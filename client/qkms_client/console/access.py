@@ -1,4 +1,4 @@
-"""The page about access: who may do what, and the roles, policies, grants and tenants."""
+"""The page about access: who may do what, and the roles, policies, grants, tenants and issuers."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TypeVar
@@ -92,6 +92,12 @@ def add_page(monitor: Monitor) -> None:
                 lambda one: (one.grantor, one.grantee, one.actions, one.keys, one.expire_time),
             )
             add_listing("Tenants", client.list_tenants, ("tenant", "keys", "versions", "sessions"), _quotas)
+            add_listing(
+                "Issuers",
+                client.list_issuers,
+                ("issuer", "url", "audience", "principal"),
+                lambda one: (one.issuer_id, one.url, one.audience, one.principal),
+            )
 
 
 def _describe_rule(rule: Rule) -> str:

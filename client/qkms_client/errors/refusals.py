@@ -392,6 +392,14 @@ class TenantNotFound(QkmsError):
     advice = "check the name, or create the tenant"
 
 
+class IssuerNotFound(QkmsError):
+    """There is no such issuer."""
+
+    default_reason = "ISSUER_NOT_FOUND"
+    category = Category.NOT_FOUND
+    advice = "check the name, or create the issuer"
+
+
 class GrantNotFound(QkmsError):
     """There is no such grant; it may have expired."""
 
@@ -430,6 +438,14 @@ class TenantExists(QkmsError):
     default_reason = "TENANT_EXISTS"
     category = Category.CONFLICT
     advice = "update the existing tenant, or choose another id"
+
+
+class IssuerExists(QkmsError):
+    """The issuer already exists."""
+
+    default_reason = "ISSUER_EXISTS"
+    category = Category.CONFLICT
+    advice = "update the existing issuer, or choose another id"
 
 
 class GrantExists(QkmsError):

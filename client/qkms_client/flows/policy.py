@@ -10,6 +10,7 @@ from qkms.access_patterns import PAIRS
 from qkms.v1 import policy_pb2 as pb
 from qkms_client.codec import decode_access as decode
 from qkms_client.codec.decode import header
+from qkms_client.codec.issuers import decode_issuer
 from qkms_client.consistency import Consistency
 from qkms_client.errors import InvalidField, UpgradeRequired
 from qkms_client.transport.call import Rules, call
@@ -42,6 +43,7 @@ class Collection(Generic[R]):
 POLICIES = Collection("policies", "policy", decode.policy)
 ROLES = Collection("roles", "role", decode.role)
 TENANTS = Collection("tenants", "tenant", decode.tenant)
+ISSUERS = Collection("issuers", "issuer", decode_issuer)
 GRANTS = Collection("grants", "grant", decode.grant)
 TOKENS = Collection("tokens", "token", decode.token)
 

@@ -12,6 +12,7 @@ from qkms_client.sync.certificates import CertificateCalls
 from qkms_client.sync.cluster import ClusterCalls
 from qkms_client.sync.crypto import CryptoCalls
 from qkms_client.sync.files import FileCalls
+from qkms_client.sync.issuers import IssuerCalls
 from qkms_client.sync.keys import KeyCalls
 from qkms_client.sync.leasing import LeaseCalls
 from qkms_client.sync.lifecycle import LifecycleCalls
@@ -42,6 +43,7 @@ class Client(
     AccessCalls,
     TenantCalls,
     TokenCalls,
+    IssuerCalls,
     CertificateCalls,
     AuditCalls,
     RestoreCalls,

@@ -1,8 +1,8 @@
 """Checks the claims of a verified token, and derives its principal from a template. Pure.
 
-A claim is named as it is, `repository`, or by a JSON Pointer (RFC 6901), `/kubernetes.io/namespace`. A template is a
-SPIFFE id below `/service/` with such names in braces. Different claims never give the same principal: a segment has
-at most one claim, values are percent-encoded, and only the last claim may add segments.
+A claim is named as it is, `repository`, or by a JSON Pointer (RFC 6901), `/kubernetes.io/namespace`. A template
+is a SPIFFE id below `/service/` with such names in braces. Different claims never give the same principal: a
+segment has at most one claim, values are percent-encoded, and only the last claim may add segments.
 """
 
 import re

@@ -37,7 +37,15 @@ from qkms_node.ledger.command import Ownership
 
 N = TypeVar("N", "Rule", "Grant")
 
-MANAGES_ACCESS = ("policies.*", "roles.*", "tenants.*", "grants.*", "certificates.list", "certificates.revoke")
+MANAGES_ACCESS = (
+    "policies.*",
+    "roles.*",
+    "tenants.*",
+    "issuers.*",
+    "grants.*",
+    "certificates.list",
+    "certificates.revoke",
+)
 """Actions that an admin may always perform."""
 
 ALLOWED_BY_DEFAULT = frozenset({"auth.login", "auth.renew", "certificates.renew", "cluster.endpoints"})

@@ -24,6 +24,7 @@ _RESOURCE_FIELDS = {
     "policy_id": "policies/",
     "role_id": "roles/",
     "tenant_id": "tenants/",
+    "issuer_id": "issuers/",
     "grant_id": "grants/",
     "node_id": "nodes/",
 }

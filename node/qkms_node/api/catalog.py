@@ -22,6 +22,7 @@ from qkms_node.api.handlers.certificates import CertificateHandlers
 from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.import_export import ImportExportHandlers
+from qkms_node.api.handlers.issuers import IssuerHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip_crypto import KmipCryptoHandlers
 from qkms_node.api.handlers.kmip_objects import ObjectHandlers
@@ -81,6 +82,7 @@ class Api:
     sessions: SessionHandlers
     policies: PolicyHandlers
     tokens: TokenHandlers
+    issuers: IssuerHandlers
     audit: AuditHandlers
     status: StatusHandlers
     members: MemberHandlers

@@ -13,6 +13,7 @@ from qkms_node.api.handlers.certificates import CertificateHandlers
 from qkms_node.api.handlers.crypto import CryptoHandlers
 from qkms_node.api.handlers.enrolment import EnrolHandlers
 from qkms_node.api.handlers.import_export import ImportExportHandlers
+from qkms_node.api.handlers.issuers import IssuerHandlers
 from qkms_node.api.handlers.keys import KeyHandlers
 from qkms_node.api.handlers.kmip_crypto import KmipCryptoHandlers
 from qkms_node.api.handlers.kmip_objects import ObjectHandlers
@@ -158,6 +159,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         sessions=SessionHandlers(Sessions(guard, store, roots, proposer, freshness), headers),
         policies=PolicyHandlers(access, headers),
         tokens=TokenHandlers(tokens, headers),
+        issuers=IssuerHandlers(access, headers, config.tls.trust_domain),
         audit=AuditHandlers(audit, headers),
         status=StatusHandlers(
             *(config, _build_status(base, background, archiving), roster, sealing, headers),

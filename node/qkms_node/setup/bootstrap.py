@@ -55,7 +55,7 @@ _ID = re.compile(BASIC_NAME)
 _AUDITOR_ACTIONS = [
     *("audit.query", "audit.verify", "cluster.status", "cluster.members", "links.list", "keys.list", "keys.get"),
     *("metrics.read", "policies.list", "policies.get", "policies.explain", "roles.list", "roles.get"),
-    *("grants.list", "tenants.list", "sites.get"),
+    *("grants.list", "tenants.list", "issuers.list", "issuers.get", "sites.get"),
 ]
 
 

@@ -6,7 +6,7 @@ from datetime import datetime
 from qkms.durations import describe_duration
 from qkms_client.types.restore import RestoreFinding, RestoreReport
 
-_ORDER = ("keys", "policies", "roles", "tenants", "grants", "tokens", "revocations")
+_ORDER = ("keys", "policies", "roles", "tenants", "issuers", "grants", "tokens", "revocations")
 _STATES = ("PRE_ACTIVATION", "ACTIVE", "DEACTIVATED", "SUSPENDED", "COMPROMISED", "DESTROY_SCHEDULED", "DESTROYED")
 
 

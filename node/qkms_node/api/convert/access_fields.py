@@ -58,10 +58,10 @@ def description(value: str) -> str:
 
 def principals(value: Sequence[str], *, needed: bool = True, field: str = "principals") -> tuple[str, ...]:
     """Patterns of principals."""
-    patterns = _patterns(field, value, needed=needed)
-    for problem in filter(None, map(access_patterns.check_principal, patterns)):
+    parsed = patterns(field, value, needed=needed)
+    for problem in filter(None, map(access_patterns.check_principal, parsed)):
         raise InvalidField(field, problem)
-    return patterns
+    return parsed
 
 
 def principal(field: str, value: str, caller: str = "") -> str:
@@ -162,8 +162,8 @@ def _rule(field: str, rule: pb.Rule) -> RuleRecord:
     allow, own_keys = rule.effect != pb.DENY, rule.effect == pb.ALLOW_OWN_KEYS
     if rule.creators and not own_keys:
         raise InvalidField(f"{field}.creators", "needs the effect ALLOW_OWN_KEYS")
-    actions = _patterns(f"{field}.actions", rule.actions)
-    keys = _patterns(f"{field}.keys", rule.keys, needed=False) or ("*",)
+    actions = patterns(f"{field}.actions", rule.actions)
+    keys = patterns(f"{field}.keys", rule.keys, needed=False) or ("*",)
     for part, problem in access_patterns.find_errors(actions, keys, allow=allow):
         raise InvalidField(f"{field}.{part}", problem)
     limited = rule.HasField("rate_limit")
@@ -195,7 +195,8 @@ def _grade(field: str, value: int) -> int:
     return fields.grade(field, value)
 
 
-def _patterns(field: str, value: Sequence[str], *, needed: bool = True) -> tuple[str, ...]:
+def patterns(field: str, value: Sequence[str], *, needed: bool = True) -> tuple[str, ...]:
+    """Up to 32 patterns of any kind."""
     if not (1 if needed else 0) <= len(value) <= MAX_PATTERNS:
         raise InvalidField(field, f"has {len(value)} entries; it must be {int(needed)} to {MAX_PATTERNS}")
     for each in value:

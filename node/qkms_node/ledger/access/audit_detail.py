@@ -29,7 +29,7 @@ _FIELDS: dict[type[c.AnyCommand], tuple[str, ...]] = {
     c.CreateRole: ("description", "principals", "policies"),
     c.UpdateRole: ("description", "principals", "policies"),
     c.CreateIssuer: ("settings",),
-    c.UpdateIssuer: ("settings", "revoke_logins"),
+    c.UpdateIssuer: ("changes", "revoke_logins"),
     c.CreateToken: ("principal",),
     c.RenewToken: ("ttl_ms",),
 }

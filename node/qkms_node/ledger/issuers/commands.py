@@ -1,7 +1,23 @@
 """Commands on issuers. They need cluster version 10."""
 
+import msgspec
+
 from qkms_node.ledger.command import Mutation
 from qkms_node.ledger.issuers.records import IssuerSettings
+
+
+class IssuerChanges(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """The fields of IssuerSettings; None: unchanged."""
+
+    url: str | None = None
+    audience: str | None = None
+    claims: dict[str, tuple[str, ...]] | None = None
+    principal: str | None = None
+    ttl_ms: int | None = None
+    jwks: str | None = None
+    jwks_url: str | None = None
+    ca: str | None = None
+    description: str | None = None
 
 
 class CreateIssuer(Mutation, frozen=True, tag="create_issuer"):
@@ -12,11 +28,11 @@ class CreateIssuer(Mutation, frozen=True, tag="create_issuer"):
 
 
 class UpdateIssuer(Mutation, frozen=True, tag="update_issuer"):
-    """Replaces an issuer's settings, and with `revoke_logins` ends its logins; `expected_revision` 0 matches any."""
+    """Changes an issuer, and with `revoke_logins` ends its logins; `expected_revision` 0 matches any."""
 
     issuer_id: str
     expected_revision: int
-    settings: IssuerSettings
+    changes: IssuerChanges
     revoke_logins: bool = False
 
 

@@ -19,6 +19,7 @@ from qkms_node.ledger.access.quotas import sessions_of
 from qkms_node.ledger.access.records import GrantRecord, PolicyRecord, RoleRecord, TenantRecord
 from qkms_node.ledger.access.rules import find_record
 from qkms_node.ledger.commands import AnyCommand, CreateGrant, Mutation, Outcome, RevokeGrant
+from qkms_node.ledger.issuers.records import IssuerRecord
 from qkms_node.ledger.state import State
 from qkms_node.service.access.authorization import admit
 from qkms_node.service.ledger.freshness import LINEARIZABLE, Consistency, Freshness
@@ -41,7 +42,7 @@ class TenantView:
 
 
 class Access:
-    """Manages policies, roles, tenants and grants, and explains why a call is allowed or denied."""
+    """Manages policies, roles, tenants, issuers and grants, and explains why a call is allowed or denied."""
 
     def __init__(self, guard: Guard, store: LedgerStore, proposer: Proposer, freshness: Freshness) -> None:
         self._guard = guard
@@ -50,7 +51,7 @@ class Access:
         self._freshness = freshness
 
     async def change(self, action: str, command: AnyCommand) -> Outcome:
-        """Creates, updates or deletes a policy, role or tenant. Raises QkmsError."""
+        """Creates, updates or deletes a policy, role, tenant or issuer. Raises QkmsError."""
         assert isinstance(command, Mutation)
         self._guard.require(command.request.principal, action)
         return await self._proposer.execute(command)
@@ -129,6 +130,18 @@ class Access:
         await admit(self._guard, self._freshness, wanted, principal, "tenants.list")
         with self._store.view() as state:
             return [_with_usage(state, record) for record in _page(state.tenants, after, limit)]
+
+    async def issuer(self, principal: str, issuer_id: str, wanted: Consistency) -> IssuerRecord:
+        """Returns one issuer."""
+        await admit(self._guard, self._freshness, wanted, principal, "issuers.get")
+        with self._store.view() as state:
+            return find_record("issuers", state.issuers, issuer_id)
+
+    async def issuers(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[IssuerRecord]:
+        """Returns up to `limit` issuers by id, after `after`."""
+        await admit(self._guard, self._freshness, wanted, principal, "issuers.list")
+        with self._store.view() as state:
+            return _page(state.issuers, after, limit)
 
     async def grants(self, principal: str, after: str, limit: int, wanted: Consistency) -> list[GrantRecord]:
         """Returns up to `limit` grants by id, after `after`: the caller's own, or all if policy allows it."""

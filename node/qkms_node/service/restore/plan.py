@@ -28,13 +28,13 @@ MAX_LISTED = 10_000
 """Findings in each list of a report."""
 MAX_LISTED_BYTES = 4 * 1024 * 1024
 
-_COUNTED = ("policies", "roles", "tenants", "grants", "tokens", "revocations")
+_COUNTED = ("policies", "roles", "tenants", "issuers", "grants", "tokens", "revocations")
 NEVER_RESTORED = ("members", "sites and links", "node.toml", "audit logs", "keys for encryptors")
 
 
 @dataclass(frozen=True)
 class Target:
-    """The cluster that is restored into, and who does it. `access_records`: its policies, roles and tenants.
+    """The cluster that is restored into, and who does it. `access_records`: policies, roles and the like.
 
     `certificates`: those of the caller and the members. `voters`: the nodes that confirm staged versions.
     """
@@ -169,7 +169,7 @@ def _list_warnings(backup: State, header: pb.BackupHeader, target: Target, tail:
     if not recovery_set:
         yield "the cluster will have no recovery key; run `qkms recovery init`"
     if target.access_records:
-        yield f"the backup replaces this cluster's {target.access_records} policies, roles and tenants"
+        yield f"the backup replaces this cluster's {target.access_records} policies, roles, tenants and issuers"
     guard = Guard(config.access.rules, config.access.admin, lambda: nullcontext(backup))
     if not guard.allows(target.principal, "backup.restore"):
         yield f"the restored roles take permissions from {target.principal}; see `qkms policy explain` afterwards"

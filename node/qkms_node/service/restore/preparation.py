@@ -161,7 +161,7 @@ class Preparation:
         self, principal: str, certificate: CertificateId | None, options: pb.RestoreOptions
     ) -> tuple[Target, Refusal | None]:
         with self._store.view() as state:
-            own = len(state.policies) + len(state.roles) + len(state.tenants)
+            own = len(state.policies) + len(state.roles) + len(state.tenants) + len(state.issuers)
             members = filter(None, (find_member_certificate(state, node_id) for node_id in state.members))
             in_use = tuple(filter(None, (certificate, *(record.id for record in members))))
             version, recovery_set = cluster_version(state), present_set(state)

@@ -50,6 +50,8 @@ WIRE_REASONS = {
     "GRANT_NOT_FOUND": errors.GrantNotFound,
     "POLICY_EXISTS": errors.PolicyExists,
     "ROLE_EXISTS": errors.RoleExists,
+    "ISSUER_NOT_FOUND": errors.IssuerNotFound,
+    "ISSUER_EXISTS": errors.IssuerExists,
     "TENANT_EXISTS": errors.TenantExists,
     "GRANT_EXISTS": errors.GrantExists,
     "POLICY_IN_USE": errors.PolicyInUse,

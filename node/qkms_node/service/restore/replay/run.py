@@ -6,6 +6,7 @@ from qkms_node.ledger.state import Refusal, State
 from qkms_node.service.restore.replay.access import AccessReplay
 from qkms_node.service.restore.replay.credentials import CredentialReplay
 from qkms_node.service.restore.replay.findings import Finding, Findings
+from qkms_node.service.restore.replay.issuers import IssuerReplay
 from qkms_node.service.restore.replay.keys import KeyReplay
 from qkms_node.service.restore.replay.mounts import MountReplay
 from qkms_node.service.restore.replay.records import Mutation
@@ -29,7 +30,7 @@ WITHOUT_EFFECT = frozenset(
 )
 """The methods that mean nothing for a restored cluster. One that is neither here nor replayed is reported."""
 TENANT_METHODS = frozenset({"create_tenant", "update_tenant", "delete_tenant"})
-SUBJECTS = (KeyReplay, MountReplay, AccessReplay, CredentialReplay)
+SUBJECTS = (KeyReplay, MountReplay, AccessReplay, IssuerReplay, CredentialReplay)
 
 
 def is_relevant(method: str) -> bool:
@@ -39,7 +40,13 @@ def is_relevant(method: str) -> bool:
 
 def replay(state: State, records: Iterable[Mutation], now_ms: int) -> Findings:
     """Changes `state`, but not its revision and time, which say where the backup ends. Raises AuditBroken."""
-    subjects = (KeyReplay(state, now_ms), MountReplay(state), AccessReplay(state), CredentialReplay(state, now_ms))
+    subjects = (
+        KeyReplay(state, now_ms),
+        MountReplay(state),
+        AccessReplay(state),
+        IssuerReplay(state),
+        CredentialReplay(state, now_ms),
+    )
     by_method = {method: subject for subject in subjects for method in subject.METHODS}
     findings, backup_ms = Findings(), state.time_ms
     for record in records:

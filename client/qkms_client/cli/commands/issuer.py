@@ -1,0 +1,194 @@
+"""`qkms issuer`: manages the issuers of the tokens with which services log in."""
+
+import json
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+from uuid import UUID
+
+import click
+
+from qkms.cli.parameters import Duration
+from qkms.durations import describe_duration
+from qkms.fs.text import to_utf8
+from qkms_client.cli import options
+from qkms_client.cli.data import read_data
+from qkms_client.cli.options import Command, Settings
+from qkms_client.cli.output import deleted, print_json, print_record, table
+from qkms_client.types.issuers import Issuer
+
+
+@click.group()
+@options.global_options
+def issuer() -> None:
+    """Manage the issuers whose tokens let services log in.
+
+    A pod or CI job exchanges a JSON Web Token of its platform for a short-lived certificate. Its principal needs a
+    role, like any other.
+
+    \b
+    Example:
+      qkms issuer create ci --url https://ci.example.org --audience qkms \\
+          --claim 'repository=acme/*' --principal 'spiffe://qkms.dev/service/ci/{repository}'
+    """
+
+
+def _read_claims(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> dict[str, list[str]] | None:
+    claims: dict[str, list[str]] = {}
+    for value in values:
+        name, _equals, pattern = value.partition("=")
+        if not name or not pattern:
+            raise click.BadParameter(f"{value!r} must be NAME=PATTERN")
+        claims.setdefault(name, []).append(pattern)
+    return claims or None
+
+
+def _read_text(_: click.Context, __: click.Parameter, source: str | None) -> str | None:
+    if not source:
+        return source
+    try:
+        text = to_utf8(read_data(source, encoded=False)).decode()
+    except UnicodeDecodeError:
+        raise click.BadParameter(f"{source} is not text; give JSON or PEM") from None
+    if not text.strip():
+        raise click.BadParameter(f"{source} is empty")
+    return text
+
+
+def _settings(*, required: bool) -> Callable[[Command], Command]:
+    declared = (
+        click.option("--url", required=required, help="The tokens' claim iss, exactly."),
+        click.option("--audience", required=required, help="A value that the tokens' claim aud must have."),
+        click.option(
+            "--claim",
+            "claims",
+            multiple=True,
+            required=required,
+            metavar="NAME=PATTERN",
+            callback=_read_claims,
+            help="A required claim, such as repository=acme/* or /kubernetes.io/namespace=shop; may be repeated. "
+            "Of several patterns for one name, one must match.",
+        ),
+        click.option(
+            "--principal",
+            required=required,
+            metavar="TEMPLATE",
+            help="The principal of a login, below /service/, with names of claims in braces.",
+        ),
+        click.option(
+            "--ttl",
+            type=Duration(1),
+            callback=lambda _, __, seconds: None if seconds is None else timedelta(seconds=seconds),
+            help="Lifetime of a login, 10s to 1d." + " Default: 1h." * required,
+        ),
+        click.option(
+            "--jwks", metavar="FILE", callback=_read_text, help="The issuer's public keys: a JWK Set, or PEM."
+        ),
+        click.option(
+            "--jwks-url",
+            metavar="URL",
+            help="Where nodes fetch the public keys. With neither this nor --jwks, they ask --url by discovery.",
+        ),
+        click.option(
+            "--ca", metavar="FILE", callback=_read_text, help="CA of the issuer's server. Default: the system's."
+        ),
+        click.option(
+            "--description", default="" if required else None, help="Free text to store with the record."
+        ),
+    )
+
+    def declare(command: Command) -> Command:
+        for option in reversed(declared):
+            command = option(command)
+        return command
+
+    return declare
+
+
+@issuer.command("create")
+@click.argument("issuer_id")
+@_settings(required=True)
+@options.request_id
+@options.common
+def create_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
+    """Accept the tokens of an issuer."""
+    with settings.client() as client:
+        _show(settings, client.create_issuer(issuer_id, **given))
+
+
+@issuer.command("update")
+@click.argument("issuer_id")
+@_settings(required=False)
+@click.option(
+    "--revoke-logins", is_flag=True, help="End all its logins. Services with a valid token log in again."
+)
+@options.etag
+@options.request_id
+@options.common
+def update_issuer(settings: Settings, issuer_id: str, **given: Any) -> None:
+    """Change the given settings of an issuer, or end its logins.
+
+    --claim replaces all required claims. --jwks and --jwks-url replace each other; an empty value removes either,
+    or --ca. Existing logins last until they expire, unless you add --revoke-logins.
+    """
+    with settings.client() as client:
+        _show(settings, client.update_issuer(issuer_id, **given))
+
+
+@issuer.command("delete")
+@click.argument("issuer_id")
+@options.etag
+@options.request_id
+@options.common
+def delete_issuer(settings: Settings, issuer_id: str, etag: str | None, request_id: UUID | None) -> None:
+    """Delete an issuer, and end all its logins."""
+    with settings.client() as client:
+        client.delete_issuer(issuer_id, etag=etag, request_id=request_id)
+    deleted(settings.json, f"issuers/{issuer_id.removeprefix('issuers/')}")
+
+
+@issuer.command("get")
+@click.argument("issuer_id")
+@options.common
+def get_issuer(settings: Settings, issuer_id: str) -> None:
+    """Show one issuer."""
+    with settings.client() as client:
+        _show(settings, client.get_issuer(issuer_id))
+
+
+@issuer.command("list")
+@options.common
+def list_issuers(settings: Settings) -> None:
+    """List all issuers."""
+    with settings.client() as client:
+        issuers = list(client.list_issuers())
+    if settings.json:
+        print_json(issuers)
+        return
+    rows = [(each.issuer_id, each.url, each.audience, each.principal) for each in issuers]
+    click.echo(table(("issuer", "url", "audience", "principal"), rows))
+
+
+def _show(settings: Settings, found: Issuer) -> None:
+    if settings.json:
+        print_json(found)
+        return
+    shown = {
+        "issuer": found.issuer_id,
+        "url": found.url,
+        "audience": found.audience,
+        **{f"claim {name}": " or ".join(patterns) for name, patterns in found.claims.items()},
+        "principal": found.principal,
+        "ttl": describe_duration(found.ttl.total_seconds()),
+        "keys": _describe_keys(found),
+        "description": found.description,
+    }
+    print_record({name: value for name, value in shown.items() if value}, as_json=False)
+
+
+def _describe_keys(found: Issuer) -> str:
+    if found.jwks:
+        return ", ".join(key.get("kid") or f"{key['kty']} without kid" for key in json.loads(found.jwks)["keys"])
+    return (
+        f"from {found.jwks_url or 'discovery'}, trusting {'its own CA' if found.ca else 'the CAs of the system'}"
+    )

@@ -1,0 +1,123 @@
+"""PolicyService: issuers."""
+
+# Generated from aio/issuers.py by `make sync-client`: edit that file.
+from collections.abc import Iterator
+from datetime import timedelta
+from uuid import UUID
+
+from qkms.v1 import policy_pb2 as pb
+from qkms_client.codec.issuers import Claims, encode_settings
+from qkms_client.consistency import Consistency
+from qkms_client.flows import policy as flows
+from qkms_client.sync.runner import Runner
+from qkms_client.transport.client_state import new_request_id
+from qkms_client.types.issuers import Issuer
+
+
+class IssuerCalls(Runner):
+    """Issuers of the tokens with which services log in. Names, `etag`, `request_id` and `timeout` work as for
+    policies.
+    """
+
+    def create_issuer(
+        self,
+        issuer_id: str,
+        *,
+        url: str,
+        audience: str,
+        claims: Claims,
+        principal: str,
+        ttl: timedelta | None = None,
+        jwks: str | None = None,
+        jwks_url: str | None = None,
+        ca: str | None = None,
+        description: str = "",
+        request_id: str | UUID | None = None,
+        timeout: float | None = None,
+    ) -> Issuer:
+        """Accepts the tokens whose `iss` is `url`, whose `aud` has `audience`, and whose claims match `claims`.
+
+        `claims`: for each claim one or more patterns; a nested one is named like `/kubernetes.io/namespace`.
+        `principal`: a template, such as `spiffe://qkms.dev/service/ci/{repository}`. `ttl`: how long a login
+        lasts; default: an hour. The public keys are `jwks`, as a JWK Set or in PEM; or else at `jwks_url`;
+        or else found by OpenID Connect Discovery. `ca`: in PEM, for those requests. Raises IssuerExists.
+        """
+        keys = {"jwks": jwks, "jwks_url": jwks_url, "ca": ca}
+        settings = encode_settings(
+            claims, url=url, audience=audience, principal=principal, ttl=ttl, description=description, **keys
+        )
+        request = pb.CreateIssuerRequest(
+            request_id=new_request_id(request_id), issuer_id=flows.ISSUERS.id_of(issuer_id), settings=settings
+        )
+        return self._run(flows.change(self._rules, flows.ISSUERS, request, pb.CreateIssuerResponse, timeout))
+
+    def update_issuer(
+        self,
+        issuer: str | Issuer,
+        *,
+        url: str | None = None,
+        audience: str | None = None,
+        claims: Claims | None = None,
+        principal: str | None = None,
+        ttl: timedelta | None = None,
+        jwks: str | None = None,
+        jwks_url: str | None = None,
+        ca: str | None = None,
+        description: str | None = None,
+        revoke_logins: bool = False,
+        etag: str | None = None,
+        request_id: str | UUID | None = None,
+        timeout: float | None = None,
+    ) -> Issuer:
+        """Replaces the given settings. `jwks` and `jwks_url` replace each other; both empty select discovery.
+
+        Existing logins stay valid, unless `revoke_logins` ends them. Raises IssuerNotFound, EtagMismatch.
+        """
+        keys = {"jwks": jwks, "jwks_url": jwks_url, "ca": ca}
+        settings = encode_settings(
+            claims, url=url, audience=audience, principal=principal, ttl=ttl, description=description, **keys
+        )
+        request = pb.UpdateIssuerRequest(
+            request_id=new_request_id(request_id),
+            name=flows.ISSUERS.named(issuer),
+            etag=etag or "",
+            settings=settings,
+            revoke_logins=revoke_logins,
+        )
+        return self._run(flows.change(self._rules, flows.ISSUERS, request, pb.UpdateIssuerResponse, timeout))
+
+    def delete_issuer(
+        self,
+        issuer: str | Issuer,
+        *,
+        etag: str | None = None,
+        request_id: str | UUID | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """Deletes an issuer and ends its logins. Returns True if the request had already taken effect. Raises
+        IssuerNotFound.
+        """
+        name = flows.ISSUERS.named(issuer)
+        request = pb.DeleteIssuerRequest(request_id=new_request_id(request_id), name=name, etag=etag or "")
+        return self._run(flows.delete(self._rules, request, pb.DeleteIssuerResponse, timeout))
+
+    def get_issuer(
+        self, issuer: str | Issuer, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Issuer:
+        """Returns an issuer. Raises IssuerNotFound."""
+        request = pb.GetIssuerRequest(name=flows.ISSUERS.named(issuer))
+        return self._run(
+            flows.get(self._rules, flows.ISSUERS, request, pb.GetIssuerResponse, consistency, timeout)
+        )
+
+    def list_issuers(
+        self, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Iterator[Issuer]:
+        """Returns all issuers in order of name, fetched page by page."""
+        request = pb.ListIssuersRequest()
+        while True:
+            page = flows.page(self._rules, flows.ISSUERS, request, pb.ListIssuersResponse, consistency, timeout)
+            found, request.page_token = self._run(page)
+            yield from found
+            if not request.page_token:
+                return

@@ -1,0 +1,128 @@
+"""Validates the settings of issuers, and converts their records to messages."""
+
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+from typing import Any
+
+from cryptography import x509
+
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.pem import normalize_pem
+from qkms.pki.chains import to_pem
+from qkms.v1 import policy_pb2 as pb
+from qkms_node.access.claims import check_template
+from qkms_node.access.jwks import JwksInvalid, normalize_keys
+from qkms_node.api.convert import access_fields, fields
+from qkms_node.api.convert.mapping import MessageOf
+from qkms_node.errors import InvalidField
+from qkms_node.ledger.issuers.commands import IssuerChanges
+from qkms_node.ledger.issuers.records import IssuerRecord, IssuerSettings, is_https_url
+
+DEFAULT_TTL_MS = 3_600_000
+MIN_TTL_MS = 10_000
+MAX_TTL_MS = 24 * 3_600_000
+MAX_TEXT = 512
+MAX_KEYS_BYTES = 32 * 1024
+MAX_CLAIMS = 16
+
+_settings = MessageOf(
+    pb.IssuerSettings,
+    IssuerSettings,
+    claims=lambda record: [pb.RequiredClaim(name=name, patterns=each) for name, each in record.claims.items()],
+    ttl=lambda record: timedelta(milliseconds=record.ttl_ms),
+)
+
+describe_issuer = MessageOf(
+    pb.Issuer,
+    IssuerRecord,
+    name=lambda record: f"issuers/{record.issuer_id}",
+    settings=lambda record: _settings(record.settings),
+    etag=lambda record: f'"{record.revision}"',
+)
+
+
+def parse_settings(message: pb.IssuerSettings, trust_domain: str) -> IssuerSettings:
+    """The settings of a new issuer. Raises InvalidField."""
+    given = _parse_fields(message, trust_domain)
+    for name in ("url", "audience", "principal"):
+        if name not in given:
+            raise InvalidField(f"settings.{name}", "is missing")
+    if "claims" not in given:
+        raise InvalidField(
+            "settings.claims",
+            "is empty, so every token of this issuer could log in; require a claim, or sub=* to mean that",
+        )
+    return IssuerSettings(**{"ttl_ms": DEFAULT_TTL_MS} | given)
+
+
+def parse_changes(message: pb.IssuerSettings, trust_domain: str) -> IssuerChanges:
+    """The settings that an update replaces. Raises InvalidField."""
+    return IssuerChanges(**_parse_fields(message, trust_domain))
+
+
+def _parse_fields(message: pb.IssuerSettings, trust_domain: str) -> dict[str, Any]:
+    parsers: dict[str, Callable[[str, Any], object]] = {
+        "url": _parse_text,
+        "audience": _parse_text,
+        "claims": _parse_claims,
+        "principal": lambda field, value: _parse_template(field, value, trust_domain),
+        "ttl": lambda field, value: fields.milliseconds(field, value, MIN_TTL_MS, MAX_TTL_MS),
+        "jwks": lambda field, value: value and _parse_keys(field, value),
+        "jwks_url": lambda field, value: value and _parse_url(field, value),
+        "ca": lambda field, value: value and _parse_ca(field, value),
+        "description": lambda _, value: access_fields.description(value),
+    }
+    given = {each.name: parsers[each.name](f"settings.{each.name}", value) for each, value in message.ListFields()}
+    return {"ttl_ms" if name == "ttl" else name: value for name, value in given.items()}
+
+
+def _parse_text(field: str, value: str) -> str:
+    if not 1 <= len(value) <= MAX_TEXT or not value.isprintable() or value != value.strip():
+        raise InvalidField(field, f"must be 1 to {MAX_TEXT} printable characters, without spaces at the ends")
+    return value
+
+
+def _parse_url(field: str, value: str) -> str:
+    if not is_https_url(_parse_text(field, value)):
+        raise InvalidField(field, "must be an https:// URL without a user or password")
+    return value
+
+
+def _parse_template(field: str, value: str, trust_domain: str) -> str:
+    if problem := check_template(value, trust_domain):
+        raise InvalidField(field, problem)
+    return value
+
+
+def _parse_claims(field: str, claims: Sequence[pb.RequiredClaim]) -> dict[str, tuple[str, ...]]:
+    if len(claims) > MAX_CLAIMS:
+        raise InvalidField(field, f"has {len(claims)} entries, the limit is {MAX_CLAIMS}")
+    parsed: dict[str, tuple[str, ...]] = {}
+    for number, claim in enumerate(claims):
+        where = f"{field}[{number}]"
+        if _parse_text(f"{where}.name", claim.name) in parsed:
+            raise InvalidField(f"{where}.name", "is repeated; give one entry with all its patterns")
+        patterns = access_fields.patterns(f"{where}.patterns", claim.patterns)
+        parsed[claim.name] = tuple(_parse_text(f"{where}.patterns", each) for each in patterns)
+    return parsed
+
+
+def _parse_keys(field: str, value: str) -> str:
+    try:
+        return normalize_keys(_limit(field, value))
+    except JwksInvalid as error:
+        raise InvalidField(field, str(error)) from None
+
+
+def _parse_ca(field: str, value: str) -> str:
+    """Keeps only the certificates, in case the file also has a key."""
+    try:
+        return to_pem(x509.load_pem_x509_certificates(normalize_pem(_limit(field, value).encode()))).decode()
+    except UNREADABLE:
+        raise InvalidField(field, "is not a certificate in PEM") from None
+
+
+def _limit(field: str, value: str) -> str:
+    if len(value) > MAX_KEYS_BYTES:
+        raise InvalidField(field, f"has {len(value)} characters, the limit is {MAX_KEYS_BYTES}")
+    return value
