@@ -11,6 +11,7 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from directed import list_followers, simulated, wait_for_root
+from frontend_rows import ISSUER_SETTINGS
 from outages import killed, wait_for_rest
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.crypto.wrapping import Method, wrap
@@ -111,6 +112,10 @@ async def change_permissions(send):
     await send("CreateTenant", tenant_id="acme", max_keys=1)
     await send("UpdateTenant", name="tenants/acme", max_versions=5)
     await send("DeleteTenant", name="tenants/acme")
+
+    await send("CreateIssuer", issuer_id="ci", settings=ISSUER_SETTINGS)
+    await send("UpdateIssuer", name="issuers/ci", revoke_logins=True)
+    await send("DeleteIssuer", name="issuers/ci")
 
     grant, hour = str(uuid4()), {"seconds": 3_600}
     await send(

@@ -100,7 +100,19 @@ _HYBRID, _WRAPPING = (
     WrappingPrivateKey.generate(Method.MLKEM768_AES_KWP).public,
 )
 _HALF = {"x25519_public_key": _HYBRID.x25519, "nonce": bytes(NONCE_BYTES)}
-_COLLECTIONS = {"Policy": "policies/p", "Role": "roles/r", "Tenant": "tenants/t", "Grant": "grants/g"}
+ISSUER_SETTINGS = {
+    "url": "https://localhost:1",
+    "audience": "qkms",
+    "claims": [{"name": "sub", "patterns": ["*"]}],
+    "principal": "spiffe://qkms.dev/service/pod",
+}
+_COLLECTIONS = {
+    "Policy": "policies/p",
+    "Role": "roles/r",
+    "Tenant": "tenants/t",
+    "Grant": "grants/g",
+    "Issuer": "issuers/i",
+}
 
 
 def build_request(method, subject, kind="aes", use=""):
@@ -115,7 +127,8 @@ def build_request(method, subject, kind="aes", use=""):
         name = f"sessions/{unique}" if verb.endswith("Session") else f"tokens/{uuid4().hex}"
     samples = {
         **dict.fromkeys(("request_id", "session_id", "restore_id", "grant_id"), unique),
-        **dict.fromkeys(("policy_id", "role_id", "tenant_id", "node_id", "peer_node_id"), "other"),
+        **dict.fromkeys(("policy_id", "role_id", "tenant_id", "issuer_id", "node_id", "peer_node_id"), "other"),
+        "settings": ISSUER_SETTINGS,
         "declared": {"preferred_site": "nowhere"},
         "part": {"restore_id": unique},
         **dict.fromkeys(("raft_address", "rpc_address"), "127.0.0.1:1"),

@@ -91,6 +91,7 @@ ELSEWHERE = {
         *("qkms_node.access.ca_bundles", "qkms_node.access.trust_domains", "qkms_node.config.trust_domains"),
     },
     "certificates that a node has refused: test_foreign_clients": {"qkms.pki.refusals"},
+    "settings of issuers: test_issuers": {"qkms_node.api.convert.issuers", "qkms_client.cli.commands.issuer"},
     "CA files of a node: test_shared": {"qkms_node.config.shared"},
     "certificates of a profile: verdict/test_credentials": {"qkms_client.verdict.credentials"},
     "the site file: test_site_file": {"qkms_node.service.cluster.site_file"},

@@ -15,6 +15,7 @@ import pytest
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
+from frontend_rows import ISSUER_SETTINGS
 from qkms.batchable import BY_PATH
 from qkms.crypto.kem import HybridPrivateKey
 from qkms.pki.development import Identity
@@ -33,7 +34,7 @@ pytestmark = pytest.mark.cluster
 TIMEOUT_S = patient(5.0)
 FOR_MEMBERS = "EnrolService"  # covered by its own tests
 NOT_OF_A_VERSION = ("StageVersion", "ImportVersion")  # but of a key or an import
-COLLECTIONS = {"Policy": "policies", "Role": "roles", "Tenant": "tenants"}
+COLLECTIONS = {"Policy": "policies", "Role": "roles", "Tenant": "tenants", "Issuer": "issuers"}
 
 # Members are not clients: neither other nodes, nor the node itself, nor KMEs.
 NO_CLIENTS = (Identity("node", "node-2"), Identity("node", "node-1"), Identity("kme", "kme-1"))
@@ -92,6 +93,8 @@ def acceptable_request(method: Any) -> Message:
         "policy_id": "one",
         "role_id": "one",
         "tenant_id": "one",
+        "issuer_id": "one",
+        "settings": ISSUER_SETTINGS,
         "rules": [{"effect": 1, "actions": ["keys.get"]}],
         "principals": ["somebody"],
         "grant_id": str(uuid.uuid4()),

@@ -5,9 +5,10 @@ import json
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from decoders.proto import RSA_KEY
-from decoders.table import NO_TOML, Decoder, file, folder
+from decoders.table import NO_TOML, Decoder, file, folder, text
 from qkms_client.errors import InvalidField
 from qkms_client.formats import cloud_imports
+from qkms_node.access import jwks
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip import ttlv
 from qkms_node.frontends.vault import api as vault_api
@@ -25,6 +26,7 @@ SIGNATURE = (
 CREDENTIALS = (
     f'[[credentials]]\naccess_key_id = "{"A" * 20}"\nsecret_access_key = "{"x" * 43}"\nprincipal = "aws"\n'
 )
+ISSUER_KEY = RSA_KEY.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
 SECRETS = folder("aws credentials") / "aws.toml"
 
 
@@ -103,6 +105,21 @@ DECODERS = (
         CREDENTIALS.encode(),
         (QkmsError,),
         regressions=NO_TOML,
+    ),
+    Decoder(
+        "public keys of an issuer in PEM",
+        ("qkms_node.access.jwks",),
+        text(jwks.normalize_keys),
+        ISSUER_KEY,
+        (jwks.JwksInvalid,),
+    ),
+    Decoder(
+        "JWK Set of an issuer",
+        ("qkms_node.access.jwks",),
+        jwks.read_jwks,
+        jwks.normalize_keys(ISSUER_KEY.decode()).encode(),
+        (jwks.JwksInvalid,),
+        regressions=(b'{"crv": []}', b"[" * 5_000),
     ),
     Decoder(
         "wrapping key of a cloud",

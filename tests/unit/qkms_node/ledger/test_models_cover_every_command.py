@@ -4,6 +4,7 @@ from tests.unit.qkms_node.ledger.access.test_model import AccessInAnyOrder
 from tests.unit.qkms_node.ledger.backups.test_model import BackupsInAnyOrder
 from tests.unit.qkms_node.ledger.certificates.test_model import CertificatesInAnyOrder
 from tests.unit.qkms_node.ledger.history.test_model import HistoriesInAnyOrder
+from tests.unit.qkms_node.ledger.issuers.test_model import IssuersInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_importing import ImportsInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_model import KeysInAnyOrder
 from tests.unit.qkms_node.ledger.keys.test_transit_model import TransitInAnyOrder
@@ -22,6 +23,7 @@ MACHINES = (
     HistoriesInAnyOrder,
     CertificatesInAnyOrder,
     ImportsInAnyOrder,
+    IssuersInAnyOrder,
     KeysInAnyOrder,
     MembersInAnyOrder,
     ObjectsInAnyOrder,

@@ -1,0 +1,101 @@
+"""Issuers at a real node, with both clients and the command line."""
+
+import json
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from tests.unit.qkms_client.test_access import Line, all_of, name, operator, payments, server  # noqa: F401
+from tests.unit.qkms_node.access.test_jwks import KEYS, to_jwk, to_pem
+
+from qkms_client import errors as e
+
+# ruff: noqa: F811
+SETTINGS = {
+    "url": "https://localhost:1",
+    "audience": "qkms",
+    "claims": {"repository": ["acme/*", "ours/*"], "ref": "main"},
+    "principal": "spiffe://qkms.dev/service/ci/{repository}",
+    "jwks": json.dumps(to_jwk("ES256") | {"kid": "first"}),
+}
+
+
+async def test_an_issuer_is_created_changed_and_deleted(operator, name):
+    request_id = uuid4()
+    made = await operator("create_issuer", name, request_id=request_id, **SETTINGS)
+    assert (made.issuer_id, made.ttl) == (name, timedelta(hours=1))
+    assert made.claims == {"repository": ("acme/*", "ours/*"), "ref": ("main",)}
+    assert (await operator("create_issuer", name, request_id=request_id, **SETTINGS)).replayed
+    with pytest.raises(e.IssuerExists):
+        await operator("create_issuer", name, **SETTINGS)
+
+    changed = await operator("update_issuer", made, jwks_url="https://localhost:1/keys", etag=made.etag)
+    assert (changed.jwks, changed.jwks_url, changed.claims) == ("", "https://localhost:1/keys", made.claims)
+    assert changed == await operator("get_issuer", name)
+    with pytest.raises(e.EtagMismatch):
+        await operator("delete_issuer", name, etag=made.etag)
+    with pytest.raises(e.InvalidField, match="is empty"):
+        await operator("update_issuer", name)
+    await operator("delete_issuer", name)
+    with pytest.raises(e.IssuerNotFound):
+        await operator("update_issuer", name, revoke_logins=True)
+
+
+async def test_a_list_has_all_pages(operator, name):
+    names = [f"{name}-{number:02}" for number in range(17)]
+    for each in names:
+        await operator("create_issuer", each, **SETTINGS)
+    listed = [each.issuer_id for each in await all_of(operator, "list_issuers")]
+    assert [each for each in listed if each.startswith(name)] == names
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        ({"principal": "spiffe://qkms.dev/node/{sub}"}, "principal: must begin with spiffe://qkms.dev/service/"),
+        ({"audience": ""}, "audience"),
+        ({"claims": {"sub": []}}, "patterns"),
+        ({"ttl": timedelta(days=2)}, "maximum is 1 day"),
+        ({"ttl": timedelta(0)}, "minimum"),
+        ({"jwks": "{}"}, "has no key"),
+        ({"jwks_url": "https://localhost:1/keys"}, "leave out jwks_url"),
+        ({"jwks": None, "jwks_url": "http://localhost:1/keys"}, "https://"),
+        ({"jwks": None, "jwks_url": "https://me:secret@localhost:1/"}, "without a user or password"),
+        ({"jwks": None, "url": "kubernetes/serviceaccount"}, "for discovery"),
+        ({"jwks": None, "ca": "ca.pem"}, "not a certificate"),
+    ],
+    ids=range(11),
+)
+async def test_bad_settings_change_nothing(operator, name, change, problem):
+    with pytest.raises(e.InvalidField, match=problem):
+        await operator("create_issuer", name, **SETTINGS | change)
+    with pytest.raises(e.IssuerNotFound):
+        await operator("get_issuer", name)
+
+
+async def test_the_sdk_sends_neither_a_private_key_nor_empty_claims(operator, name):
+    with pytest.raises(ValueError, match="private"):
+        await operator("update_issuer", name, jwks=json.dumps(to_jwk("ES256", KEYS["ES256"])))
+    with pytest.raises(ValueError, match="claims is empty"):
+        await operator("update_issuer", name, claims={})
+
+
+async def test_a_service_cannot_add_an_issuer(payments, name):
+    with pytest.raises(e.PermissionDenied):
+        await payments("create_issuer", name, **SETTINGS)
+
+
+def test_the_command_line_manages_issuers(server, tmp_path, name):
+    qkms, keys = Line(server, tmp_path), tmp_path / "sa.pub"
+    keys.write_text(to_pem(KEYS["RS256"]), encoding="utf-16")
+    common = "--url", "joe", "--audience", "qkms", "--principal", "spiffe://qkms.dev/service/{sub}"
+    made = qkms("issuer", "create", name, *common, "--claim", "sub=a", "--claim", "sub=b=c", "--jwks", str(keys))
+    assert "claim sub: a or b=c\n" in made.output
+    assert "keys: RSA without kid\n" in made.output
+    assert qkms("issuer", "update", name, "--ttl", "5m").exit_code == 0
+    shown = json.loads(qkms("issuer", "get", name, "--json").output)
+    assert (shown["ttl"], shown["claims"]) == (300, {"sub": ["a", "b=c"]})
+    assert qkms("issuer", "update", name, "--claim", "sub").exit_code == 2
+    assert qkms("issuer", "update", name, "--revoke-logins").exit_code == 0
+    assert name in qkms("issuer", "list").output
+    assert qkms("issuer", "delete", name).output == f"issuers/{name} deleted\n"

@@ -1,0 +1,64 @@
+"""The public keys of issuers, as platforms publish them and as people save them."""
+
+import json
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives import serialization as s
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+
+from qkms_node.access.jwks import JwksInvalid, list_algorithms, normalize_keys, read_jwks
+
+KEYS = {
+    "RS256": rsa.generate_private_key(65537, 2048),
+    "ES256": ec.generate_private_key(ec.SECP256R1()),
+    "ES512": ec.generate_private_key(ec.SECP521R1()),
+    "EdDSA": ed25519.Ed25519PrivateKey.generate(),
+}
+
+
+def to_jwk(algorithm, key=None):
+    return jwt.get_algorithm_by_name(algorithm).to_jwk(key or KEYS[algorithm].public_key(), as_dict=True)
+
+
+def to_pem(key):
+    return key.public_key().public_bytes(s.Encoding.PEM, s.PublicFormat.SubjectPublicKeyInfo).decode()
+
+
+@pytest.mark.parametrize("algorithm", KEYS)
+def test_a_key_verifies_tokens_in_every_form(algorithm):
+    token, pem, jwk = jwt.encode({"a": 1}, KEYS[algorithm], algorithm), to_pem(KEYS[algorithm]), to_jwk(algorithm)
+    for text in (json.dumps(jwk), json.dumps({"keys": [jwk]}), pem, "the key:\r\n" + pem.replace("\n", "\r\n")):
+        [key] = read_jwks(normalize_keys(text))
+        assert jwt.decode(token, jwt.PyJWK(key, algorithm).key, list_algorithms(key)) == {"a": 1}
+
+
+def test_a_key_with_an_algorithm_verifies_no_other():
+    assert list_algorithms(to_jwk("RS256") | {"alg": "PS256"}) == ("PS256",)
+
+
+def test_keys_that_cannot_verify_are_left_out():
+    good = to_jwk("RS256")
+    weak = to_jwk("RS256", rsa.generate_private_key(65537, 1024).public_key())  # noqa: S505
+    changes = ({"use": "enc"}, {"key_ops": ["encrypt"]}, {"alg": "HS256"}, {"alg": "none"}, {"n": 1}, {"e": ""})
+    others = [weak, {"kty": "AKP"}, to_jwk("ES256") | {"x": "AA"}, *(good | change for change in changes)]
+    kept = read_jwks(json.dumps({"keys": [*others, good | {"kid": "1", "x5c": ["large"]}]}))
+    assert kept == [{"kty": "RSA", "kid": "1", "n": good["n"], "e": good["e"]}]
+    with pytest.raises(JwksInvalid, match="has no key"):
+        read_jwks(json.dumps({"keys": others}))
+
+
+def test_secret_keys_are_refused():
+    pem = KEYS["ES256"].private_bytes(s.Encoding.PEM, s.PrivateFormat.PKCS8, s.NoEncryption()).decode()
+    private = json.dumps({"keys": [to_jwk("RS256"), to_jwk("ES256", KEYS["ES256"])]})
+    for text in (to_pem(KEYS["RS256"]) + pem, private, '{"kty": "oct", "k": "AAAA"}'):
+        with pytest.raises(JwksInvalid, match="private or symmetric"):
+            normalize_keys(text)
+
+
+@pytest.mark.parametrize(
+    "text", ["", "[]", '{"keys": 1}', '{"keys": [1]}', "-----BEGIN A-----\nAA\n-----END A-----"]
+)
+def test_other_text_is_refused(text):
+    with pytest.raises(JwksInvalid):
+        normalize_keys(text)

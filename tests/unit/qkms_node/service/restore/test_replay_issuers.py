@@ -1,0 +1,61 @@
+"""A restore never brings back logins or settings of an issuer that the audit log shows as withdrawn."""
+
+import pytest
+from tests.unit.qkms_node.ledger.issuers.test_model import settings, token_of
+from tests.unit.qkms_node.service.restore.test_replay import begin, catch_up, save, texts
+
+from ledger_world import HOUR_MS, request
+from qkms_node.ledger import commands as c
+
+
+def restore_after(*commands):
+    world = begin(10)
+    world.do(c.CreateIssuer(request(), "ci", settings()))
+    world.do(token_of("ci", "0" * 32))
+    backup = save(world)
+    before = backup.issuers["ci"]
+    for command in commands:
+        assert not world.do(command).code
+    return before, *catch_up(backup, world)
+
+
+def update(revoke_logins=False, **changes):
+    return c.UpdateIssuer(request(), "ci", 0, c.IssuerChanges(**changes), revoke_logins)
+
+
+def test_a_deleted_issuer_stays_deleted_with_its_tokens():
+    _, restored, findings = restore_after(c.DeleteIssuer(request(), "ci", 0))
+    assert not restored.issuers
+    assert not restored.tokens
+    assert (list(texts(findings.applied)), findings.lost) == (["issuers/ci"], [])
+
+
+def test_revoked_logins_stay_revoked():
+    before, restored, _ = restore_after(update(revoke_logins=True))
+    assert restored.issuers["ci"].generation > before.generation
+    assert not restored.tokens
+
+
+def test_a_shorter_lifetime_is_applied_and_keeps_the_logins():
+    before, restored, findings = restore_after(update(ttl_ms=60_000, description="ours"))
+    assert restored.issuers["ci"].settings == settings(ttl_ms=60_000, description="ours")
+    assert restored.issuers["ci"].generation == before.generation
+    assert restored.tokens
+    assert not findings.lost
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{"jwks": "other keys"}, {"claims": {"sub": ("one",)}}, {"ttl_ms": 2 * HOUR_MS}, {"jwks": "x" * 9_000}],
+    ids=["keys", "claims", "longer", "too large for the log"],
+)
+def test_an_issuer_with_other_changes_must_be_created_again(changes):
+    _, restored, findings = restore_after(update(**changes), update(description="later"))
+    assert not restored.issuers
+    assert "create it again" in texts(findings.lost)["issuers/ci"]
+
+
+def test_a_new_issuer_is_not_taken_from_the_log():
+    _, restored, findings = restore_after(c.CreateIssuer(request(), "new", settings()))
+    assert list(restored.issuers) == ["ci"]
+    assert list(texts(findings.lost)) == ["issuers/new"]
