@@ -5,7 +5,7 @@ import warnings
 
 from qkms.v1 import policy_pb2 as qkms_dot_v1_dot_policy__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -108,6 +108,31 @@ class PolicyServiceStub:
                 '/qkms.v1.PolicyService/ListTenants',
                 request_serializer=qkms_dot_v1_dot_policy__pb2.ListTenantsRequest.SerializeToString,
                 response_deserializer=qkms_dot_v1_dot_policy__pb2.ListTenantsResponse.FromString,
+                _registered_method=True)
+        self.CreateIssuer = channel.unary_unary(
+                '/qkms.v1.PolicyService/CreateIssuer',
+                request_serializer=qkms_dot_v1_dot_policy__pb2.CreateIssuerRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_policy__pb2.CreateIssuerResponse.FromString,
+                _registered_method=True)
+        self.UpdateIssuer = channel.unary_unary(
+                '/qkms.v1.PolicyService/UpdateIssuer',
+                request_serializer=qkms_dot_v1_dot_policy__pb2.UpdateIssuerRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_policy__pb2.UpdateIssuerResponse.FromString,
+                _registered_method=True)
+        self.DeleteIssuer = channel.unary_unary(
+                '/qkms.v1.PolicyService/DeleteIssuer',
+                request_serializer=qkms_dot_v1_dot_policy__pb2.DeleteIssuerRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_policy__pb2.DeleteIssuerResponse.FromString,
+                _registered_method=True)
+        self.GetIssuer = channel.unary_unary(
+                '/qkms.v1.PolicyService/GetIssuer',
+                request_serializer=qkms_dot_v1_dot_policy__pb2.GetIssuerRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_policy__pb2.GetIssuerResponse.FromString,
+                _registered_method=True)
+        self.ListIssuers = channel.unary_unary(
+                '/qkms.v1.PolicyService/ListIssuers',
+                request_serializer=qkms_dot_v1_dot_policy__pb2.ListIssuersRequest.SerializeToString,
+                response_deserializer=qkms_dot_v1_dot_policy__pb2.ListIssuersResponse.FromString,
                 _registered_method=True)
         self.CreateGrant = channel.unary_unary(
                 '/qkms.v1.PolicyService/CreateGrant',
@@ -331,6 +356,65 @@ class PolicyServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CreateIssuer(self, request, context):
+        """Accepts the JSON Web Tokens of an issuer for logins. Needs cluster version 10.
+
+        Action: `issuers.create`.
+        Idempotency: `request_id`.
+        Consistency: a committed write.
+        Errors: ISSUER_EXISTS, QUOTA_EXCEEDED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateIssuer(self, request, context):
+        """Replaces the settings that are present, and can end the issuer's logins.
+
+        Action: `issuers.update`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: ISSUER_NOT_FOUND, ETAG_MISMATCH.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteIssuer(self, request, context):
+        """Removes an issuer, and ends its logins.
+
+        Action: `issuers.delete`.
+        Idempotency: `request_id`, `etag`.
+        Consistency: a committed write.
+        Errors: ISSUER_NOT_FOUND, ETAG_MISMATCH.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetIssuer(self, request, context):
+        """Returns an issuer.
+
+        Action: `issuers.get`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        Errors: ISSUER_NOT_FOUND.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListIssuers(self, request, context):
+        """Lists the issuers, at most 16 per page.
+
+        Action: `issuers.list`.
+        Idempotency: read.
+        Consistency: the caller's choice; default LINEARIZABLE.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateGrant(self, request, context):
         """Delegates permissions that the caller has through rules, not through another grant. A
         grant never allows more than its grantor may do at the time of use.
@@ -504,6 +588,31 @@ def add_PolicyServiceServicer_to_server(servicer, server):
                     servicer.ListTenants,
                     request_deserializer=qkms_dot_v1_dot_policy__pb2.ListTenantsRequest.FromString,
                     response_serializer=qkms_dot_v1_dot_policy__pb2.ListTenantsResponse.SerializeToString,
+            ),
+            'CreateIssuer': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateIssuer,
+                    request_deserializer=qkms_dot_v1_dot_policy__pb2.CreateIssuerRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_policy__pb2.CreateIssuerResponse.SerializeToString,
+            ),
+            'UpdateIssuer': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateIssuer,
+                    request_deserializer=qkms_dot_v1_dot_policy__pb2.UpdateIssuerRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_policy__pb2.UpdateIssuerResponse.SerializeToString,
+            ),
+            'DeleteIssuer': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteIssuer,
+                    request_deserializer=qkms_dot_v1_dot_policy__pb2.DeleteIssuerRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_policy__pb2.DeleteIssuerResponse.SerializeToString,
+            ),
+            'GetIssuer': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetIssuer,
+                    request_deserializer=qkms_dot_v1_dot_policy__pb2.GetIssuerRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_policy__pb2.GetIssuerResponse.SerializeToString,
+            ),
+            'ListIssuers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListIssuers,
+                    request_deserializer=qkms_dot_v1_dot_policy__pb2.ListIssuersRequest.FromString,
+                    response_serializer=qkms_dot_v1_dot_policy__pb2.ListIssuersResponse.SerializeToString,
             ),
             'CreateGrant': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateGrant,
@@ -951,6 +1060,141 @@ class PolicyService:
             '/qkms.v1.PolicyService/ListTenants',
             qkms_dot_v1_dot_policy__pb2.ListTenantsRequest.SerializeToString,
             qkms_dot_v1_dot_policy__pb2.ListTenantsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateIssuer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.PolicyService/CreateIssuer',
+            qkms_dot_v1_dot_policy__pb2.CreateIssuerRequest.SerializeToString,
+            qkms_dot_v1_dot_policy__pb2.CreateIssuerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateIssuer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.PolicyService/UpdateIssuer',
+            qkms_dot_v1_dot_policy__pb2.UpdateIssuerRequest.SerializeToString,
+            qkms_dot_v1_dot_policy__pb2.UpdateIssuerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteIssuer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.PolicyService/DeleteIssuer',
+            qkms_dot_v1_dot_policy__pb2.DeleteIssuerRequest.SerializeToString,
+            qkms_dot_v1_dot_policy__pb2.DeleteIssuerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetIssuer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.PolicyService/GetIssuer',
+            qkms_dot_v1_dot_policy__pb2.GetIssuerRequest.SerializeToString,
+            qkms_dot_v1_dot_policy__pb2.GetIssuerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListIssuers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/qkms.v1.PolicyService/ListIssuers',
+            qkms_dot_v1_dot_policy__pb2.ListIssuersRequest.SerializeToString,
+            qkms_dot_v1_dot_policy__pb2.ListIssuersResponse.FromString,
             options,
             channel_credentials,
             insecure,
