@@ -2,8 +2,13 @@
 
 A decision is as fresh as that ledger. Every call asks, so valid certificates are cached until the ledger's access
 revision changes.
+
+A login ends unless the ledger has its issuer in the same generation. If that generation lies beyond the ledger,
+the node either lags, or has been restored to an earlier state. Until a read barrier tells which, calls are refused
+with a retryable error.
 """
 
+import time
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
@@ -11,8 +16,9 @@ from functools import lru_cache
 
 from qkms.pki.identifiers import read_identifiers
 from qkms.tls import Chain
-from qkms_node.errors import Unidentified
+from qkms_node.errors import QkmsError, Unidentified
 from qkms_node.ledger.certificates.matching import (
+    LOGIN_ENDED,
     find_revocation,
     find_revocations,
     find_revoked_issuer,
@@ -21,8 +27,12 @@ from qkms_node.ledger.certificates.matching import (
 )
 from qkms_node.ledger.certificates.records import CertificateId, RevocationRecord
 from qkms_node.ledger.state import State
+from qkms_node.pki.logins import read_login
 
-MAX_CACHED = 16_384
+MAX_CACHED = 65_536
+RETRY_AFTER_S = 0.2
+MARGIN_S = 0.5
+"""How much the reported age of the ledger may be behind."""
 _ALONE = State()
 
 View = Callable[[], AbstractContextManager[State]]
@@ -34,14 +44,22 @@ def identify_chain(chain: Chain, principal: str) -> CertificateId:
     """Identifies a verified certificate. One that is trusted by itself is its own issuer. Raises ValueError."""
     leaf, *cas = map(_read, chain.certificates)
     issuers = tuple(ca.key_hash for ca in cas or [leaf])
-    return CertificateId(leaf.fingerprint, leaf.serial, principal, leaf.first_issue_ms, issuers)
+    fields = leaf.fingerprint, leaf.serial, principal, leaf.first_issue_ms, issuers
+    if (login := read_login(chain.certificates[0])) is None:
+        return CertificateId(*fields)
+    issuer_id, generation = login
+    return CertificateId(*fields, f"issuers/{issuer_id}", generation)
 
 
 class RevocationCheck:
-    """For the event loop. Without `view`, nothing is revoked."""
+    """For the event loop. Without `view`, nothing is revoked. `is_within`: if the ledger is at most so old."""
 
-    def __init__(self, view: View = lambda: nullcontext(_ALONE)) -> None:
+    def __init__(
+        self, view: View = lambda: nullcontext(_ALONE), is_within: Callable[[float], bool] = lambda _: True
+    ) -> None:
         self._view = view
+        self._is_within = is_within
+        self._ahead_since_s: dict[tuple[object, int], float] = {}
         self._revision = -1
         self._valid: set[CertificateId] = set()
 
@@ -55,14 +73,21 @@ class RevocationCheck:
             if certificate in self._valid:
                 return None
             record = find_revocation(state, certificate)
+            if record is LOGIN_ENDED and self._may_lag(state, certificate):
+                return None
         if record is None:
             self._valid.add(certificate)
         return record
 
     def require_valid(self, certificate: CertificateId | None) -> None:
-        """Raises Unidentified if the certificate is revoked."""
-        if certificate is not None and (record := self.find(certificate)) is not None:
+        """Raises Unidentified if the certificate is revoked; QkmsError TOO_STALE if this node cannot tell yet."""
+        if certificate is None:
+            return
+        if (record := self.find(certificate)) is not None:
             raise Unidentified(describe_refusal(certificate, record))
+        if certificate.generation and certificate not in self._valid:
+            message = f"this node has not caught up with {certificate.platform}; retry, or ask another node"
+            raise QkmsError("TOO_STALE", message, RETRY_AFTER_S)
 
     def find_issuer(self, cas: Iterable[bytes]) -> RevocationRecord | None:
         """The revocation of one of these CAs (DER), even if it keeps known certificates; or None."""
@@ -70,10 +95,22 @@ class RevocationCheck:
         with self._view() as state:
             return find_revoked_issuer(state, issuers)
 
+    def _may_lag(self, state: State, certificate: CertificateId) -> bool:
+        """Whether the login's generation may still reach this ledger."""
+        if (generation := certificate.generation or 0) <= state.revision:
+            return False
+        if len(self._ahead_since_s) >= MAX_CACHED:
+            self._ahead_since_s.clear()
+        since_s = self._ahead_since_s.setdefault((certificate.platform, generation), time.monotonic())
+        return not self._is_within(time.monotonic() - since_s - MARGIN_S)
+
 
 def describe_refusal(certificate: CertificateId, record: RevocationRecord) -> str:
     """Tells the owner of a revoked certificate what to do. The reason is for operators only."""
-    return f"{_describe(certificate, record)}; ask an operator for a new one"
+    if record is LOGIN_ENDED:
+        return f"an operator has deleted {certificate.platform}, or revoked its logins; log in again"
+    remedy = "log in with a new token" if certificate.generation else "ask an operator for a new one"
+    return f"{_describe(certificate, record)}; {remedy}"
 
 
 def explain_peer_refusal(view: View, chain: Chain, principal: str) -> str:

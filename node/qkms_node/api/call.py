@@ -85,7 +85,7 @@ class Call(Trail, Generic[Request, Response]):
         caller = self.caller
         record: dict[str, Any] = {
             "time_ms": time_ms,
-            "principal": caller.principal,
+            "principal": self.principal or caller.principal,
             "method": self.operation.name,
             "resource": self.resource or resource_of(self.request),
             "request_id": self.read_request_id(),

@@ -23,6 +23,9 @@ from qkms_node.service.keys.key_material import Materials
 from qkms_node.service.keys.rotation import Rotator
 from qkms_node.service.keys.version_factory import VersionFactory
 from qkms_node.service.keys.versions import Versions
+from qkms_node.service.logins.certificates import LoginCertificates
+from qkms_node.service.logins.issuer_keys import IssuerKeys
+from qkms_node.service.logins.verification import Logins
 from qkms_node.service.maintenance.loop import MaintenanceLoop, supervise
 from qkms_node.service.maintenance.tasks import (
     EpochMaintenance,
@@ -46,6 +49,7 @@ from qkms_node.service.root_epochs.survey import Survey
 from qkms_node.service.root_epochs.voter import Voter
 from qkms_node.service.sites.attachment import Attachment
 from qkms_node.telemetry.backups import BackupState, BackupView
+from qkms_node.telemetry.issuers import IssuerState
 from qkms_node.telemetry.state import CacheState, RootPolicyState
 
 
@@ -63,10 +67,20 @@ class Background:
             lambda: self.membership.chosen_term,
             time.monotonic,
         )
-        signers = NodeSigners(config, base.members, replica, store)
+        self._signers = signers = NodeSigners(config, base.members, replica, store)
         signing = Signing(config, base.guard, lambda cas: base.revocations.find_issuer(cas) is not None)
         self.enrolment = Enrolment(config, base.members, signing, signers, store, proposer, freshness, now_ms)
         self.certificates = Certificates(config, self.enrolment.renew_own, signing=signing)
+
+        def verifies_tokens() -> bool:
+            return config.integrations.vault is not None or signing.find_authority() is not None
+
+        self.issuer_keys = IssuerKeys(
+            config.node.data_dir, store, freshness, verifies_tokens, now_ms, time.monotonic
+        )
+        base.metrics.collect_from(IssuerState(self.issuer_keys.list_views, now_ms))
+        self.logins = Logins(config, base.guard, store, freshness, self.issuer_keys, now_ms)
+        self.login_certificates = LoginCertificates(self.logins, base.guard, signing, signers)
         self.voter = Voter(config, store, roots, links, base.notes, proposer, time.monotonic)
         self.attachment = attachment = Attachment(config, base.members, store, links, proposer)
         base.reports.addresses = attachment.addresses
@@ -105,6 +119,7 @@ class Background:
         tasks = (
             # A step that lacks the quorum ends the pass, so those that propose nothing come first.
             keys.sweep,
+            self.issuer_keys.step,
             members.reset,
             epochs.reset,
             partial(record_loss, AcceptedLoss(config, store, freshness, proposer)),
@@ -141,6 +156,11 @@ class Background:
         if self._schedule is not None:
             loops |= self._schedule.list_loops()
         return {name: supervise(name, loop) for name, loop in loops.items()}
+
+    async def close(self) -> None:
+        """Ends what the loops and calls have left running."""
+        await self.issuer_keys.close()
+        await self._signers.close()
 
     def read_backups(self) -> BackupView:
         """Returns the time of the newest backup, and the state of this node's schedule."""

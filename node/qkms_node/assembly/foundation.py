@@ -84,7 +84,7 @@ class Foundation:
         )
         self.metrics.collect_from(LinkState(lambda: collect_metrics(links.monitor)))
         self.guard = Guard(config.access.rules, config.access.admin, self.store.view)
-        self.revocations = RevocationCheck(self.store.view)
+        self.revocations = RevocationCheck(self.store.view, lambda age_s: self.freshness.within(age_s))
         max_staleness_s = config.limits.default_max_staleness_ms / 1000
         self.capacity = Capacity(config.limits, self.store)
         self.metrics.collect_from(CapacityState(self.capacity.uses))

@@ -104,6 +104,7 @@ class Node:
         self._health.service.stop()
         await self._listeners.stop(self._config.rpc.drain_ms / 1000)
         await self._end_loops()
+        await self._background.close()
         await self._background.successors.hand_over()
         await self.base.links.close()
         await self.base.replica.stop()

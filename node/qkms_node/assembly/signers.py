@@ -1,12 +1,13 @@
-"""Requests certificates from the other nodes, for this node or on behalf of a new one.
+"""Requests certificates from the other nodes, for this node, a new one, or a login.
 
 Tries the members in turn, connected ones first, until one signs or refuses definitely.
-Each call opens its own connection with the current PEM files: calls are weeks apart, and
-often just before or after a renewal.
+Each call for a node opens its own connection with the current PEM files: these are weeks apart, and
+often just before or after a renewal. Logins come in bursts, so they share connections for a while.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, TypeVar
 
 import grpc
@@ -19,6 +20,7 @@ from qkms.tls.node_identity import DIRECT, NotANode, node_certificate
 from qkms.v1 import enrol_pb2 as pb
 from qkms.v1 import enrol_pb2_grpc
 from qkms_node.api.errors import DETAILS_KEY
+from qkms_node.assembly.shared_channels import SharedChannels
 from qkms_node.config.node import Config
 from qkms_node.consensus.model.replica import Replica
 from qkms_node.errors import QkmsError
@@ -27,6 +29,7 @@ from qkms_node.pki.ca import Issued
 from qkms_node.service.cluster.enrolment import Application
 from qkms_node.service.cluster.members import Members
 from qkms_node.service.ledger.store import LedgerStore
+from qkms_node.service.logins.certificates import LoginApplication, LoginCertificate
 
 log = structlog.get_logger(__name__)
 
@@ -37,6 +40,7 @@ RETRY_AFTER_S = 1.0
 _TRY_NEXT = frozenset(
     {"CA_NOT_HERE", "NO_QUORUM", "TOO_STALE", "NOT_COMMITTED", "OUTCOME_UNKNOWN", "SHUTTING_DOWN", "INTERNAL"}
 )
+_TRY_NEXT_FOR_LOGINS = _TRY_NEXT | {"ISSUER_UNAVAILABLE", "RESOURCE_EXHAUSTED", "AUDIT_UNAVAILABLE"}
 
 R = TypeVar("R")
 
@@ -49,6 +53,8 @@ class NodeSigners:
         self._members = members
         self._replica = replica
         self._store = store
+        self._shared = SharedChannels(self._open)
+        self._last_signer = ""
 
     async def enrol(self, application: Application) -> Issued:
         """See service.cluster.enrolment.Signers."""
@@ -68,30 +74,58 @@ class NodeSigners:
         response = await self._ask(lambda stub: stub.RenewCertificate(request, timeout=CALL_TIMEOUT_S))
         return Issued(response.certificate, tuple(response.chain))
 
-    async def _ask(self, call: Callable[[Any], Awaitable[R]]) -> R:
+    async def log_in(self, application: LoginApplication) -> LoginCertificate:
+        """See service.logins.certificates.LoginSigners."""
+        request = pb.LoginRequest(token=application.token, csr=application.csr, issuer_id=application.issuer_id)
+        response = await self._ask(
+            lambda stub: stub.Login(request, timeout=CALL_TIMEOUT_S), self._shared.use, _TRY_NEXT_FOR_LOGINS
+        )
+        issued = Issued(response.certificate, tuple(response.chain))
+        return LoginCertificate(issued, response.principal, response.issuer_id)
+
+    async def close(self) -> None:
+        """Closes the shared connections."""
+        await self._shared.close()
+
+    async def _ask(
+        self,
+        call: Callable[[Any], Awaitable[R]],
+        connect: Callable[[str], AbstractAsyncContextManager[grpc.aio.Channel]] | None = None,
+        try_next: frozenset[str] = _TRY_NEXT,
+    ) -> R:
         with self._store.view() as state:
             peers = self._members.peers(state)
         connected = self._replica.status().connected
         answers: list[str] = []
-        for peer in sorted(peers, key=lambda peer: (peer not in connected, peer)):
-            address = peers[peer].rpc_address
+        temporary: QkmsError | None = None
+        for peer in sorted(peers, key=lambda peer: (peer not in connected, peer != self._last_signer, peer)):
             try:
-                credentials = await asyncio.to_thread(self._credentials, address)
-                async with grpc.aio.secure_channel(address, credentials, DIRECT) as channel:
-                    return await call(enrol_pb2_grpc.EnrolServiceStub(channel))
+                async with (connect or self._open)(peers[peer].rpc_address) as channel:
+                    response = await call(enrol_pb2_grpc.EnrolServiceStub(channel))
             except NotANode as error:
                 answers.append(f"{peer}: {error}")
             except grpc.aio.AioRpcError as error:
                 refusal = _refusal(error)
-                if refusal is not None and refusal.code not in _TRY_NEXT:
+                if refusal is not None and refusal.code not in try_next:
                     raise refusal from None
+                if refusal is not None and refusal.code not in _TRY_NEXT:
+                    temporary = refusal  # that node does sign
                 answers.append(f"{peer}: {refusal.message if refusal else error.details() or error.code().name}")
-        raise QkmsError(
+            else:
+                self._last_signer = peer
+                return response
+        raise temporary or QkmsError(
             "CA_UNAVAILABLE",
             f"no node signed the certificate ({'; '.join(answers) or 'there are no other nodes'}); "
             "start a signing node, or make one: qkms cert intermediate NODE --ca FOLDER",
             retry_after_s=RETRY_AFTER_S,
         )
+
+    @asynccontextmanager
+    async def _open(self, address: str) -> AsyncIterator[grpc.aio.Channel]:
+        credentials = await asyncio.to_thread(self._credentials, address)
+        async with grpc.aio.secure_channel(address, credentials, DIRECT) as channel:
+            yield channel
 
     def _credentials(self, address: str) -> grpc.ChannelCredentials:
         """Credentials that accept only the node at `address`, not others with the same CA. Raises NotANode."""
@@ -111,8 +145,9 @@ def _refusal(error: grpc.aio.AioRpcError) -> QkmsError | None:
                 status = status_pb2.Status.FromString(value)
             except DecodeError:
                 return None
-            info = error_details_pb2.ErrorInfo()
-            for detail in status.details:
-                if detail.Unpack(info):
-                    return QkmsError(info.reason, status.message, None, **info.metadata)
+            info, retry = error_details_pb2.ErrorInfo(), error_details_pb2.RetryInfo()
+            may_retry = any(detail.Unpack(retry) for detail in status.details)
+            if any(detail.Unpack(info) for detail in status.details):
+                delay_s = retry.retry_delay.ToMilliseconds() / 1000 if may_retry else None
+                return QkmsError(info.reason, status.message, delay_s, **info.metadata)
     return None

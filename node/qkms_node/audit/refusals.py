@@ -36,7 +36,7 @@ class Refusals:
 
     def counts(self, record: Mapping[str, Any]) -> bool:
         """Whether the call is only counted, so that its record must be left out. Call `due` first."""
-        if record["code"] in _NO_REFUSAL or "metadata" in record:
+        if record["code"] in _NO_REFUSAL or ("metadata" in record and record.get("listener") == "xks"):
             return False
         if not self._end_ms:
             self._end_ms = record["time_ms"] + PERIOD_MS

@@ -33,6 +33,8 @@ class Trail:
     """The resource of the call, if its request does not name it."""
     request_id = ""
     """The id of the call, if its request does not have it."""
+    principal = ""
+    """Who the caller has proved to be during the call, as by a login; replaces its principal in the record."""
     subject = ""
     """The principal of a credential that the call creates."""
     metadata: Mapping[str, str] | None = None

@@ -8,7 +8,8 @@ other half.
 import resource
 from contextlib import suppress
 
-ENROL_CONNECTIONS = METRICS_CONNECTIONS = 64
+METRICS_CONNECTIONS = 64
+MIN_ENROL, MAX_ENROL = 64, 1_024
 MIN_SHARED, MAX_SHARED = 16, 20_000
 
 
@@ -25,6 +26,11 @@ def max_rpc_connections() -> int:
     return (limit if limit != resource.RLIM_INFINITY else 1 << 20) * 3 // 8
 
 
+def max_enrol_connections() -> int:
+    """How many connections `enrol.listen` may have."""
+    return min(MAX_ENROL, max(MIN_ENROL, max_rpc_connections() // 8))
+
+
 def shared_connections() -> int:
     """How many connections the crypto port, the integrations and the encryptors may have together."""
-    return min(MAX_SHARED, max(MIN_SHARED, max_rpc_connections() - ENROL_CONNECTIONS - METRICS_CONNECTIONS))
+    return min(MAX_SHARED, max(MIN_SHARED, max_rpc_connections() - max_enrol_connections() - METRICS_CONNECTIONS))

@@ -17,6 +17,7 @@ import json
 import re
 import socket
 import ssl
+import time
 import tomllib
 import uuid
 from collections.abc import Iterator, Sequence
@@ -64,6 +65,8 @@ from qkms_qkd.unreadable import UNREADABLE
 
 CONNECT_S = 5.0
 CALL_S = 20.0
+BUSY_S, PAUSE_S = 10.0, 0.1
+"""How long, and how often, to connect again to a listener that a burst of logins has filled."""
 RETRY_POLICY = {
     "maxAttempts": 5,
     "initialBackoff": "0.5s",
@@ -159,14 +162,19 @@ def check_folder(config: Path, node_id: str) -> TlsPaths:
 
 def _fetch_certificates(server: str) -> list[bytes]:
     """Returns the certificates (DER) that a TLS server presents. Verifies nothing and sends nothing."""
-    try:
-        host, port = split_address(server)
-        session = Session(unverified_context(alpn=["h2"]), host, check_host=False)
-        with socket.create_connection((host, port), CONNECT_S) as sock:
-            handshake_over(sock, session)
-    except (OSError, ValueError) as error:
-        raise JoinFailed(f"--server: {server} cannot be reached over TLS: {error}") from None
-    return session.unverified_certificates
+    end_s = time.monotonic() + BUSY_S
+    while True:
+        try:
+            host, port = split_address(server)
+            session = Session(unverified_context(alpn=["h2"]), host, check_host=False)
+            with socket.create_connection((host, port), CONNECT_S) as sock:
+                handshake_over(sock, session)
+        except (OSError, ValueError) as error:
+            if not isinstance(error, ConnectionResetError | BrokenPipeError) or time.monotonic() > end_s:
+                raise JoinFailed(f"--server: {server} cannot be reached over TLS: {error}") from None
+            time.sleep(PAUSE_S)
+        else:
+            return session.unverified_certificates
 
 
 def read_pending(path: Path) -> _PendingRequest:
@@ -197,7 +205,8 @@ def _enrol(server: str, node: str, pending: _PendingRequest, secret: bytes) -> p
         request_id=pending.request_id, node_id=pending.node_id, token=secret, csr=pending.csr, accepts_chain=True
     )
     service_config = json.dumps({"methodConfig": [{"name": [{}], "retryPolicy": RETRY_POLICY}]})
-    options = (*DIRECT, ("grpc.service_config", service_config))
+    reconnect = [(f"grpc.{bound}_reconnect_backoff_ms", int(PAUSE_S * 1000)) for bound in ("initial", "max")]
+    options = (*DIRECT, *reconnect, ("grpc.service_config", service_config))
     with grpc.secure_channel(server, grpc.ssl_channel_credentials(node.encode()), options) as channel:
         try:
             return enrol_pb2_grpc.EnrolServiceStub(channel).Enrol(request, timeout=CALL_S)

@@ -4,18 +4,23 @@ The same handlers serve the enrolment listener, whose callers have no certificat
 and the main listener, where nodes forward requests and renew their certificates.
 """
 
+from qkms.key_ids import is_basic
 from qkms.v1 import enrol_pb2 as pb
 from qkms_node.api.caller import ANONYMOUS, Caller
 from qkms_node.api.convert import fields
 from qkms_node.api.convert.header import Headers, mutation_request
 from qkms_node.api.operations import Handlers, read, write
-from qkms_node.errors import QkmsError
+from qkms_node.audit.trail import trail
+from qkms_node.config.node import Config
+from qkms_node.errors import InvalidField, QkmsError
 from qkms_node.pki.csr import node_uri
 from qkms_node.service.certificates.inventory import Inventory
+from qkms_node.service.cluster.endpoints import Endpoints
 from qkms_node.service.cluster.enrolment import Application, Enrolment
 from qkms_node.service.cluster.shared_config import SharedConfig
 from qkms_node.service.cluster.signing import ACTION
-from qkms_node.service.ledger.freshness import STALE_OK
+from qkms_node.service.ledger.freshness import STALE_OK, Consistency, Level
+from qkms_node.service.logins.certificates import LoginApplication, LoginCertificates
 
 
 class EnrolHandlers(Handlers):
@@ -25,13 +30,23 @@ class EnrolHandlers(Handlers):
     ADMINISTERS = True
 
     def __init__(
-        self, enrolment: Enrolment, shared: SharedConfig, inventory: Inventory, headers: Headers, trust_domain: str
+        self,
+        config: Config,
+        enrolment: Enrolment,
+        logins: LoginCertificates,
+        endpoints: Endpoints,
+        shared: SharedConfig,
+        inventory: Inventory,
+        headers: Headers,
     ) -> None:
+        self._cluster_id = config.cluster.id
+        self._logins = logins
+        self._endpoints = endpoints
         self._enrolment = enrolment
         self._shared = shared
         self._inventory = inventory
         self._headers = headers
-        self._nodes = node_uri(trust_domain, "")
+        self._nodes = node_uri(config.tls.trust_domain, "")
 
     @write()
     async def Enrol(self, caller: Caller, request: pb.EnrolRequest) -> pb.EnrolResponse:
@@ -59,9 +74,26 @@ class EnrolHandlers(Handlers):
             replayed=replayed,
         )
 
-    @read()
+    @read("auth.login")
     async def Login(self, caller: Caller, request: pb.LoginRequest) -> pb.LoginResponse:
-        raise QkmsError("LOGIN_REFUSED", "no issuer accepts the token")
+        if request.issuer_id and not is_basic(request.issuer_id):
+            if (call := trail.get()) is not None:
+                call.resource = "issuers"  # the field may hold a token, so neither record nor error quotes it
+            raise InvalidField("issuer_id", "is not the id of an issuer; see `qkms issuer list`")
+        application = LoginApplication(request.token, request.csr, request.issuer_id)
+        login = await self._logins.issue(application, forward=not caller.principal.startswith(self._nodes))
+        response = pb.LoginResponse(
+            header=self._headers.make(Consistency(Level.BOUNDED)),
+            certificate=login.issued.certificate,
+            chain=login.issued.chain,
+            principal=login.principal,
+            issuer_id=login.issuer_id,
+            cluster_id=self._cluster_id,
+            ca_certificate=self._enrolment.ca_pem(),
+        )
+        for one in self._endpoints.list_permitted(login.principal):
+            response.endpoints.add(**vars(one))
+        return response
 
     @read()
     async def RenewCertificate(

@@ -26,9 +26,14 @@ Peer = tuple[IPv4Address | IPv6Address, int]
 
 
 class Eviction:
-    """Watches the listener at `address`, which has up to `limit` connections. `dropped` counts them by reason."""
+    """Watches the listener at `address`, which has up to `limit` connections. `dropped` counts them by reason.
 
-    def __init__(self, address: str, limit: int, dropped: Callable[[str], None]) -> None:
+    An unauthenticated connection stays for one sweep, and at least `grace_s`.
+    """
+
+    def __init__(self, address: str, limit: int, dropped: Callable[[str], None], grace_s: float = 0.0) -> None:
+        self._grace_s = grace_s
+        self._since_s: dict[Peer, float] = {}
         host, _, port = address.rpartition(":")
         self._host, self._port = host.strip("[]"), int(port)
         self._limit = limit
@@ -72,8 +77,10 @@ class Eviction:
                 self._callers.pop(name, None)
         principals = {_parse(name): caller.principal for name, caller in self._callers.items()}
         old = [peer for peer in self._seen if peer in found]
-        self._seen = {peer: found[peer] for peer in old} | found
-        for peer, reason in choose(list(self._seen), len(old), principals, self._limit):
+        self._seen, now_s = {peer: found[peer] for peer in old} | found, time.monotonic()
+        self._since_s = dict.fromkeys(found, now_s) | {peer: self._since_s[peer] for peer in old}
+        overdue = sum(now_s - self._since_s[peer] >= self._grace_s for peer in old)
+        for peer, reason in choose(list(self._seen), overdue, principals, self._limit):
             if _shut_down(self._seen.pop(peer), peer):
                 self._dropped(reason)
 

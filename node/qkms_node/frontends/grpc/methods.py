@@ -39,9 +39,10 @@ Metadata = tuple[tuple[str, str], ...]
 
 
 class Methods:
-    """Adds services to one grpcio server."""
+    """Adds services to one grpcio server. `reads`: how many requests of one principal it receives at once."""
 
-    def __init__(self, server: grpc.aio.Server, pipeline: Pipeline, callers: Callers) -> None:
+    def __init__(self, server: grpc.aio.Server, pipeline: Pipeline, callers: Callers, reads: int = 0) -> None:
+        self._max_reads = reads or CONCURRENT_READS
         self._server = server
         self._pipeline = pipeline
         self._callers = callers
@@ -133,7 +134,7 @@ class Methods:
     async def _receive(self, caller: Caller, context: Context, urgent: bool = False) -> bytes:
         """Reads the one request of a call. Its size is unknown until then, so few are read at once."""
         principal, budget, amount = caller.principal, self._bytes, STREAM_WINDOW
-        reads = self._reads.setdefault(principal, asyncio.Semaphore(CONCURRENT_READS))
+        reads = self._reads.setdefault(principal, asyncio.Semaphore(self._max_reads))
         try:
             budget.take(principal, amount)
         except QkmsError:

@@ -1,4 +1,4 @@
-"""The grpcio listeners: the main one with mutual TLS, and one where new nodes request their first certificate.
+"""The grpcio listeners: the main one with mutual TLS, and one where new nodes and logins get a certificate.
 
 Both reload their certificate files when they change (`credentials`).
 """
@@ -20,7 +20,7 @@ from qkms.v1 import enrol_pb2
 from qkms_node.api.catalog import SERVICES, Api
 from qkms_node.config.listeners import build_rpc_tls
 from qkms_node.config.node import Config
-from qkms_node.frontends.descriptors import ENROL_CONNECTIONS, max_rpc_connections
+from qkms_node.frontends.descriptors import max_enrol_connections, max_rpc_connections
 from qkms_node.frontends.grpc.callers import Callers, CertificateCallers
 from qkms_node.frontends.grpc.credentials import ReloadingCredentials
 from qkms_node.frontends.grpc.eviction import Eviction
@@ -35,8 +35,11 @@ AGE_MS = 24 * 3_600_000
 MIN_STREAMS = 4_096
 MAX_PENDING = 8_192
 
-ENROL_MESSAGE_BYTES = 16 * 1024
-ENROL_CALLS = 16
+ENROL_MESSAGE_BYTES = 24 * 1024
+ENROL_STREAMS = 2
+"""Calls per connection. So a peer that stalls its calls needs many connections, which are evicted."""
+ENROL_GRACE_S = 3.0
+"""A connection is not evicted sooner: in a burst, the oldest are the next to be served."""
 
 _HEALTH = health_pb2.DESCRIPTOR.services_by_name["Health"]
 
@@ -61,7 +64,8 @@ class GrpcListeners:
         self._loops = [self._callers.watch_files, eviction.run]
         if config.enrol is not None:
             self._servers.append(_build_enrolment(config, config.enrol.listen, api))
-            self._loops.append(Eviction(config.enrol.listen, ENROL_CONNECTIONS, partial(dropped, "enrol")).run)
+            limit = max_enrol_connections()
+            self._loops.append(Eviction(config.enrol.listen, limit, partial(dropped, "enrol"), ENROL_GRACE_S).run)
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
@@ -115,15 +119,23 @@ class GrpcListeners:
 
 
 def _build_enrolment(config: Config, listen: str, api: Api) -> grpc.aio.Server:
-    """It is open to unauthenticated callers, so it has tight limits."""
+    """It is open to unauthenticated callers, so it has tight limits.
+
+    When it is full, it closes new connections before their handshake, which is the cheapest way to refuse a burst.
+    """
+    connections = max_enrol_connections()
     options = {
         "max_receive_message_length": ENROL_MESSAGE_BYTES,
-        "max_allowed_incoming_connections": ENROL_CONNECTIONS,
+        "max_allowed_incoming_connections": connections,
+        "max_concurrent_streams": ENROL_STREAMS,
         "max_connection_idle_ms": HANDSHAKE_MS,
+        "server.max_pending_requests": MAX_PENDING,
+        "server.max_pending_requests_hard_limit": 2 * MAX_PENDING,
     }
-    server = _bind("enrol.listen", listen, ReloadingCredentials(config.tls, mutual=False), options, ENROL_CALLS)
+    calls = connections * ENROL_STREAMS
+    server = _bind("enrol.listen", listen, ReloadingCredentials(config.tls, mutual=False), options, calls)
     service = enrol_pb2.DESCRIPTOR.services_by_name["EnrolService"]
-    Methods(server, api.pipeline, Callers()).add_service(service, api.list_rpcs())
+    Methods(server, api.pipeline, Callers(), calls).add_service(service, api.list_rpcs())
     return server
 
 

@@ -15,6 +15,8 @@ from qkms_node.ledger.certificates.records import CertificateId, RevocationRecor
 from qkms_node.ledger.state import State
 
 COLLECTION = "revocations/"
+LOGIN_ENDED = RevocationRecord(Selector(), "its issuer was deleted, or its logins were revoked", "", 0)
+"""Stands for a revocation, and is never stored."""
 
 _NODE = re.compile(r"spiffe://[^/]+/node/([^/]+)")
 _KEY_HASH = re.compile(r"[0-9a-f]{64}")
@@ -52,7 +54,11 @@ def any_covers(state: State, selectors: Mapping[str, Selector], certificate: Cer
 
 
 def find_revocations(state: State, certificate: CertificateId) -> Iterator[RevocationRecord]:
-    """Yields the revocations that cover a certificate."""
+    """Yields the revocations that cover a certificate; first LOGIN_ENDED, if its issuer has ended it."""
+    if certificate.generation and (name := certificate.platform or "").startswith("issuers/"):
+        issuer = state.issuers.get(name.removeprefix("issuers/"))
+        if issuer is None or issuer.generation != certificate.generation:
+            yield LOGIN_ENDED
     for key in _list_keys(certificate) if state.revocations else ():
         record = state.revocations.get(key)
         if record is not None and not _is_spared(state, record.selector, certificate):

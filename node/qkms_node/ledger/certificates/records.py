@@ -12,7 +12,8 @@ class CertificateId(Record, frozen=True):
 
     `fingerprint`: SHA-256 of its DER. `issuers`: SHA-256 of the public key of each CA in its verified chain, the
     root last. Both are hexadecimal. `first_issue_ms`: when its lineage began. `platform`: who vouches for a
-    platform identity, `issuers/ID` or `trustDomains/NAME`; needs cluster version 10.
+    platform identity, `issuers/ID` or `trustDomains/NAME`. `generation`: that of the issuer at the login. Both
+    need cluster version 10.
     """
 
     fingerprint: str
@@ -21,6 +22,7 @@ class CertificateId(Record, frozen=True):
     first_issue_ms: int
     issuers: tuple[str, ...]
     platform: str | UnsetType = UNSET
+    generation: int | UnsetType = UNSET
 
 
 class Selector(Record, frozen=True, omit_defaults=True):

@@ -36,6 +36,13 @@ class Endpoints:
     def list_members(self, principal: str) -> list[Endpoint]:
         """Returns every member that is not being removed, by id."""
         self._guard.require(principal, "cluster.endpoints")
+        return self._list()
+
+    def list_permitted(self, principal: str) -> list[Endpoint]:
+        """Like `list_members`, but empty if a rule denies them to the principal."""
+        return self._list() if self._guard.allows(principal, "cluster.endpoints") else []
+
+    def _list(self) -> list[Endpoint]:
         with self._store.view() as state:
             root, witnesses = state.roots.get(state.active_epoch), self._members.topology(state).witnesses
             holders = root.confirmed if root is not None else ()

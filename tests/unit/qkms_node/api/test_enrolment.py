@@ -34,7 +34,7 @@ from qkms_node.config.node import load
 from qkms_node.config.qkd import RootSection
 from qkms_node.config.sections import AuditSection, CaSection, EnrolSection, SiteLink
 from qkms_node.errors import QkmsError
-from qkms_node.frontends.grpc.server import ENROL_CONNECTIONS
+from qkms_node.frontends import descriptors
 from qkms_node.ledger.commands import DeclareTopology
 from qkms_node.ledger.sites.records import DeclarationRecord, LinkRecord, RootPolicy
 from qkms_node.ledger.sites.topology import has_sites
@@ -259,7 +259,22 @@ async def test_a_node_whose_certificate_was_lost_joins_again_and_keeps_its_confi
         await cluster.join(cluster.fingerprint, (await cluster.invite("node-5")).token)
 
 
-async def test_unauthenticated_connections_are_limited(cluster: Cluster) -> None:
+@pytest.fixture
+def limit(monkeypatch):
+    monkeypatch.setattr(descriptors, "MAX_ENROL", 16)
+    return 16
+
+
+async def test_a_node_joins_while_others_fill_the_listener(limit, cluster):
+    host, _, port = cluster.enrol.partition(":")
+    invitation = await cluster.invite("node-4")
+    with ExitStack() as held:
+        for _ in range(limit):
+            held.enter_context(socket.create_connection((host, int(port))))
+        assert await cluster.join(cluster.fingerprint, invitation.token)
+
+
+async def test_unauthenticated_connections_are_limited(limit, cluster: Cluster) -> None:
     tls = ssl.create_default_context(cafile=str(cluster.node.authority.certificate_path))
     tls.set_alpn_protocols(["h2"])
     host, _, port = cluster.enrol.partition(":")
@@ -285,12 +300,12 @@ async def test_unauthenticated_connections_are_limited(cluster: Cluster) -> None
 
     def admitted() -> tuple[int, int]:
         with ExitStack() as held:
-            made = [one for _ in range(ENROL_CONNECTIONS + 8) if (one := greeted(held)) is not None]
+            made = [one for _ in range(limit + 8) if (one := greeted(held)) is not None]
             return len(made), sum(map(is_open, made))
 
     count, still_open = await asyncio.to_thread(admitted)
     # Idle ones are closed after a while, and make room for others.
-    assert still_open <= ENROL_CONNECTIONS <= count
+    assert still_open <= limit <= count
 
 
 @pytest.mark.parametrize("cluster", ["require_qkd"], indirect=True)

@@ -1,0 +1,1 @@
+"""Logins of platform identities: verifying their tokens, and issuing their certificates."""
