@@ -24,7 +24,7 @@ def settings(**given):
 
 def token_of(issuer_id, token_id):
     certificate = CertificateId("f", "01", POD, 0, ("ca",), f"issuers/{issuer_id}")
-    return c.CreateToken(request(POD), token_id, POD, HOUR_MS, certificate=certificate)
+    return c.CreateToken(request(principal=POD), token_id, POD, HOUR_MS, certificate=certificate)
 
 
 class IssuersInAnyOrder(LedgerMachine):
