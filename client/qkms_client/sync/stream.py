@@ -10,8 +10,8 @@ import grpc
 from qkms_client.errors import ClientClosed, DeadlineExceeded, Unavailable
 from qkms_client.transport.background import clean_up, start
 from qkms_client.transport.connections import error_of_call
-from qkms_client.transport.flow import Event, OpenStream
-from qkms_client.transport.forking import CALLS
+from qkms_client.transport.flow import Event, Forked, OpenStream
+from qkms_client.transport.greenlets import call_stream
 
 
 class Stream:
@@ -38,15 +38,14 @@ class Stream:
             request_serializer=step.method.request.SerializeToString,
             response_deserializer=step.method.response.FromString,
         )
-        with CALLS:
-            self._call, self._pid, self.endpoint = method(step.request), os.getpid(), step.endpoint
+        self._call, self._pid, self.endpoint = call_stream(method, step.request), os.getpid(), step.endpoint
 
     def receive(self, timeout: float | None) -> Event:
         """The next message, or why there is none."""
         if self._cancelled:
             raise ClientClosed("the watch is closed")
         if self._pid != os.getpid():
-            return Event(time.monotonic(), error=Unavailable("the connection belongs to the parent process"))
+            return Event(time.monotonic(), error=Forked("the stream belongs to the parent process"))
         reading = self._read()
         try:
             event = reading.result(None if timeout is None else self._reading_since + timeout - time.monotonic())
@@ -90,7 +89,9 @@ def _read_message(call: Any, reading: "Future[Event]") -> None:
     except StopIteration:
         reading.set_result(Event(time.monotonic(), error=Unavailable("the node ended the watch")))
     except grpc.RpcError as error:
-        reading.set_result(Event(time.monotonic(), error=error_of_call(error)))
+        # Nobody waits for this result after any other cancellation.
+        failure = Forked("a fork has ended the stream") if call.cancelled() else error_of_call(error)
+        reading.set_result(Event(time.monotonic(), error=failure))
     except Exception as error:
         reading.set_exception(error)
     else:

@@ -5,13 +5,16 @@ import os
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from qkms_client.transport.forking import CALLS
-from qkms_client.transport.greenlets import spawn_in_main_hub
+from qkms_client.transport.greenlets import cooperate, spawn_in_main_hub
 
 
 def start(name: str, function: Callable[..., None], *args: object) -> bool:
     """Starts a thread that does not keep the program alive. Returns False if the interpreter is ending."""
+    if cooperate():  # a patched Thread that survives a fork ends with an error
+        return spawn_in_main_hub(partial(function, *args))
     try:
         threading.Thread(target=function, args=args, name=name, daemon=True).start()
     except RuntimeError:

@@ -10,7 +10,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from google.protobuf.message import Message
 
-from qkms_client.errors import QkmsError
+from qkms_client.errors import QkmsError, Unavailable
 from qkms_client.transport.methods import Method
 
 MIN_CONNECT_S = 0.01
@@ -18,6 +18,10 @@ MIN_CONNECT_S = 0.01
 
 HEAD_START_S = 0.1
 """A connection within a site takes less than this, and one to a distant site more."""
+
+
+class Forked(Unavailable):
+    """A fork of this process has ended the stream; the node is not at fault."""
 
 
 @dataclass(frozen=True)

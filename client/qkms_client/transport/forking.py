@@ -21,9 +21,7 @@ class ForkGuard:
         self._in_flight = 0
         self._forks = 0
         self._callbacks: list[WeakMethod[Callable[[], None]]] = []
-        os.register_at_fork(
-            before=self._before, after_in_parent=self._after, after_in_child=self._reset_after_fork
-        )
+        os.register_at_fork(before=self.hold, after_in_parent=self.release, after_in_child=self._reset_after_fork)
 
     def on_fork(self, callback: Callable[[], None]) -> None:
         """Registers a method to call in each child, as long as its object lives."""
@@ -42,21 +40,26 @@ class ForkGuard:
             self._in_flight = max(0, self._in_flight - 1)  # a greenlet may have entered before a fork
             self._changed.notify_all()
 
-    def _before(self) -> None:
+    def hold(self) -> None:
+        """Before a fork: holds back new calls, and waits for those in flight."""
         with self._changed:
             self._forks += 1
             # A call that hangs must not block the fork forever.
             self._changed.wait_for(lambda: not self._in_flight, MAX_WAIT_S)
 
-    def _after(self) -> None:
+    def release(self) -> None:
+        """After a fork, in the parent: undoes one `hold`."""
         with self._changed:
             self._forks -= 1
             self._changed.notify_all()
 
     def _reset_after_fork(self) -> None:
         # Another thread may have held the lock, and is not here to release it.
-        self._changed = threading.Condition(threading.Lock())
+        inherited, self._changed = self._changed, threading.Condition(threading.Lock())
         self._in_flight = self._forks = 0
+        if inherited.acquire(blocking=False):
+            inherited.notify_all()  # unlike threads, the greenlets that were held back are still here
+            inherited.release()
         for reference in self._callbacks:
             callback = reference()
             if callback is not None:
