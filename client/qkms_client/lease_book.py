@@ -10,18 +10,19 @@ from dataclasses import dataclass
 from threading import Lock
 
 from qkms.crypto.ciphertext import Cipher
+from qkms_client.errors import QkmsError
 from qkms_client.transport.forking import CALLS
+from qkms_client.transport.lease_refusals import Context, Refusals, Slot
 from qkms_client.types.enums import Grade
 
 MAX_LEASES = 4_096
+MAX_UNPROVEN = 1_024
+"""Further leases, under which no ciphertext has verified yet: forged ones push out only each other."""
 RENEW_SHARE = 0.5
 """Share of a lease's time after which it is renewed."""
 AGAIN_S = 5.0
 """Time until a renewal that failed is tried again."""
-BARRED_S = 30.0
-"""Time for which a key that cannot be leased is used through the cluster without asking again."""
 
-Context = tuple[tuple[str, str], ...]
 Uses = tuple[int, int]
 """How often a key was used to encrypt and to decrypt."""
 
@@ -49,6 +50,13 @@ class Lease:
     """Identifies the version's material; empty if a node of 0.1.0 granted the lease."""
     history: int = 0
     """The history in which it was granted."""
+    is_proven: bool = True
+    """False while only the unverified header of a ciphertext has asked for it."""
+
+    @property
+    def slot(self) -> Slot:
+        """What it is for."""
+        return self.name, self.context, self.version
 
     def extend(self, begun: float, lifetime: float) -> None:
         """Records that a call that began at `begun` has granted the lease for `lifetime`."""
@@ -59,9 +67,10 @@ class LeaseBook:
     """All leases of one client; drops the least recently used one when there are too many."""
 
     def __init__(self) -> None:
-        self._held: OrderedDict[tuple[str, Context, int], Lease] = OrderedDict()
+        self._held: OrderedDict[Slot, Lease] = OrderedDict()
+        self._unproven: OrderedDict[Slot, Lease] = OrderedDict()
         self._primary: dict[tuple[str, Context], int] = {}
-        self._barred: dict[str, float] = {}
+        self._refusals = Refusals()
         self._renew_at = float("inf")
         self._history = 0
         self._lock = Lock()
@@ -70,7 +79,7 @@ class LeaseBook:
     def _reset_after_fork(self) -> None:
         """In the child of a fork. Another thread may have held the lock; the parent reports the uses so far."""
         self._lock = Lock()
-        _collect_uses(self._held.values())
+        _collect_uses(self._list_leases())
 
     def follow(self, history: int) -> None:
         """Ends the leases of earlier histories, which may have lost the version, or the permission."""
@@ -78,19 +87,18 @@ class LeaseBook:
             return
         with self._lock:
             self._history = max(history, self._history)
-            self._barred.clear()
-            for lease in self._held.values():
+            self._refusals = Refusals()
+            for lease in self._list_leases():
                 if lease.history < history:
                     lease.until = lease.renew_at = self._renew_at = float("-inf")
 
     def use(self, name: str, context: Context, version: int, now: float) -> Lease | None:
         """The lease to decrypt with this version, or with 0 to encrypt; None if there is none. Counts the use."""
         with self._lock:
-            number = version or self._primary.get((name, context), 0)
-            lease = self._held.get((name, context, number))
-            if lease is None or lease.until <= now or (not version and lease.primary != number):
+            lease = self._find(name, context, version, now)
+            if lease is None:
                 return None
-            self._held.move_to_end((name, context, number))
+            (self._held if lease.is_proven else self._unproven).move_to_end((name, context, lease.version))
             if version:
                 lease.decrypted += 1
             else:
@@ -102,16 +110,21 @@ class LeaseBook:
         with self._lock:
             if lease.history < self._history:
                 return
-            slot = (lease.name, lease.context, lease.version)
-            known = self._held.get(slot)
+            known = self._get(lease.slot)
             if known is not None:
                 lease.encrypted, lease.decrypted = known.encrypted, known.decrypted
-            self._held[slot] = lease
+                lease.is_proven |= known.is_proven
             if lease.primary == lease.version:
                 self._primary[lease.name, lease.context] = lease.version
             self._renew_at = min(self._renew_at, lease.renew_at)
-            if len(self._held) > MAX_LEASES:
-                self._drop(next(iter(self._held.values())))
+            self._keep(lease)
+
+    def prove(self, lease: Lease) -> None:
+        """Records that a lease has encrypted, or that a ciphertext has verified under it."""
+        with self._lock:
+            if self._unproven.get(lease.slot) is lease:
+                lease.is_proven = True
+                self._keep(lease)
 
     def renewed(self, lease: Lease, primary: int, begun: float, lifetime: float) -> None:
         """Records a renewal."""
@@ -143,7 +156,7 @@ class LeaseBook:
         with self._lock:
             if now < self._renew_at:
                 return []
-            held = list(self._held.values())
+            held = self._list_leases()
             used = any(lease.renew_at <= now and (lease.encrypted or lease.decrypted) for lease in held)
             reports = _collect_uses(held) if used else []  # also of leases that ended since their last use
             for lease in held:
@@ -152,31 +165,51 @@ class LeaseBook:
             if used:
                 self._renew_at = now + AGAIN_S
                 return reports
-            times = (lease.renew_at if lease.renew_at > now else now + AGAIN_S for lease in self._held.values())
+            times = (lease.renew_at if lease.renew_at > now else now + AGAIN_S for lease in self._list_leases())
             self._renew_at = min(times, default=float("inf"))
             return []
 
-    def bar(self, name: str, now: float) -> None:
-        """Records that a key cannot be leased for the time being."""
-        self._barred[name] = now + BARRED_S
+    def refused(self, slot: Slot, error: QkmsError, now: float) -> None:
+        """Records the error of a request for a lease."""
+        with self._lock:
+            self._refusals.record(slot, error, now)
 
-    def barred(self, name: str, now: float) -> bool:
-        """Whether a key is to be used through the cluster without asking for a lease."""
-        return self._barred.get(name, now) > now
+    def should_ask(self, slot: Slot, now: float) -> bool:
+        """Whether a lease is neither held nor recently refused."""
+        with self._lock:
+            return self._find(*slot, now) is None and not self._refusals.bars(slot, now)
 
     def clear(self) -> list[tuple[Lease, Uses]]:
         """Drops all leases, and returns the uses that are not reported yet."""
         with self._lock:
-            held = list(self._held.values())
+            held = self._list_leases()
             self._held.clear()
+            self._unproven.clear()
             self._primary.clear()
             return _collect_uses(held)
 
+    def _list_leases(self) -> list[Lease]:
+        return [*self._held.values(), *self._unproven.values()]
+
+    def _get(self, slot: Slot) -> Lease | None:
+        return self._held.get(slot) or self._unproven.get(slot)
+
+    def _find(self, name: str, context: Context, version: int, now: float) -> Lease | None:
+        number = version or self._primary.get((name, context), 0)
+        lease = self._get((name, context, number))
+        return None if lease is None or lease.until <= now or (not version and lease.primary != number) else lease
+
+    def _keep(self, lease: Lease) -> None:
+        self._unproven.pop(lease.slot, None)
+        table, limit = (self._held, MAX_LEASES) if lease.is_proven else (self._unproven, MAX_UNPROVEN)
+        table[lease.slot] = lease
+        if len(table) > limit:
+            self._drop(next(iter(table.values())))
+
     def _drop(self, lease: Lease) -> None:
-        slot = (lease.name, lease.context, lease.version)
-        if self._held.get(slot) is not lease:
+        if self._get(lease.slot) is not lease:
             return
-        del self._held[slot]
+        del (self._held if lease.is_proven else self._unproven)[lease.slot]
         if self._primary.get((lease.name, lease.context)) == lease.version:
             del self._primary[lease.name, lease.context]
 

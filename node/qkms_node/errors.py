@@ -6,6 +6,8 @@ and what to do next. `api.errors` maps codes to gRPC statuses. No error contains
 
 from pathlib import Path
 
+from qkms.crypto.limits import FieldRefused
+
 
 class QkmsError(Exception):
     """A call failed or was refused.
@@ -48,3 +50,8 @@ class InvalidField(QkmsError):
         super().__init__(code, f"{field}: {problem}", None, **metadata)
         self.field = field
         self.problem = problem
+
+    @staticmethod
+    def of(refused: FieldRefused) -> "InvalidField":
+        """Converts the error of a check that the SDK shares."""
+        return InvalidField(refused.field, refused.problem, refused.code, **refused.metadata)

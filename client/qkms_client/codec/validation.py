@@ -4,13 +4,14 @@ Rules and principals that can match nothing: older nodes accept them. Oversized 
 rejects them before the node sees them, and names neither field nor limit.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from google.protobuf.message import Message
 
 from qkms.access_patterns import check_principal, find_errors
+from qkms.crypto import limits
 from qkms.v1 import crypto_pb2
-from qkms_client.errors import FieldViolation, InvalidField, PlaintextTooLarge, QkmsError
+from qkms_client.errors import BY_REASON, FieldViolation, InvalidField, QkmsError
 from qkms_client.types.access import Rule
 
 
@@ -43,32 +44,39 @@ def _build_error(field: str, problem: str) -> InvalidField:
     return InvalidField(f"{field}: {problem}", fields=(FieldViolation(field, problem),))
 
 
-MAX_DATA_BYTES = 65_536
 MAX_REQUEST_BYTES = 512 * 1024
 
-_DATA = frozenset({"plaintext", "additional_authenticated_data", "message", "digest", "data"})
+_CHECKS = {
+    **dict.fromkeys(("plaintext", limits.AAD, "message", "digest", "data"), limits.check_data),
+    "ciphertext": limits.check_ciphertext,
+}
 _OF_DATA = crypto_pb2.DESCRIPTOR.name
-"""The limit applies to those fields in this file only; `data` of a backup is not a caller's data."""
+"""The limits apply to those fields in this file only; `data` of a backup is not a caller's data."""
+_DECRYPTING = (crypto_pb2.DecryptRequest, crypto_pb2.RewrapRequest)
 
 
 def check_size(request: Message) -> None:
     """Raises PlaintextTooLarge or InvalidField, which names the field, its size and the limit."""
     whole = request.ByteSize()
-    if whole <= MAX_DATA_BYTES:
+    if whole <= limits.MAX_DATA_BYTES:
         return
-    sizes = {field.name: len(value) for field, value in request.ListFields() if isinstance(value, bytes)}
-    of_data = request.DESCRIPTOR.file.name == _OF_DATA
-    for name, size in sizes.items():
-        if of_data and name in _DATA and size > MAX_DATA_BYTES:
-            raise _too_large(name, size, MAX_DATA_BYTES)
+    values = {field.name: value for field, value in request.ListFields()}
+    try:
+        if request.DESCRIPTOR.file.name == _OF_DATA:
+            for name, value in values.items():
+                if name in _CHECKS and not (name == limits.AAD and isinstance(request, _DECRYPTING)):
+                    _CHECKS[name](name, value)
+            if isinstance(context := values.get("context"), Mapping):
+                limits.check_context(context)
+    except limits.FieldRefused as refused:
+        raise convert_refusal(refused) from None
     if whole > MAX_REQUEST_BYTES:
+        sizes = {name: len(value) for name, value in values.items() if isinstance(value, bytes)}
         name = max(sizes, key=lambda each: sizes[each], default="request")
-        raise _too_large(name, sizes.get(name, whole), MAX_REQUEST_BYTES)
+        raise convert_refusal(limits.refuse_size(name, sizes.get(name, whole), MAX_REQUEST_BYTES))
 
 
-def _too_large(field: str, size: int, limit: int) -> QkmsError:
-    problem = f"is {size} bytes, the limit is {limit}"
-    kind: type[QkmsError] = InvalidField
-    if field == "plaintext":
-        kind, problem = PlaintextTooLarge, f"{problem}; encrypt large data with a data key"
-    return kind(f"{field}: {problem}", metadata={"limit": str(limit)}, fields=(FieldViolation(field, problem),))
+def convert_refusal(refused: limits.FieldRefused) -> QkmsError:
+    """The error that a node returns for the same refusal."""
+    violation = FieldViolation(refused.field, refused.problem)
+    return BY_REASON[refused.code](str(refused), metadata=refused.metadata, fields=(violation,))

@@ -5,23 +5,26 @@ import secrets
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 
 from qkms import errors as c
 from qkms.crypto import ciphertext as wire
+from qkms.crypto import limits
 from qkms.v1.crypto_pb2 import LeaseKeyResponse
 from qkms_client import errors as e
 from qkms_client.batch import Item
+from qkms_client.codec.validation import convert_refusal
 from qkms_client.flows import crypto as flows
-from qkms_client.lease_book import Context, Lease, LeaseBook, Uses, context_of
+from qkms_client.lease_book import Lease, LeaseBook, Uses, context_of
 from qkms_client.sync.batch import BatchCalls
 from qkms_client.sync.crypto import CryptoCalls
+from qkms_client.transport.lease_refusals import Context, Slot
 from qkms_client.transport.retry import Verdict, verdict
 from qkms_client.types import Encrypted, Grade, Key
 from qkms_client.types.arguments import Octets, checked_calls
 from qkms_client.types.names import key_name
 from qkms_client.types.secret import Decrypted
 
-MAX_BYTES = 65_536
 RENEWAL_S = 5.0
 REPORT_S = 1.0
 """Time for the last report, while the client is being closed."""
@@ -40,9 +43,8 @@ class LeaseCalls(CryptoCalls, BatchCalls):
         `crypto.decrypt`. Otherwise, and whenever no lease is available, its methods call the cluster. Revoking the
         key or the permission ends the lease within the key's `max_staleness`.
         """
-        if self._leases is None:
-            self._leases = LeaseBook()
-        return LeasedKey(self, self._leases, key_name(key))
+        leases = self._leases or vars(self).setdefault("_leases", LeaseBook())  # atomic: all callers get one book
+        return LeasedKey(self, leases, key_name(key))
 
     def close(self) -> None:
         """Drops leased keys, ends all calls and watches, and closes all connections."""
@@ -69,21 +71,22 @@ class LeasedKey:
     def encrypt(
         self, plaintext: Octets, *, context: Mapping[str, str] | None = None, aad: Octets = b""
     ) -> Encrypted:
-        """Encrypts up to 65,536 bytes like `Client.encrypt`, in the same ciphertext format."""
-        if len(plaintext) > MAX_BYTES:
-            raise e.PlaintextTooLarge(
-                f"plaintext is {len(plaintext)} bytes, the limit is {MAX_BYTES}",
-                metadata={"limit": str(MAX_BYTES)},
-            )
-        begun = time.monotonic()
-        lease = self._lease(0, context_of(context), begun)
+        """Encrypts up to 65,536 bytes like `Client.encrypt`, with the same ciphertext format and errors."""
+        plaintext, aad, begun = bytes(plaintext), bytes(aad), time.monotonic()
+        try:
+            limits.check_data("plaintext", plaintext)
+            limits.check_data(limits.AAD, aad)
+            lease = self._lease(0, context_of(context), begun)
+        except limits.FieldRefused as refused:
+            raise convert_refusal(refused) from None
         if lease is None:
             return self._client.encrypt(
                 self.name, plaintext, context=context, aad=aad, timeout=self._remaining(begun)
             )
+        if not lease.is_proven:
+            self._leases.prove(lease)
         r = secrets.token_bytes(wire.RANDOM_BYTES)
-        data = lease.cipher.encrypt(lease.version, bytes(plaintext), bytes(aad), r)
-        return Encrypted(data, lease.version, lease.grade)
+        return Encrypted(lease.cipher.encrypt(lease.version, plaintext, aad, r), lease.version, lease.grade)
 
     def decrypt(
         self, ciphertext: Octets | Encrypted, *, context: Mapping[str, str] | None = None, aad: Octets = b""
@@ -92,43 +95,58 @@ class LeasedKey:
         data = ciphertext.ciphertext if isinstance(ciphertext, Encrypted) else bytes(ciphertext)
         begun = time.monotonic()
         try:
-            version = wire.ciphertext_version(data)
-            lease = self._lease(version, context_of(context), begun)
-            if lease is None:
-                return self._client.decrypt(
-                    self.name, data, context=context, aad=aad, timeout=self._remaining(begun)
-                )
-            return Decrypted(lease.cipher.decrypt(data, bytes(aad)), version)
-        except c.CiphertextMalformed as error:
-            raise e.CiphertextMalformed(f"ciphertext {error}") from None
+            limits.check_ciphertext("ciphertext", data)
+            version = _read_version(data, context, ciphertext.version if isinstance(ciphertext, Encrypted) else 0)
+            lease = self._lease(version, context_of(context), begun) if version else None
+        except limits.FieldRefused as refused:
+            raise convert_refusal(refused) from None
+        if lease is None:
+            return self._client.decrypt(
+                self.name, ciphertext, context=context, aad=aad, timeout=self._remaining(begun)
+            )
+        try:
+            plaintext = lease.cipher.decrypt(data, bytes(aad))
         except c.CiphertextRejected:
-            raise e.CiphertextRejected(
-                "ciphertext does not verify: it was altered, or key, context or authenticated data are wrong"
-            ) from None
+            raise convert_refusal(limits.refuse_unverified()) from None
+        if not lease.is_proven:
+            self._leases.prove(lease)
+        return Decrypted(plaintext, version)
 
     def _remaining(self, begun: float) -> float:
         """The rest of the time limit of a call that began then."""
         return begun + self._client.profile.timeout_s - time.monotonic()
 
     def _lease(self, version: int, context: Context, now: float) -> Lease | None:
-        """The lease for a version (0: the one to encrypt with); None if the cluster must be called."""
+        """The lease for a version (0: the one to encrypt with); None if the cluster must be called.
+
+        Raises FieldRefused.
+        """
         self._leases.follow(self._client.history)
         due = self._leases.due(now)
         if due:
             # Half of their time is left, so no caller waits for the response.
             self._client._run_in_background(lambda: self._renew(due, now))
         lease = self._leases.use(self.name, context, version, now)
-        if lease is not None or self._leases.barred(self.name, now):
+        if lease is not None:
             return lease
-        half = self._client.profile.timeout_s / 2  # The rest is for the call that follows a failure.
+        limits.check_context(dict(context))  # that of a lease is known to be valid
+        slot = self.name, context, version
+        if self._leases.should_ask(slot, now):
+            half = self._client.profile.timeout_s / 2  # The rest is for the call that follows a failure.
+            self._client._share(slot, partial(self._fetch, slot), now + half)
+        return self._leases.use(*slot, time.monotonic())
+
+    def _fetch(self, slot: Slot, timeout: float) -> None:
+        (name, context, version), begun = slot, time.monotonic()
+        if not self._leases.should_ask(slot, begun):  # another caller has just asked
+            return
         try:
-            response = self._client._run(flows.lease(self._client._rules, self.name, version, context, half))
-        except e.QkmsError:
+            response = self._client._run(flows.lease(self._client._rules, name, version, context, timeout))
+        except e.QkmsError as error:
             # The call that follows names the reason, if it concerns the caller.
-            self._leases.bar(self.name, now)
-            return None
-        self._leases.add(_build_lease(self.name, context, response, now))
-        return self._leases.use(self.name, context, version, time.monotonic())
+            self._leases.refused(slot, error, begun)
+        else:
+            self._leases.add(_build_lease(name, context, response, begun, is_proven=not version))
 
     def _renew(self, due: list[tuple[Lease, Uses]], begun: float) -> None:
         responses: list[LeaseKeyResponse | e.QkmsError]
@@ -143,7 +161,7 @@ class LeasedKey:
                 else:
                     self._leases.not_reported(lease, uses)
             elif response.key:
-                self._leases.add(_build_lease(lease.name, lease.context, response, begun))
+                self._leases.add(_build_lease(lease.name, lease.context, response, begun, lease.is_proven))
             else:
                 # A node of 0.1.0 has not compared the material: the lease ends, and the next use fetches the key.
                 confirmed = response.check_value == lease.check_value
@@ -151,7 +169,19 @@ class LeasedKey:
                 self._leases.renewed(lease, response.primary_version, begun, lifetime)
 
 
-def _build_lease(name: str, context: Context, response: LeaseKeyResponse, begun: float) -> Lease:
+def _read_version(ciphertext: bytes, context: Mapping[str, str] | None, given: int) -> int:
+    """The version in the header; 0 if the caller has `given` another, as for RSA-OAEP. Raises FieldRefused."""
+    try:
+        named = wire.ciphertext_version(ciphertext)
+    except c.CiphertextMalformed as error:
+        if given:
+            return 0
+        limits.check_context(context or {})  # as a node does first
+        raise limits.FieldRefused("ciphertext", str(error), error.code) from None
+    return named if given in (0, named) else 0
+
+
+def _build_lease(name: str, context: Context, response: LeaseKeyResponse, begun: float, is_proven: bool) -> Lease:
     lease = Lease(
         name,
         context,
@@ -163,6 +193,7 @@ def _build_lease(name: str, context: Context, response: LeaseKeyResponse, begun:
         begun,
         check_value=response.check_value,
         history=response.header.history,
+        is_proven=is_proven,
     )
     lease.extend(begun, response.lifetime.ToMilliseconds() / 1000)
     return lease

@@ -8,6 +8,7 @@ from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 
+from qkms.crypto import limits
 from qkms.key_ids import KEY_ID_RULE, is_basic, is_key_id
 from qkms.v1 import common_pb2
 from qkms_node.errors import InvalidField
@@ -19,11 +20,8 @@ _ADDRESS = re.compile(rf"(\[[0-9a-fA-F:.]+\]|{_LABEL}(?:\.{_LABEL})*\.?):([0-9]{
 _SAE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/-]{0,127}")
 _VERSION_NAME = re.compile(r"(keys/[^/]+)/versions/([1-9][0-9]{0,8})")
 
-MAX_CONTEXT_PAIRS = 32
-MAX_CONTEXT_BYTES = 256
-MAX_AAD_BYTES = 65_536
-MAX_MESSAGE_BYTES = 65_536
-MAX_CIPHERTEXT_BYTES = 131_072
+MAX_CONTEXT_PAIRS = limits.MAX_CONTEXT_PAIRS
+MAX_CONTEXT_BYTES = limits.MAX_CONTEXT_BYTES
 MAX_LABELS = 64
 MAX_PAGE = 1000
 DEFAULT_PAGE = 100
@@ -112,14 +110,11 @@ def context(value: Mapping[str, str]) -> dict[str, str]:
     """An encryption context within its limits."""
     if not value:
         return {}
-    if len(value) > MAX_CONTEXT_PAIRS:
-        raise InvalidField("context", f"has {len(value)} pairs; the maximum is {MAX_CONTEXT_PAIRS}")
     pairs = {name: value[name] for name in value}  # faster than `items` of a protobuf map
-    for name, text in pairs.items():
-        if not name:
-            raise InvalidField("context", "has a pair with an empty name")
-        if max(len(name.encode()), len(text.encode())) > MAX_CONTEXT_BYTES:
-            raise InvalidField("context", f"pair {name[:32]!r} has a name or value over {MAX_CONTEXT_BYTES} bytes")
+    try:
+        limits.check_context(pairs)
+    except limits.FieldRefused as error:
+        raise InvalidField.of(error) from None
     return pairs
 
 
@@ -135,17 +130,25 @@ def labels(value: Mapping[str, str]) -> dict[str, str]:
 
 def aad(value: bytes) -> bytes:
     """Additional authenticated data within its limit."""
-    return _bounded("additional_authenticated_data", value, MAX_AAD_BYTES)
+    return value and message(limits.AAD, value)
 
 
 def message(field: str, value: bytes) -> bytes:
     """Data to sign or authenticate, within its limit."""
-    return _bounded(field, value, MAX_MESSAGE_BYTES)
+    try:
+        limits.check_data(field, value)
+    except limits.FieldRefused as error:
+        raise InvalidField.of(error) from None
+    return value
 
 
 def ciphertext(field: str, value: bytes) -> bytes:
     """A ciphertext, signature or MAC within its limit."""
-    return _bounded(field, value, MAX_CIPHERTEXT_BYTES)
+    try:
+        limits.check_ciphertext(field, value)
+    except limits.FieldRefused as error:
+        raise InvalidField.of(error) from None
+    return value
 
 
 def estimate_page(request: Any) -> int:
@@ -212,12 +215,6 @@ def parse_consistency(message: common_pb2.Consistency, present: bool) -> Consist
     if level is Level.BOUNDED and message.HasField("max_staleness"):
         staleness_ms = milliseconds("consistency.max_staleness", message.max_staleness, 1, 3_600_000)
     return Consistency(level, message.revision, staleness_ms)
-
-
-def _bounded(field: str, value: bytes, limit: int) -> bytes:
-    if len(value) > limit:
-        raise InvalidField(field, f"has {len(value)} bytes; the maximum is {limit}")
-    return value
 
 
 def uuid_text(field: str, value: str) -> str:

@@ -9,6 +9,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from functools import cached_property
 
+from qkms.crypto import limits
 from qkms.crypto.ciphertext import RANDOM_BYTES, ciphertext_version
 from qkms.errors import CiphertextMalformed, CiphertextRejected
 from qkms_node.errors import InvalidField
@@ -29,7 +30,7 @@ from qkms_node.service.crypto.formats import (
 from qkms_node.service.keys.versions import Usable
 from qkms_node.service.ledger.freshness import Consistency
 
-MAX_BYTES = 65_536
+MAX_BYTES = limits.MAX_DATA_BYTES
 DATA_KEY_BYTES = 32
 NONCES_AT_ONCE, NONCES_S = 64, 0.004
 REWRAP_ADVICE = "; decrypt the data and encrypt it again with a context"
@@ -231,12 +232,7 @@ def require_unbound(algorithm: str, context: Context, aad: bytes) -> None:
 
 
 def refuse_size(size: int, limit: int) -> InvalidField:
-    return InvalidField(
-        "plaintext",
-        f"is {size} bytes, the limit is {limit}; encrypt large data under a data key",
-        code="PLAINTEXT_TOO_LARGE",
-        limit=limit,
-    )
+    return InvalidField.of(limits.refuse_size("plaintext", size, limit))
 
 
 def refuse_ciphertext(
@@ -246,10 +242,4 @@ def refuse_ciphertext(
     if isinstance(error, CiphertextMalformed):
         advice = "; if it begins with vault:vN:, use Vault's API" if key is not None and key.transit else ""
         return InvalidField("ciphertext", f"{error}{advice}", code="CIPHERTEXT_MALFORMED")
-    # The same error for altered data, a wrong context and wrong authenticated data:
-    # distinguishing them would create an oracle.
-    return InvalidField(
-        "ciphertext",
-        "does not verify: it was altered, or the key, the context or the authenticated data is wrong",
-        code="CIPHERTEXT_REJECTED",
-    )
+    return InvalidField.of(limits.refuse_unverified())

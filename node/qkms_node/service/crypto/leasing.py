@@ -85,13 +85,13 @@ class Leasing(KeyUseCases):
 
     def _lifetime_ms(self, key: KeyRecord) -> int:
         if not key.allow_leases:
-            raise _refused(key, "does not allow leases; an operator can change that with --allow-leases")
+            problem = "does not allow leases; an operator can change that with --allow-leases"
+            raise _refused(key, problem, setting="allow_leases")
         staleness_s = self._replica.status().staleness_s
         left_ms = 0 if staleness_s is None else key.max_staleness_ms - int(staleness_s * 1000)
         if left_ms <= 0:
-            raise _refused(
-                key, f"may be used for {key.max_staleness_ms} ms without a quorum, too short for a lease"
-            )
+            problem = f"may be used for {key.max_staleness_ms} ms without a quorum, too short for a lease"
+            raise _refused(key, problem, setting="max_staleness")
         return left_ms
 
 
@@ -112,5 +112,6 @@ def record_uses(encrypted: int, decrypted: int) -> None:
         known.uses = (("encrypted", encrypted), ("decrypted", decrypted))
 
 
-def _refused(key: KeyRecord, why: str) -> QkmsError:
-    return QkmsError("LEASE_REFUSED", f"keys/{key.key_id} {why}", name=f"keys/{key.key_id}")
+def _refused(key: KeyRecord, why: str, **metadata: str) -> QkmsError:
+    """`setting` in the metadata tells the SDK that no version or context of the key can be leased."""
+    return QkmsError("LEASE_REFUSED", f"keys/{key.key_id} {why}", None, name=f"keys/{key.key_id}", **metadata)

@@ -5,26 +5,24 @@ import random
 import pytest
 from google.protobuf.message import Message
 
+from qkms.crypto.limits import AAD, MAX_CIPHERTEXT_BYTES, MAX_DATA_BYTES
 from qkms.v1 import cluster_pb2
 from qkms.v1 import crypto_pb2 as pb
 from qkms_client import errors as e
 from qkms_client.batch import encrypt
-from qkms_client.codec.validation import MAX_DATA_BYTES, MAX_REQUEST_BYTES, check_size
+from qkms_client.codec.validation import MAX_REQUEST_BYTES, check_size
 from qkms_client.flows.restore import PART_BYTES
 from qkms_client.testing import MemoryServer
 from qkms_client.transport.call import Rules, call
 from qkms_client.transport.flow import Event, Pause
 from qkms_client.transport.methods import RevisionToken
 from qkms_client.transport.routing import Router
-from qkms_node.api.convert import fields
 from qkms_node.frontends import messages
-from qkms_node.service.crypto import encryption
 
 HUGE = bytes(10 * MAX_REQUEST_BYTES)
 
 
 def test_the_limits_match_the_nodes() -> None:
-    assert {fields.MAX_MESSAGE_BYTES, fields.MAX_AAD_BYTES, encryption.MAX_BYTES} == {MAX_DATA_BYTES}
     assert messages.MAX_MESSAGE_BYTES == MAX_REQUEST_BYTES
 
 
@@ -40,7 +38,8 @@ def test_the_limits_match_the_nodes() -> None:
         ),
         (pb.SignRequest(message=HUGE), "message", MAX_DATA_BYTES),
         (pb.MacRequest(data=HUGE), "data", MAX_DATA_BYTES),
-        (pb.DecryptRequest(ciphertext=HUGE), "ciphertext", MAX_REQUEST_BYTES),
+        (pb.DecryptRequest(ciphertext=HUGE), "ciphertext", MAX_CIPHERTEXT_BYTES),
+        (pb.DecryptRequest(additional_authenticated_data=HUGE), AAD, MAX_REQUEST_BYTES),
     ],
 )
 def test_nothing_is_sent(request_: Message, field: str, limit: int) -> None:
