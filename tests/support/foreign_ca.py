@@ -50,10 +50,12 @@ class ForeignCa:
         self.chain = [self.certificate, *parent.chain] if parent else []
         self.pem = to_pem([self.certificate])
 
-    def issue(self, *uris, common_name="", key=None, extensions=(), begin=timedelta(seconds=-10), end=HOUR):
+    def issue(
+        self, *uris, common_name="", subject=None, key=None, extensions=(), begin=timedelta(seconds=-10), end=HOUR
+    ):
         key = key or ec.generate_private_key(ec.SECP256R1())
         names = [x509.SubjectAlternativeName(map(x509.UniformResourceIdentifier, uris))] if uris else []
-        subject = build_name(common_name) if common_name else x509.Name([])
+        subject = subject or (build_name(common_name) if common_name else x509.Name([]))
         return Svid([self._sign(key, subject, [*names, *extensions], begin, end), *self.chain], key)
 
     def _sign(self, key, subject, extensions, begin, end):

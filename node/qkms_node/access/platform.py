@@ -6,7 +6,7 @@ that concerns no key is refused until it is listed here.
 """
 
 from qkms.access_patterns import KEY_ACTIONS, PAIR_ACTIONS
-from qkms_node.access.policy import Decision, Reason
+from qkms_node.access.policy import Decision, Explanation, Reason
 from qkms_node.errors import QkmsError
 
 RULE = "platform identity"
@@ -23,6 +23,13 @@ WORKLOAD_ACTIONS = (KEY_ACTIONS | PAIR_ACTIONS).union(
 def is_administration(action: str, decision: Decision) -> bool:
     """Whether a platform identity must be refused, whatever the decision of the rules is."""
     return action not in WORKLOAD_ACTIONS or decision.reason is Reason.ADMIN
+
+
+def confine(action: str, explanation: Explanation) -> Explanation:
+    """Corrects the explanation of the rules for a principal in a foreign trust domain."""
+    if not is_administration(action, explanation.decision):
+        return explanation
+    return Explanation(Decision(False, Reason.PLATFORM, RULE), explanation.considered)
 
 
 def refuse_administration(principal: str, platform: str, action: str) -> QkmsError:

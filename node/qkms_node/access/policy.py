@@ -148,6 +148,7 @@ class Reason(Enum):
     GRANTED = "a grant allows it, and its grantor may do it"
     DEFAULT = "every principal may log in and renew its own credentials unless a rule denies it"
     NO_RULE = "no rule allows it"
+    PLATFORM = "a workload of a foreign trust domain never administers"
 
 
 @dataclass(frozen=True)

@@ -109,7 +109,9 @@ def describe_refusal(certificate: CertificateId, record: RevocationRecord) -> st
     """Tells the owner of a revoked certificate what to do. The reason is for operators only."""
     if record is LOGIN_ENDED:
         return f"an operator has deleted {certificate.platform}, or revoked its logins; log in again"
-    remedy = "log in with a new token" if certificate.generation else "ask an operator for a new one"
+    remedy = "get a new one from its own CA" if certificate.platform else "ask an operator for a new one"
+    if certificate.generation:
+        remedy = "log in with a new token"
     return f"{_describe(certificate, record)}; {remedy}"
 
 

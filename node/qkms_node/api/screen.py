@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import replace
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from qkms.tls import Chain
 from qkms_node.access.revocations import RevocationCheck, describe_refusal, identify_chain
@@ -34,8 +34,8 @@ class Screen:
             certificate = identify_chain(chain, caller.principal)
         except ValueError:
             return replace(caller, principal="", problem="your certificate cannot be read")
-        if platform := read_platform(chain):
-            certificate = structs.replace(certificate, platform=platform)
+        if platform := read_platform(chain):  # even if its subject looks like that of a login
+            certificate = structs.replace(certificate, platform=platform, generation=UNSET)
         if certificate.platform and caller.principal.startswith(self._nodes):
             return replace(caller, principal="", problem="a platform identity cannot have the name of a node")
         if certificate.platform:  # not for the inventory: such certificates are many, and short-lived

@@ -133,7 +133,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
 
     vault = config.integrations.vault
     client_cas = TrustedCas(vault.client_ca) if vault and vault.client_ca else frozenset[str]()
-    access = Access(guard, store, proposer, freshness)
+    access = Access(guard, store, proposer, freshness, [domain.name for domain in config.tls.trust_domains])
     domain_cas = {
         TRUST_DOMAINS + domain.name: TrustedCas(domain.ca, lambda path: read_bundle(path).pem)
         for domain in config.tls.trust_domains

@@ -5,7 +5,7 @@ for administrators. To create a grant, a caller needs `grants.create` on its key
 permission that it delegates. If the grantor later loses a permission, the grant loses it too.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from heapq import nsmallest
 from itertools import islice
@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from qkms_node.access.guard import Guard
 from qkms_node.access.key_warnings import check_capitals, list_capitalized
+from qkms_node.access.platform import confine
 from qkms_node.access.policy import Call, Explanation
 from qkms_node.errors import QkmsError
 from qkms_node.ledger.access.quotas import sessions_of
@@ -44,7 +45,15 @@ class TenantView:
 class Access:
     """Manages policies, roles, tenants, issuers and grants, and explains why a call is allowed or denied."""
 
-    def __init__(self, guard: Guard, store: LedgerStore, proposer: Proposer, freshness: Freshness) -> None:
+    def __init__(
+        self,
+        guard: Guard,
+        store: LedgerStore,
+        proposer: Proposer,
+        freshness: Freshness,
+        trust_domains: Iterable[str] = (),
+    ) -> None:
+        self._foreign = tuple(f"spiffe://{name}/" for name in trust_domains)
         self._guard = guard
         self._store = store
         self._proposer = proposer
@@ -162,7 +171,8 @@ class Access:
     async def explain(self, principal: str, call: Call, wanted: Consistency) -> Explanation:
         """Explains which rule decides a call, and why."""
         await admit(self._guard, self._freshness, wanted, principal, "policies.explain")
-        return self._guard.explain(call)
+        found = self._guard.explain(call)
+        return confine(call.action, found) if call.principal.startswith(self._foreign) else found
 
     def select_allowed(self, principal: str, wanted: list[tuple[str, str]]) -> set[tuple[str, str]]:
         """Returns those pairs of action and key_id that are allowed; a caller could find that out by trying."""

@@ -12,6 +12,7 @@ from uuid import uuid4
 import grpc.aio
 import httpx
 import pytest
+from cryptography import x509
 
 from eventually import eventually
 from foreign_ca import DOMAIN, HOUR, WORKLOAD, ForeignCa
@@ -27,6 +28,7 @@ from qkms_client import AsyncClient, CertificateSelector, Profile, errors
 from qkms_client.transport.renewal import renew
 from qkms_dev.cluster.waits import patient
 from qkms_node.config.sections import TrustDomain
+from qkms_node.pki.logins import MARK, read_login
 
 LISTENERS = ("rpc", "crypto", "vault", "kmip", "metrics")
 
@@ -144,12 +146,27 @@ async def test_workload_never_administers(site):
                 await enrol_pb2_grpc.EnrolServiceStub(channel).RenewCertificate(
                     enrol_pb2.RenewCertificateRequest()
                 )
+    for name, action, allowed in (
+        (WORKLOAD, "keys.list", True),
+        (WORKLOAD, "roles.create", False),
+        (ALICE.uri, "roles.create", True),
+    ):
+        assert (await site.front.admin.explain_policy(name, action)).allowed is allowed
     token = await site.log_in(svid)
     child = (await site.use(token, "auth/token/create", "POST")).json()["auth"]["client_token"]
     for each in (token, child):
         assert (await site.use(each)).status_code == 200
         assert "is a platform identity" in (await site.use(each, "auth/token/accessors", "LIST")).text
     assert (await site.use(site.front.token, "auth/token/accessors", "LIST")).status_code == 200
+
+
+async def test_foreign_ca_cannot_pass_a_certificate_off_as_a_login(site):
+    subject = x509.Name.from_rfc4514_string(f"2.5.4.44=999999,OU=k8s,O={MARK}")
+    svid = site.ca.issue(WORKLOAD, subject=subject)
+    assert read_login(svid.der[0]) == ("k8s", 999999)
+    async with AsyncClient(site.profile(svid)) as client:
+        with pytest.raises(errors.PermissionDenied, match=f"platform identity of trustDomains/{DOMAIN}"):
+            await client.rotate_root()
 
 
 async def test_removed_ca_ends_connections_streams_and_tokens(site):
