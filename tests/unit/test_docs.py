@@ -27,6 +27,7 @@ LINK = re.compile(r"\]\(([^)#\s]*)[^)]*\)")
 NOT_OURS = (
     *("var/*", "dist/", "site/", "raft-traffic/"),  # made by make and by chaos runs
     "google/*",  # in other repositories
+    "qkms.invalid",  # the prefix of Go packages
     "qkms.disk",  # a service of the health check
     *("qkms.dev", "qkms.example*", "qkms.cdx.json"),  # host and file names
 )

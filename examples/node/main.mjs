@@ -1,0 +1,127 @@
+// Creates a key and encrypts with it, over mutual TLS and with failover. docs/develop/grpc.md has the commands.
+import { randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+import tls from "node:tls";
+import { fileURLToPath } from "node:url";
+import { parseArgs } from "node:util";
+
+import grpc from "@grpc/grpc-js";
+import protoLoader from "@grpc/proto-loader";
+
+const ATTEMPT_MS = 5000;
+// After these errors, and after a connection fails during a call (""), a mutation may have taken effect.
+const UNCERTAIN = ["", "OUTCOME_UNKNOWN", "DEADLINE_EXCEEDED", "SHUTTING_DOWN", "INTERNAL"];
+// These refusals come before the node looks up the request id, so they say nothing about earlier attempts.
+const INCONCLUSIVE = ["PERMISSION_DENIED", "LEDGER_FULL", "AUDIT_KEY_UNKNOWN", "INTERNAL"];
+
+const protos = protoLoader.loadSync(["qkms/v1/crypto.proto", "qkms/v1/key.proto", "google/rpc/error_details.proto"], {
+  includeDirs: [fileURLToPath(new URL("../../build/protos", import.meta.url))],
+  longs: String,
+  enums: String,
+  defaults: true,
+});
+
+class OutcomeUnknown extends Error {}
+
+// Replaces the check of the host name, so it repeats that. The CA also certifies services and KMEs.
+function requireNode(host, certificate) {
+  const uris = (certificate.subjectaltname ?? "").split(", ").filter((name) => name.startsWith("URI:"));
+  if (uris.length !== 1 || !/^URI:spiffe:\/\/[^/]+\/node\/[^/]+$/.test(uris[0])) {
+    return new Error(`the server is not a node: its certificate names [${uris}]`);
+  }
+  return tls.checkServerIdentity(host, certificate);
+}
+
+// An error without a reason comes from the connection, not from a node.
+function readDetails(error) {
+  const [status] = error.metadata?.get("grpc-status-details-bin") ?? [];
+  const details = status ? protos["google.rpc.Status"].deserialize(status).details : [];
+  const find = (type) => {
+    const detail = details.find((one) => one.type_url.endsWith(`/${type}`));
+    return detail && protos[type].deserialize(detail.value);
+  };
+  const info = find("google.rpc.ErrorInfo");
+  const delay = find("google.rpc.RetryInfo")?.retryDelay;
+  const { reason, metadata } = info?.domain === "qkms" ? info : { reason: "", metadata: {} };
+  return { reason, metadata, retryMs: delay ? delay.seconds * 1000 + delay.nanos / 1e6 : undefined };
+}
+
+class Cluster {
+  constructor(addresses, caFile, certificateFile, keyFile) {
+    const [ca, key, certificate] = [caFile, keyFile, certificateFile].map((file) => readFileSync(file));
+    const credentials = grpc.credentials.createSsl(ca, key, certificate, { checkServerIdentity: requireNode });
+    const options = { "grpc.enable_http_proxy": 0, "grpc.service_config_disable_resolution": 1 };
+    this.nodes = new Map(addresses.map((address) => [address, new grpc.Client(address, credentials, options)]));
+  }
+
+  // Sends the same request, and so the same request id, to one node after another until the deadline.
+  async call(service, method, request, deadline) {
+    let unknown = false;
+    let last = new Error("the deadline has passed");
+    rounds: for (let pause = 100; Date.now() < deadline; pause = Math.min(2 * pause, 2000)) {
+      let wait = pause;
+      for (const untried = [...this.nodes.keys()]; untried.length && Date.now() < deadline; ) {
+        const address = untried.shift();
+        try {
+          return await this.#attempt(address, protos[`qkms.v1.${service}`][method], request, deadline);
+        } catch (error) {
+          const { reason, metadata, retryMs } = readDetails(error);
+          last = Object.assign(new Error(`${address}: ${reason}: ${error.details}`), { reason, metadata });
+          // If grpc-js rewords this message, the call counts as sent, which is the safe side.
+          const sent = !error.details?.startsWith("No connection established");
+          unknown ||= sent && UNCERTAIN.includes(reason);
+          const transient = [grpc.status.UNAVAILABLE, grpc.status.DEADLINE_EXCEEDED].includes(error.code);
+          if (reason && retryMs === undefined && !transient) {
+            unknown &&= INCONCLUSIVE.includes(reason);
+            break rounds;
+          }
+          console.error(`retrying after ${last.message}`);
+          wait = Math.max(wait, retryMs ?? 0);
+          const leader = untried.indexOf(metadata.leader_address);
+          if (leader > 0) untried.unshift(...untried.splice(leader, 1));
+        }
+      }
+      await sleep(Math.max(0, Math.min(wait + Math.random() * pause, deadline - Date.now())));
+    }
+    if (unknown && request.requestId) {
+      throw new OutcomeUnknown(`outcome unknown, retry with the request id ${request.requestId}: ${last.message}`);
+    }
+    throw last;
+  }
+
+  #attempt(address, { path, requestSerialize, responseDeserialize }, request, deadline) {
+    const options = { deadline: Math.min(deadline, Date.now() + ATTEMPT_MS) };
+    return new Promise((resolve, reject) => {
+      const settle = (error, response) => (error ? reject(error) : resolve(response));
+      this.nodes.get(address).makeUnaryRequest(path, requestSerialize, responseDeserialize, request, options, settle);
+    });
+  }
+
+  close() {
+    this.nodes.forEach((node) => node.close());
+  }
+}
+
+const names = ["nodes", "ca", "certificate", "private-key", "key", "request-id", "timeout"];
+const { values } = parseArgs({ options: Object.fromEntries(names.map((name) => [name, { type: "string" }])) });
+const cluster = new Cluster(values.nodes.split(","), values.ca, values.certificate, values["private-key"]);
+const deadline = Date.now() + 1000 * (values.timeout ?? 30);
+try {
+  const creation = { requestId: values["request-id"] ?? randomUUID(), keyId: values.key, algorithm: "AES_256_GCM" };
+  const { key, header, replayed } = await cluster.call("KeyService", "CreateKey", creation, deadline);
+  console.log(`created ${key.name}, replayed: ${replayed}`);
+
+  // Any node waits for the new key. Later calls leave this out, so that the key's max_staleness applies.
+  const consistency = { level: "AT_LEAST", revision: header.revision };
+  const common = { name: key.name, context: { tenant: "acme" }, consistency };
+  const encryption = { ...common, plaintext: Buffer.from("hello") };
+  const { ciphertext } = await cluster.call("CryptoService", "Encrypt", encryption, deadline);
+  const { plaintext } = await cluster.call("CryptoService", "Decrypt", { ...common, ciphertext }, deadline);
+  console.log(`decrypted ${plaintext}`);
+} catch (error) {
+  console.error(error.message);
+  process.exitCode = error instanceof OutcomeUnknown ? 5 : 1;
+} finally {
+  cluster.close();
+}

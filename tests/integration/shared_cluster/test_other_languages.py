@@ -1,0 +1,203 @@
+"""The examples in Go and Node.js work as docs/develop/grpc.md shows, and protoc generates Java."""
+
+import os
+import re
+import shutil
+import subprocess
+import uuid
+import zipfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import grpc
+import pytest
+from google.rpc import status_pb2
+
+from qkms.addresses import split_address
+from qkms.pki.development import Identity
+from qkms.v1 import key_pb2_grpc
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+from qkms_node.api.errors import DETAILS_KEY, rich_status, status_code
+from qkms_node.errors import QkmsError
+from wiretap import X25519MLKEM768, Wiretap, negotiated_group
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+ROOT = Path(__file__).parents[3]
+PREPARE, *BLOCKS = re.findall(r"```bash\n(.*?)```", (ROOT / "docs/develop/grpc.md").read_text(), re.DOTALL)
+EXAMPLES = dict(zip(("go", "node"), BLOCKS, strict=True))
+PATH = f"{os.environ['PATH']}:{ROOT / '.tools/bin'}"
+
+
+def require(*programs):
+    if missing := [name for name in programs if not shutil.which(name, path=PATH)]:
+        pytest.skip(f"needs {', '.join(missing)}: make test-tools")
+
+
+def run(*command, folder=ROOT, status=0):
+    environment = os.environ | {"PATH": PATH}
+    done = subprocess.run(
+        command, cwd=folder, env=environment, capture_output=True, text=True, timeout=patient(150)
+    )
+    assert done.returncode == status, done.stdout + done.stderr
+    return done
+
+
+class Example:
+    """An example, built by the documented commands in a folder that looks like a checkout with `make up`."""
+
+    def __init__(self, language, folder, world):
+        self.language, self._folder = language, folder
+        made = shutil.ignore_patterns("node_modules", "bin", "qkms")
+        shutil.copytree(ROOT / "examples" / language, folder / "examples" / language, ignore=made)
+        (folder / "var").mkdir()
+        (folder / "var/cluster").symlink_to(world.cluster.layout.folder)
+        make = f'make() {{ command make -s -C "{ROOT}" -o .venv/.synced PROTOS="$PWD/build/protos" "$@"; }}\n'
+        self.printed = run("bash", "-ec", make + PREPARE + EXAMPLES[language], folder=folder).stdout
+
+    def run(self, *options, nodes=None, status=0):
+        """Repeats the last documented command; later options replace earlier ones."""
+        enter, *_, last = EXAMPLES[self.language].splitlines()
+        script = f'{PREPARE.replace("make protos", "")}{enter}\n{last} "$@"'
+        options += ("--nodes", ",".join(nodes)) if nodes else ()
+        return run("bash", "-ec", script, "bash", *options, folder=self._folder, status=status)
+
+
+@pytest.fixture(scope="module", params=EXAMPLES)
+def example(request, lasting, tmp_path_factory):
+    require(*{"go": ("go", "protoc"), "node": ("node", "npm")}[request.param])
+    lasting.cluster.start_members([one for one in lasting.nodes if not lasting.cluster.member(one).running])
+    return Example(request.param, tmp_path_factory.mktemp(request.param), lasting)
+
+
+class StandIn(key_pb2_grpc.KeyServiceServicer):
+    """A server that fails every CreateKey with `error`, or without details; after `forward`, if there is one."""
+
+    def __init__(self, error, forward):
+        self.address = f"127.0.0.1:{free_ports(1)[0]}"
+        self.request_ids = []
+        self._error, self._forward = error, forward
+
+    def CreateKey(self, request, context):  # noqa: N802
+        self.request_ids.append(request.request_id)
+        if self._forward:
+            self._forward(request)
+        if self._error:
+            context.set_trailing_metadata([(DETAILS_KEY, rich_status(self._error))])
+        context.abort(status_code(self._error) if self._error else grpc.StatusCode.UNAVAILABLE, "failed")
+
+
+@pytest.fixture
+def stand_in(healthy):
+    with ExitStack() as stack:
+
+        def start(error=None, forward=None, identity=Identity("node", "stand-in"), host="127.0.0.1"):  # noqa: B008
+            files = healthy.cluster.authority.issue(identity, addresses=(host,))
+            pair = (files.private_key.read_bytes(), files.certificate.read_bytes())
+            servicer, server = StandIn(error, forward), grpc.server(stack.enter_context(ThreadPoolExecutor()))
+            key_pb2_grpc.add_KeyServiceServicer_to_server(servicer, server)
+            credentials = grpc.ssl_server_credentials([pair], files.ca.read_bytes(), require_client_auth=True)
+            server.add_secure_port(servicer.address, credentials)
+            server.start()
+            stack.callback(lambda: server.stop(0).wait())
+            return servicer
+
+        yield start
+
+
+@pytest.fixture
+def nodes(healthy):
+    return [healthy.cluster.network.rpc(node) for node in healthy.nodes]
+
+
+def test_the_documented_commands_work(example):
+    assert example.printed.endswith(f"created keys/from-{example.language}, replayed: false\ndecrypted hello\n")
+
+
+def test_a_request_id_has_one_effect_while_the_first_node_is_stopped(example, healthy, nodes, new_key_id):
+    healthy.cluster.member("node-1").kill()
+    key, request_id = new_key_id(), str(uuid.uuid4())
+    for replayed in ("false", "true"):
+        done = example.run("--key", key, "--request-id", request_id)
+        assert done.stderr.startswith(f"retrying after {nodes[0]}")
+        assert done.stdout.endswith("decrypted hello\n")
+        # During an election, the first run may have to repeat its own request.
+        assert f"replayed: {replayed}" in done.stdout or "OUTCOME_UNKNOWN" in done.stderr
+    assert len(healthy.payments.list_versions(key)) == 1
+    assert "KEY_EXISTS" in example.run("--key", key, status=1).stderr
+
+
+def test_a_lost_response_is_retried_with_the_same_request_id(example, stand_in, nodes, channel_to, new_key_id):
+    lossy = stand_in(forward=key_pb2_grpc.KeyServiceStub(channel_to("node-1")).CreateKey)
+    assert "replayed: true" in example.run("--key", new_key_id(), nodes=[lossy.address, *nodes]).stdout
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "status"),
+    [
+        ("OUTCOME_UNKNOWN", "PERMISSION_DENIED", 5),
+        (None, "PERMISSION_DENIED", 5),
+        ("OUTCOME_UNKNOWN", "NO_QUORUM", 5),
+        ("OUTCOME_UNKNOWN", "KEY_EXISTS", 1),
+        ("NO_QUORUM", "PERMISSION_DENIED", 1),
+    ],
+)
+def test_an_outcome_is_unknown_until_a_refusal_settles_it(first, second, status, example, stand_in):
+    servers = [stand_in(code and QkmsError(code, "failed")) for code in (first, second)]
+    done = example.run("--timeout", "3", nodes=[one.address for one in servers], status=status)
+    [request_id] = {*servers[0].request_ids, *servers[1].request_ids}
+    assert (request_id in done.stderr) == (status == 5)
+
+
+def test_without_a_connection_the_outcome_is_known(example):
+    example.run("--timeout", "1", nodes=[f"127.0.0.1:{free_ports(1)[0]}"], status=1)
+
+
+def test_the_leader_is_tried_next_if_its_address_is_known(example, stand_in):
+    skipped, foreign = stand_in(), stand_in()
+    last = stand_in(QkmsError("KEY_EXISTS", "failed"))
+    leader = stand_in(QkmsError("NO_QUORUM", "failed", 0.1, leader_address=foreign.address))
+    first = stand_in(QkmsError("NO_QUORUM", "failed", 0.1, leader_address=leader.address))
+    example.run(nodes=[one.address for one in (first, last, leader, skipped)], status=1)
+    assert [len(one.request_ids) for one in (first, leader, last, skipped, foreign)] == [1, 1, 1, 0, 0]
+
+
+def test_retries_wait_for_the_retry_delay(example, stand_in):
+    limited = stand_in(QkmsError("RATE_LIMITED", "failed", 60))
+    assert "retrying after" in example.run("--timeout", "3", nodes=[limited.address], status=1).stderr
+    assert len(limited.request_ids) == 1
+
+
+def test_nothing_is_sent_to_a_kme_or_to_the_node_of_another_host(example, stand_in, nodes, new_key_id):
+    kme = stand_in(identity=Identity("kme", "stand-in"))
+    elsewhere = stand_in(identity=Identity("node", "elsewhere"), host="127.0.0.2")
+    done = example.run("--key", new_key_id(), nodes=[kme.address, elsewhere.address, *nodes])
+    assert "the server is not a node" in done.stderr
+    assert kme.request_ids == elsewhere.request_ids == []
+
+
+def test_tls_is_hybrid_where_the_page_says_so(example, nodes, new_key_id):
+    with Wiretap(split_address(nodes[0])) as tap:
+        example.run("--key", new_key_id(), nodes=[tap.address])
+    expected = True
+    if example.language == "node":
+        expected = tuple(map(int, re.findall(r"\d+", run("node", "-p", "process.versions.openssl").stdout))) >= (
+            3,
+            5,
+        )
+    assert (negotiated_group(tap.recordings[0].from_server) == X25519MLKEM768) == expected
+
+
+def test_the_wheel_generates_a_java_class_per_message(tmp_path):
+    require("protoc")
+    run(shutil.which("uv", path=PATH), "build", "--wheel", "--out-dir", tmp_path)
+    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
+        wheel.extractall(tmp_path)
+    sources = [path.relative_to(tmp_path) for path in tmp_path.glob("qkms/*/*.proto")]
+    assert len(sources) == len(list(ROOT.glob("proto/qkms/*/*.proto")))
+    (tmp_path / "java").mkdir()
+    common = Path(status_pb2.__file__).parents[2]
+    run("protoc", "-I.", f"-I{common}", "--java_out=java", *sources, folder=tmp_path)
+    assert (tmp_path / "java/qkms/v1/EncryptRequest.java").exists()
