@@ -25,9 +25,9 @@ from typing import Any
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PublicKey
 
 from qkms.crypto import labels
-from qkms.crypto.post_quantum import load_mldsa65_public
 
 HEAD_BYTES = 32
 KEY_ID_BYTES = 16
@@ -189,7 +189,7 @@ def signed_by(key: AuditPublicKey, cluster_id: str, signed: SignedHead) -> bool:
             return False
         data = statement(cluster_id, signed.node_id, signed.key_id, signed.head)
         Ed25519PublicKey.from_public_bytes(key.ed25519).verify(signed.ed25519_signature, data)
-        load_mldsa65_public(key.mldsa65).verify(signed.mldsa65_signature, data)
+        MLDSA65PublicKey.from_public_bytes(key.mldsa65).verify(signed.mldsa65_signature, data)
     except (InvalidSignature, ValueError):
         return False
     return True

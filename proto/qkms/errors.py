@@ -59,10 +59,3 @@ class CiphertextRejected(CryptoError):
     """A ciphertext cannot be authenticated: it was altered, or made with another key, context or AAD."""
 
     code = "CIPHERTEXT_REJECTED"
-
-
-class LibraryTooOld(ImportError):
-    """The operation needs a newer release of a library; the message says what to install.
-
-    Not a CryptoError, so that no caller mistakes it for a verdict on its input.
-    """

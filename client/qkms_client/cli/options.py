@@ -52,7 +52,7 @@ class Settings:
         return profile if self.timeout is None else dataclasses.replace(profile, timeout_s=self.timeout)
 
 
-class ConsistencyType(click.ParamType["Consistency"]):
+class ConsistencyType(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.4
     """`linearizable`, `stale-ok`, `at-least:REVISION` or `bounded:DURATION`."""
 
     name = "level"
@@ -136,7 +136,7 @@ def warn_about_lists(ctx: click.Context, param: click.Parameter, values: tuple[s
     return values
 
 
-class FileName(click.ParamType[str]):
+class FileName(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.4
     """A file name, or "-". Unlike other text, it may be any bytes."""
 
     name = "file"

@@ -8,6 +8,7 @@ import base64
 
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PublicKey, MLDSA65PublicKey, MLDSA87PublicKey
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.hazmat.primitives.serialization import load_der_public_key
@@ -31,12 +32,6 @@ _USES = {
     "ML_DSA_65": {"use": "sig", "alg": "ML-DSA-65", "kty": "AKP"},
     "ML_DSA_87": {"use": "sig", "alg": "ML-DSA-87", "kty": "AKP"},
 }
-# SubjectPublicKeyInfo (RFC 9881) is a constant header, followed by the key of this many bytes.
-_MLDSA = {
-    "ML_DSA_44": ("30820532300b06096086480165030403110382052100", 1312),
-    "ML_DSA_65": ("308207b2300b0609608648016503040312038207a100", 1952),
-    "ML_DSA_87": ("30820a32300b060960864801650304031303820a2100", 2592),
-}
 
 
 def to_jwk(algorithm: str, spki: bytes, kid: str) -> dict[str, str]:
@@ -46,16 +41,7 @@ def to_jwk(algorithm: str, spki: bytes, kid: str) -> dict[str, str]:
     """
     if algorithm not in _USES:
         raise ValueError(f"{algorithm} has no JWK form; these algorithms have one: {', '.join(_USES)}")
-    numbers = _read_mldsa(algorithm, spki) if algorithm in _MLDSA else _numbers(spki)
-    return {"kid": kid, **_USES[algorithm], **numbers}
-
-
-def _read_mldsa(algorithm: str, spki: bytes) -> dict[str, str]:
-    """Does without `cryptography`, whose older releases cannot load these keys."""
-    header, size = _MLDSA[algorithm]
-    if spki[:-size] != bytes.fromhex(header):
-        raise AnswerNotUnderstood("the public key in the response does not match its algorithm")
-    return {"pub": _text(spki[-size:])}
+    return {"kid": kid, **_USES[algorithm], **_numbers(spki)}
 
 
 def load_public_key(spki: bytes) -> PublicKeyTypes:
@@ -76,6 +62,8 @@ def _numbers(spki: bytes) -> dict[str, str]:
             return {name: _text(_shortest(number)) for name, number in (("n", numbers.n), ("e", numbers.e))}
         case Ed25519PublicKey() as key:
             return {"x": _text(key.public_bytes_raw())}
+        case MLDSA44PublicKey() | MLDSA65PublicKey() | MLDSA87PublicKey() as key:
+            return {"pub": _text(key.public_bytes_raw())}
         case _:
             raise AnswerNotUnderstood("the public key in the response does not match its algorithm")
 

@@ -14,7 +14,7 @@ from qkms.durations import UNIT_SECONDS, describe_duration, parse_duration
 from qkms.fs.redaction import redact
 
 
-class Duration(click.ParamType[float]):
+class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.4
     """A duration such as 90s or P30D. The value, its limits and a bare number are in `unit`."""
 
     name = "duration"

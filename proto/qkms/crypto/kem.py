@@ -8,16 +8,12 @@ Private keys are not wiped: the library's key objects do not support it.
 """
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PrivateKey, MLKEM768PublicKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
-from qkms.crypto.post_quantum import generate_mlkem768, load_mlkem768_public, load_mlkem768_seed
 from qkms.errors import KemRejected as KemRejected
 from qkms.redacted import Redacted
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PrivateKey
 
 MLKEM_PUBLIC_BYTES = 1184
 MLKEM_CIPHERTEXT_BYTES = 1088
@@ -60,7 +56,7 @@ class SharedSecrets(Redacted):
 class HybridPrivateKey(Redacted):
     """A private key for both algorithms; `public` is its public key."""
 
-    def __init__(self, mlkem: "MLKEM768PrivateKey", x25519: X25519PrivateKey) -> None:
+    def __init__(self, mlkem: MLKEM768PrivateKey, x25519: X25519PrivateKey) -> None:
         self._mlkem = mlkem
         self._x25519 = x25519
         self.public = HybridPublicKey(
@@ -70,14 +66,14 @@ class HybridPrivateKey(Redacted):
     @classmethod
     def generate(cls) -> "HybridPrivateKey":
         """Generates a new key pair for each algorithm."""
-        return cls(generate_mlkem768(), X25519PrivateKey.generate())
+        return cls(MLKEM768PrivateKey.generate(), X25519PrivateKey.generate())
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "HybridPrivateKey":
         """The inverse of `to_bytes`. Raises KemRejected."""
         _require_size("private key", data, MLKEM_SEED_BYTES + X25519_BYTES)
         return cls(
-            load_mlkem768_seed(data[:MLKEM_SEED_BYTES]),
+            MLKEM768PrivateKey.from_seed_bytes(data[:MLKEM_SEED_BYTES]),
             X25519PrivateKey.from_private_bytes(data[MLKEM_SEED_BYTES:]),
         )
 
@@ -100,7 +96,7 @@ def encapsulate(public: HybridPublicKey) -> tuple[HybridCiphertext, SharedSecret
     Raises KemRejected for an invalid key.
     """
     try:
-        mlkem = load_mlkem768_public(public.mlkem)
+        mlkem = MLKEM768PublicKey.from_public_bytes(public.mlkem)
     except ValueError as error:
         raise KemRejected(
             "the ML-KEM-768 encapsulation key has a coefficient out of range (FIPS 203, 7.2)"

@@ -24,9 +24,9 @@ material is a bytes object and cannot be wiped.
 import hashlib
 from collections.abc import Mapping
 from enum import IntEnum
-from typing import TYPE_CHECKING
 
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PrivateKey, MLKEM768PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA1, SHA224, SHA256, SHA384, SHA512, HashAlgorithm
 from cryptography.hazmat.primitives.keywrap import (
@@ -46,13 +46,9 @@ from cryptography.hazmat.primitives.serialization import (
 from qkms.crypto import labels
 from qkms.crypto.hkdf import Octets, expand
 from qkms.crypto.kem import MLKEM_CIPHERTEXT_BYTES, MLKEM_PUBLIC_BYTES
-from qkms.crypto.post_quantum import generate_mlkem768, load_mlkem768_public, load_mlkem768_seed
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.errors import CryptoError, InvalidInput
 from qkms.redacted import Redacted
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.mlkem import MLKEM768PrivateKey
 
 MIN_RSA_BITS = 3072
 MAX_RSA_BITS = 8192
@@ -89,7 +85,7 @@ RSA_BITS = {Method.RSA_OAEP_SHA256: 3072, Method.RSA_OAEP_SHA256_AES_KWP: 4096}
 class WrappingPrivateKey(Redacted):
     """A private key that unwraps material; `public` is its public key in the encoding of the protocol."""
 
-    def __init__(self, method: Method, key: "rsa.RSAPrivateKey | MLKEM768PrivateKey") -> None:
+    def __init__(self, method: Method, key: rsa.RSAPrivateKey | MLKEM768PrivateKey) -> None:
         self._key = key
         self.method = method
         if isinstance(key, rsa.RSAPrivateKey):
@@ -102,7 +98,7 @@ class WrappingPrivateKey(Redacted):
     def generate(cls, method: Method) -> "WrappingPrivateKey":
         """Generates a new key pair: ML-KEM-768, or RSA, which takes a second."""
         if method is Method.MLKEM768_AES_KWP:
-            return cls(method, generate_mlkem768())
+            return cls(method, MLKEM768PrivateKey.generate())
         return cls(method, rsa.generate_private_key(public_exponent=65537, key_size=RSA_BITS[method]))
 
     @classmethod
@@ -111,7 +107,7 @@ class WrappingPrivateKey(Redacted):
         tenth of a second. Raises WrappingRejected."""
         try:
             if method is Method.MLKEM768_AES_KWP:
-                return cls(method, load_mlkem768_seed(data))
+                return cls(method, MLKEM768PrivateKey.from_seed_bytes(data))
             key = load_der_private_key(data, password=None, unsafe_skip_rsa_key_validation=True)
         except UNREADABLE:
             # Not chained: the library's message may quote the key.
@@ -177,7 +173,7 @@ def wrap(method: Method, public: bytes, material: Octets, purpose: str) -> bytes
             f"an ML-KEM-768 encapsulation key must have {MLKEM_PUBLIC_BYTES} bytes, not {len(public)}"
         )
     try:
-        shared, ciphertext = load_mlkem768_public(public).encapsulate()
+        shared, ciphertext = MLKEM768PublicKey.from_public_bytes(public).encapsulate()
     except ValueError as error:
         raise WrappingRejected(
             "the ML-KEM-768 encapsulation key has a coefficient out of range (FIPS 203, 7.2)"

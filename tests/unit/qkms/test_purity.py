@@ -49,7 +49,6 @@ def test_only_pure_modules_are_imported(path: Path) -> None:
 
 
 DRAWS = {"generate", "generate_key", "generate_private_key", "keygen", "encapsulate"}
-DRAWING_FUNCTIONS = {"generate_private_key", "generate_mlkem768"}
 
 
 def test_only_known_modules_let_libraries_generate_randomness() -> None:
@@ -57,10 +56,10 @@ def test_only_known_modules_let_libraries_generate_randomness() -> None:
         str(path.relative_to(ROOT))
         for path in MODULES
         for node in ast.walk(ast.parse(path.read_text()))
-        if getattr(node, "attr", None) in DRAWS or getattr(node, "id", None) in DRAWING_FUNCTIONS
+        if getattr(node, "attr", None) in DRAWS or getattr(node, "id", None) == "generate_private_key"
     }
     keys = {f"node/qkms_node/keys/{name}.py" for name in ("kem", "rsa", "signing", "slh_dsa")}
-    assert drawing == keys | {f"proto/qkms/crypto/{name}.py" for name in ("kem", "post_quantum", "wrapping")}
+    assert drawing == keys | {"proto/qkms/crypto/kem.py", "proto/qkms/crypto/wrapping.py"}
 
 
 def test_only_the_labels_module_contains_labels() -> None:

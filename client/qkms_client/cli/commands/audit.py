@@ -28,7 +28,7 @@ TAMPERED = """\
   chain from the other nodes too, and compare; SECURITY.md, Audit, explains how a node begins a new chain."""
 
 
-class TimeType(click.ParamType[datetime]):
+class TimeType(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.4
     """A time in RFC 3339; UTC if it has no offset."""
 
     name = "time"
