@@ -1,7 +1,7 @@
 """The column types, and the comparisons that a blind index allows."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, ClassVar, Literal, TypeVar
+from typing import Any, ClassVar, Literal, TypeVar, final
 from uuid import uuid4
 
 from sqlalchemy import (
@@ -170,6 +170,7 @@ class EncryptedType(TypeDecorator[T]):
     comparator_factory = Comparator
 
 
+@final
 class EncryptedBytes(EncryptedType[bytes]):
     """A column of up to 65,536 bytes, encrypted by the cluster or under a lease. NULL stays NULL."""
 
@@ -185,6 +186,7 @@ class EncryptedBytes(EncryptedType[bytes]):
         return data
 
 
+@final
 class EncryptedString(EncryptedType[str]):
     """Like EncryptedBytes, for text in UTF-8."""
 

@@ -26,6 +26,13 @@ _UNIQUE = "qkms_unique"
 @event.listens_for(sa.Column, "before_parent_attach")
 def _bind_column(column: sa.Column[Any], table: sa.Table) -> None:
     if not isinstance(column.type, EncryptedType):
+        inner = column.type
+        while isinstance(inner, sa.TypeDecorator):
+            if isinstance(inner := inner.impl_instance, EncryptedType):
+                raise ArgumentError(
+                    f"{table.fullname}.{column.name}: an encrypted type cannot be the impl of another, which "
+                    "would evade its checks; convert the value in a property of the model"
+                )
         return
     column.type = kind = column.type._bind(f"{table.fullname}.{column.name}")
     vars(column).pop("comparator", None)  # memoized with the former type

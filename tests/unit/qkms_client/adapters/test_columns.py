@@ -304,6 +304,14 @@ def test_constraints_that_would_not_hold_are_refused(kms, options, items):
         sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer), column, *items())
 
 
+def test_type_cannot_be_wrapped(kms):
+    class Json(sa.TypeDecorator):
+        impl = EncryptedString(kms, "key", name="t.secret")
+
+    with pytest.raises(ArgumentError, match="cannot be the impl"):
+        sa.Table("t", sa.MetaData(), sa.Column("secret", Json))
+
+
 def test_value_is_bound_to_its_column_and_its_index(db):
     db.run(sa.insert(db.User), [{"email": ADA, "backup": ADA}, {"email": BOB, "backup": BOB}])
     (ada, backup), (bob, _) = db.run("SELECT email, backup FROM users ORDER BY id")
