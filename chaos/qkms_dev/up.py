@@ -15,10 +15,12 @@ from rich.live import Live
 
 from qkms.cli.signals import set_on_signals
 from qkms.sites import describe_grade
+from qkms_client import QkmsError
 from qkms_dev.cluster.driver import Cluster
 from qkms_dev.cluster.failures import FAILURES, exit_with_error
 from qkms_dev.cluster.frontends import write_endpoints_file
 from qkms_dev.cluster.layout import Layout, open_layout, with_free_ports
+from qkms_dev.cluster.logins import write_login_variables
 from qkms_dev.cluster.observe import Observer
 from qkms_dev.cluster.world import world_of
 from qkms_dev.status_table import View, lines, render
@@ -60,6 +62,11 @@ def _run(console: Console, folder: Path, nodes: int | None, topology: TopologyFi
             cluster.start(lambda what: console.print(f"{what} …", highlight=False))
             print_access_commands(console, cluster)
             with world_of(cluster) as world:
+                try:
+                    login = f". {write_login_variables(cluster, world.operator)} && {_beside_python('qkms')} login"
+                except QkmsError as error:  # a resumed cluster may not have reached the version yet
+                    login = f"not set up: {error}"
+                console.print(f"login:     {login}", highlight=False, markup=False, soft_wrap=True)
                 endpoints_file = write_endpoints_file(layout, cluster.network, cluster.authority, world.operator)
                 if endpoints_file is not None:
                     console.print(

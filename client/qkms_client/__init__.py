@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from qkms_client.aio.watch import AsyncKeyWatch
     from qkms_client.consistency import STALE_OK, Consistency, at_least, bounded, linearizable
     from qkms_client.errors import OutcomeUnknown, QkmsError
+    from qkms_client.login import Login, LoginResult
     from qkms_client.profile import Profile, load_profile
     from qkms_client.retirement import Retirement
     from qkms_client.sync.client import Client
@@ -163,6 +164,8 @@ __all__ = [
     "LinkAlarmKind",
     "LinkKme",
     "LinkSample",
+    "Login",
+    "LoginResult",
     "Mac",
     "Member",
     "MemberChange",
@@ -206,7 +209,7 @@ __all__ = [
 ]
 
 _MODULES = (
-    *("errors", "types", "types.access", "consistency", "profile", "types.secret", "types.invitation"),
+    *("errors", "types", "types.access", "consistency", "login", "profile", "types.secret", "types.invitation"),
     *("retirement", "types.pending", "types.issuers", "sync.client", "sync.watch", "aio.client", "aio.watch"),
 )
 """The modules that define the names, the fastest to load first."""

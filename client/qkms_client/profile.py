@@ -13,17 +13,25 @@
     [endpoints]                      # node id = "host:port", the nearest first
     node-1 = "127.0.0.1:9201"
 
+A table [login] may take the place of certificate and private_key; [endpoints] is then optional:
+
+    [login]
+    addresses = ["127.0.0.1:9203"]   # the enrolment listeners
+    token_file = "token"             # or token_variable, or github_audience
+
 Paths are PEM files, relative to the profile; a running client picks up renewed
 ones, and changes of the profile. The PEM text itself may replace a path. Every error names the field, and
 none quotes a secret.
 """
 
+import logging
 import os
 import re
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
+from functools import cache
 from pathlib import Path
 
 from cryptography import x509
@@ -31,19 +39,20 @@ from cryptography.hazmat.primitives import hashes
 
 from qkms.crypto.unreadable import UNREADABLE
 from qkms.fs.atomic import Stamp, stamp
-from qkms.fs.paths import refuse_secret
 from qkms.fs.pem import PemSource, PemText, is_pem, read_pem
-from qkms.fs.redaction import redact
 from qkms.fs.text import to_utf8
 from qkms_client.errors import ProfileInvalid
+from qkms_client.login import Login, parse_login
+from qkms_client.profile_values import ADDRESS, is_address, parse_file, parse_path, quote
+from qkms_client.profile_variables import LOGIN, list_set_variables, name_variable, read_variables
+
+log = logging.getLogger(__name__)
 
 VARIABLE = "QKMS_PROFILE"
 DEFAULT_PATH = Path("~/.config/qkms/profile.toml")
 
-_ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^:@\s\[\]]+):([0-9]{1,5})")
-
-
-_PROXY = re.compile(rf"http://{_ADDRESS.pattern}")
+_PROXY = re.compile(rf"http://{ADDRESS.pattern}")
+_NO_PEM = PemText(b"")
 
 
 @dataclass(frozen=True)
@@ -59,17 +68,17 @@ class _Source:
 class Profile:
     """Endpoints as {node id: "host:port"} in order of preference, TLS files, times in seconds.
 
-    `ca`, `certificate` and `private_key` each take a path, or PEM text as str or bytes.
-    Raises ProfileInvalid, which names the field.
+    `ca`, `certificate` and `private_key` each take a path, or PEM text as str or bytes. With `login`, give only
+    `ca`. Raises ProfileInvalid, which names the field.
     """
 
-    endpoints: Mapping[str, str]
-    """The gRPC address of each node by its id, the preferred one first."""
-    ca: PemSource
+    endpoints: Mapping[str, str] = field(default_factory=dict)
+    """The gRPC address of each node by its id, the preferred one first. Optional with `login`."""
+    ca: PemSource = _NO_PEM
     """Certificate of the cluster's CA."""
-    certificate: PemSource
+    certificate: PemSource = _NO_PEM
     """The caller's certificate. A running client picks up a renewed file."""
-    private_key: PemSource
+    private_key: PemSource = _NO_PEM
     """Private key of `certificate`."""
     timeout_s: float = 15.0
     """Timeout of a call, all attempts together; at most 3,600."""
@@ -84,33 +93,57 @@ class Profile:
     ones."""
     members_file: Path | None = None
     """Where the client keeps the members for its next start; by default beside the profile's file, if any."""
+    login: Login | None = None
+    """Gets certificates by logging in with a platform's token, in place of `certificate` and `private_key`."""
     _source: _Source | None = field(default=None, repr=False, compare=False, kw_only=True)
 
     def __post_init__(self) -> None:
-        if not self.endpoints:
+        if self.login is not None:
+            self._check_login()
+        elif not self.endpoints:
             raise ProfileInvalid('endpoints: add at least one node: node id = "host:port"')
         for node, address in self.endpoints.items():
             if not is_address(address):
-                raise ProfileInvalid(f"endpoints.{node}: {_quote(address)} is not host:port")
-        for name in ("ca", "certificate", "private_key"):
+                raise ProfileInvalid(f"endpoints.{node}: {quote(address)} is not host:port")
+        for name in ("ca",) if self.login else ("ca", "certificate", "private_key"):
+            if getattr(self, name) is _NO_PEM:
+                raise ProfileInvalid(f"{name}: must be the path of a PEM file, or PEM text")
             object.__setattr__(self, name, _parse_pem_source(name, getattr(self, name), Path()))
         for name in ("timeout_s", "attempt_timeout_s"):
             value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= 3600:
-                raise ProfileInvalid(f"{name}: {_quote(value)} must be a number of seconds above 0, up to 3600")
+                raise ProfileInvalid(f"{name}: {quote(value)} must be a number of seconds above 0, up to 3600")
         for name in ("renew", "pin_endpoints"):
             if not isinstance(getattr(self, name), bool):
-                raise ProfileInvalid(f"{name}: {_quote(getattr(self, name))} must be true or false")
+                raise ProfileInvalid(f"{name}: {quote(getattr(self, name))} must be true or false")
         if self.members_file is not None:
-            object.__setattr__(self, "members_file", _parse_members_file(self.members_file, Path()))
+            object.__setattr__(self, "members_file", parse_file("members_file", self.members_file, Path()))
         if self.renew and PemText in (type(self.certificate), type(self.private_key)):
             raise ProfileInvalid("renew: PEM text cannot be renewed; give certificate and private_key as files")
         if self.proxy and _PROXY.fullmatch(self.proxy) is None:
-            raise ProfileInvalid(f"proxy: {_quote(self.proxy)} is not http://host:port, without user or password")
+            raise ProfileInvalid(f"proxy: {quote(self.proxy)} is not http://host:port, without user or password")
+
+    def _check_login(self) -> None:
+        if not isinstance(self.login, Login):
+            raise ProfileInvalid(f"login: {quote(self.login)} is not a Login")
+        for name, unset in (("certificate", _NO_PEM), ("private_key", _NO_PEM), ("renew", False)):
+            if getattr(self, name) != unset:
+                raise ProfileInvalid(f"{name}: remove it, or the login, which gets certificates by itself")
+        for name in ("pin_endpoints", "members_file"):
+            if getattr(self, name) and not self.endpoints:
+                raise ProfileInvalid(f"{name}: needs endpoints; without them, each login names the members")
+
+    def _read_certificate(self) -> bytes:
+        if self.login is not None:
+            raise ProfileInvalid(
+                "this profile logs in, and has no certificate of its own; `qkms login` and Client.login() show "
+                "its principal and expiry"
+            )
+        return _read("certificate", self.certificate)
 
     def find_members_file(self) -> Path | None:
         """The file for the learned members; None if there is none."""
-        source = self._source
+        source = self._source if self.endpoints else None
         if self.members_file is not None or source is None or source.profile.endpoints != self.endpoints:
             return self.members_file
         return source.path.with_name(f"{source.path.name}.members")
@@ -119,9 +152,13 @@ class Profile:
         """Reads CA, certificate and private key in PEM. Raises ProfileInvalid."""
         return (
             _read("ca", self.ca),
-            _read("certificate", self.certificate),
+            self._read_certificate(),
             _read("private_key", self.private_key),
         )
+
+    def read_ca(self) -> bytes:
+        """Reads the CA in PEM. Raises ProfileInvalid."""
+        return _read("ca", self.ca)
 
     def tls_stamp(self) -> Stamp:
         """A value that changes with any of the PEM files; a client then reloads them."""
@@ -137,7 +174,7 @@ class Profile:
     def certificate_expires(self) -> datetime:
         """When the caller's certificate expires (aware, UTC). Raises ProfileInvalid."""
         try:
-            return x509.load_pem_x509_certificate(_read("certificate", self.certificate)).not_valid_after_utc
+            return x509.load_pem_x509_certificate(self._read_certificate()).not_valid_after_utc
         except UNREADABLE:
             raise ProfileInvalid(f"certificate: {self.certificate} is not a PEM certificate") from None
 
@@ -147,7 +184,7 @@ class Profile:
         Raises ProfileInvalid.
         """
         try:
-            certificate = x509.load_pem_x509_certificate(_read("certificate", self.certificate))
+            certificate = x509.load_pem_x509_certificate(self._read_certificate())
             common = [a.value for a in certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
             uris = _uris(certificate)
         except UNREADABLE:
@@ -158,10 +195,21 @@ class Profile:
 
 
 def load_profile(path: str | Path | None = None) -> Profile:
-    """Loads the profile from `path`, else $QKMS_PROFILE, else ~/.config/qkms/profile.toml.
+    """Loads the profile from `path`, else $QKMS_PROFILE, else the variables of a login if $QKMS_LOGIN is set,
+    else ~/.config/qkms/profile.toml.
 
-    Raises ProfileInvalid, which names file and field.
+    Raises ProfileInvalid, which names file and field, or the variable.
     """
+    if path is None and (names := list_set_variables()):
+        if os.environ.get(VARIABLE):
+            _warn_once(f"${VARIABLE} is set, so these variables are ignored: {', '.join(names)}")
+        elif LOGIN not in names:
+            _warn_once(f"${LOGIN} is not set, so these variables are ignored: {', '.join(names)}")
+        else:
+            try:
+                return _parse(read_variables(), Path())
+            except ProfileInvalid as error:
+                raise ProfileInvalid(name_variable(error.message)) from None
     try:
         chosen, source = _choose(path)
     except RuntimeError:
@@ -204,18 +252,17 @@ def reload_profile(profile: Profile) -> Profile:
     )
 
 
-def is_address(value: object) -> bool:
-    """Whether it is "host:port"."""
-    match = _ADDRESS.fullmatch(value) if isinstance(value, str) else None
-    return match is not None and 1 <= int(match[2]) <= 65535
+@cache
+def _warn_once(message: str) -> None:
+    log.warning("%s", message)
 
 
 def _choose(path: str | Path | None) -> tuple[Path, str]:
     if path is not None:
-        return _parse_path("profile", str(path), Path()).expanduser(), "given explicitly"
+        return parse_path("profile", str(path), Path()).expanduser(), "given explicitly"
     named = os.environ.get(VARIABLE)
     if named:
-        return _parse_path(f"${VARIABLE}", named, Path()).expanduser(), f"named by ${VARIABLE}"
+        return parse_path(f"${VARIABLE}", named, Path()).expanduser(), f"named by ${VARIABLE}"
     return DEFAULT_PATH.expanduser(), f"the default; set ${VARIABLE} or pass a path"
 
 
@@ -230,34 +277,28 @@ def _parse(data: dict[str, object], folder: Path) -> Profile:
         "renew",
         "pin_endpoints",
         "members_file",
+        "login",
     )
     for name in data:
         if name not in known:
             raise ProfileInvalid(f"{name}: unknown field; the fields are {', '.join(known)}")
-    endpoints = data.get("endpoints")
+    login = parse_login(data["login"], folder) if "login" in data else None
+    endpoints = data.get("endpoints", {} if login else None)
     if not isinstance(endpoints, dict):
         raise ProfileInvalid('endpoints: write a table [endpoints] of node id = "host:port"')
     return Profile(
         endpoints=dict(endpoints),
         ca=_path(data, "ca", folder),
-        certificate=_path(data, "certificate", folder),
-        private_key=_path(data, "private_key", folder),
+        certificate=_path(data, "certificate", folder) if "certificate" in data or not login else _NO_PEM,
+        private_key=_path(data, "private_key", folder) if "private_key" in data or not login else _NO_PEM,
         timeout_s=_seconds(data, "timeout_s", Profile.timeout_s),
         attempt_timeout_s=_seconds(data, "attempt_timeout_s", Profile.attempt_timeout_s),
         proxy=str(data.get("proxy", "")),
         renew=data.get("renew", False),  # type: ignore[arg-type]  # checked by Profile
         pin_endpoints=data.get("pin_endpoints", False),  # type: ignore[arg-type]
-        members_file=_parse_members_file(data["members_file"], folder) if "members_file" in data else None,
+        members_file=parse_file("members_file", data["members_file"], folder) if "members_file" in data else None,
+        login=login,
     )
-
-
-def _parse_members_file(value: object, folder: Path) -> Path:
-    if not isinstance(value, str | Path) or not Path(value).name or "\0" in str(value):
-        raise ProfileInvalid(f"members_file: {_quote(value)} is not the path of a file")
-    try:
-        return (folder / _parse_path("members_file", str(value), folder).expanduser()).absolute()
-    except RuntimeError:
-        raise ProfileInvalid(f"members_file: {_quote(value)}: no such user") from None
 
 
 def _path(data: dict[str, object], field: str, folder: Path) -> PemSource:
@@ -268,7 +309,7 @@ def _path(data: dict[str, object], field: str, folder: Path) -> PemSource:
     try:
         return folder / source.expanduser() if isinstance(source, Path) else source
     except RuntimeError:
-        raise ProfileInvalid(f"{field}: {_quote(value)}: no such user") from None
+        raise ProfileInvalid(f"{field}: {quote(value)}: no such user") from None
 
 
 def _parse_pem_source(field: str, value: object, folder: Path) -> PemSource:
@@ -279,28 +320,14 @@ def _parse_pem_source(field: str, value: object, folder: Path) -> PemSource:
         # Environment variables often hold PEM with escaped line breaks.
         return PemText(re.sub(rb"(\\r)?\\n", b"\n", content))
     if not isinstance(value, str | Path):
-        raise ProfileInvalid(f"{field}: {_quote(value)} is not a path")
-    return _parse_path(field, str(value), folder)
-
-
-def _parse_path(field: str, text: str, folder: Path) -> Path:
-    try:
-        refuse_secret(folder, text)
-    except ValueError as error:
-        raise ProfileInvalid(f"{field}: {error}") from None
-    return Path(text)
-
-
-def _quote(value: object) -> str:
-    if isinstance(value, str):
-        return repr(redact(value))
-    return repr(value) if isinstance(value, int | float | None) else f"a value of type {type(value).__name__}"
+        raise ProfileInvalid(f"{field}: {quote(value)} is not a path")
+    return parse_path(field, str(value), folder)
 
 
 def _seconds(data: dict[str, object], field: str, default: float) -> float:
     value = data.get(field, default)
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise ProfileInvalid(f"{field}: {_quote(value)} is not a number of seconds")
+        raise ProfileInvalid(f"{field}: {quote(value)} is not a number of seconds")
     return value
 
 

@@ -26,6 +26,7 @@ spec:
           qkms-client: "true"
     ports:
     - {port: 9201}
+    - {port: 9203}  # logins
     - {port: 9204}
     - {port: 8200}
     - {port: 5696}

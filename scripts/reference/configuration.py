@@ -12,7 +12,8 @@ from msgspec import inspect as mi
 from scripts.reference.markdown import code, inline, prose, table
 from scripts.reference.source import describe_attribute
 
-from qkms_client import Profile
+from qkms.fs.pem import PemText
+from qkms_client import Login, Profile
 from qkms_node.config.node import Config
 from qkms_qkd.kme.config.network_file import NetworkFile
 from qkms_qkd.kme.config.settings import Settings
@@ -26,7 +27,10 @@ Paths are relative to the file, or start with `~`. A *name* has 1 to 63 characte
 digit at both ends."""
 PROFILE = """\
 The SDK and `qkms` read the profile from the given path, `$QKMS_PROFILE`, or `~/.config/qkms/profile.toml`. Paths
-are relative to the profile; PEM text may take the place of a path."""
+are relative to the profile; PEM text may take the place of a path. A profile needs `ca`, and either `certificate`,
+`private_key` and `endpoints`, or `[login]`. [Environment variables](../develop/login.md#variables) can replace a
+profile with a login."""
+LOGIN = "Optional. Give exactly one of `token_file`, `token_variable` and `github_audience`."
 KME = "The settings of `qkms-kme`. [The simulator](../qkd/simulator.md) has an example."
 NETWORK = "The file of `qkms-kme serve --network` describes several KMEs and their links."
 HEADER = ("Field", "Type", "Default", "Description")
@@ -36,6 +40,9 @@ _PROFILE_TYPES = {
     "certificate": "path",
     "private_key": "path",
     "members_file": "path",
+    "login": "table",
+    "addresses": "list of host:port",
+    "token_file": "path",
 }
 _SCALARS = {bool: "boolean", int: "integer", float: "number", str: "string"}
 
@@ -46,7 +53,9 @@ def render() -> Iterator[str]:
     yield INTRODUCTION
     yield from ("## Node", NODE, *_render_sections(mi.type_info(Config), "", "node"))
     public = (field for field in dataclasses.fields(Profile) if not field.name.startswith("_"))
-    yield from ("## Client profile", PROFILE, table(HEADER, map(_describe_profile, public)))
+    yield from ("## Client profile", PROFILE, table(HEADER, (_describe_profile(Profile, f) for f in public)))
+    in_files = (field for field in dataclasses.fields(Login) if field.name != "token")
+    yield from ("### `[login]` (profile)", LOGIN, table(HEADER, (_describe_profile(Login, f) for f in in_files)))
     yield from ("## Simulated KME", KME, *_render_sections(mi.type_info(Settings), "", "KME"))
     network = mi.type_info(NetworkFile)
     assert isinstance(network, mi.StructType)
@@ -101,13 +110,15 @@ def _describe(section: mi.StructType, field: mi.Field) -> tuple[str, ...]:
     )
 
 
-def _describe_profile(field: "dataclasses.Field[object]") -> tuple[str, ...]:
-    required = field.default is dataclasses.MISSING
+def _describe_profile(owner: type, field: "dataclasses.Field[object]") -> tuple[str, ...]:
+    required = field.default is dataclasses.MISSING or isinstance(field.default, PemText)
     return (
         code(field.name),
         _PROFILE_TYPES.get(field.name) or _SCALARS[type(field.default)],
-        "required" if required else _format_value(field.default),
-        inline(describe_attribute(Profile, field.name)),
+        ("required" if field.name in ("ca", "addresses") else "required without `[login]`")
+        if required
+        else _format_value(field.default),
+        inline(describe_attribute(owner, field.name)),
     )
 
 

@@ -24,7 +24,7 @@ from qkms_dev.cluster.waits import NotYet, patient
 
 ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
-MANIFESTS = sorted((ROOT / "examples" / "kubernetes").glob("*.yaml"))
+MANIFESTS = sorted((ROOT / "examples" / "kubernetes").rglob("*.yaml"))
 NODES = ("qkms-0", "qkms-1", "qkms-2")
 FETCH = """
 import ssl, sys, urllib.request
@@ -75,6 +75,20 @@ def test_every_port_has_a_service_and_a_rule_of_the_network_policy() -> None:
     assert {
         name: int(each["listen"].rpartition(":")[2]) for name, each in sections.items()
     }.items() <= ports.items()
+
+
+def test_the_pod_that_logs_in_reaches_the_nodes() -> None:
+    found = load_manifests()
+    pod, service = found["Pod", "billing"], found["Service", "qkms"]
+    variables = {each["name"]: each["value"] for each in pod["spec"]["containers"][0]["env"]}
+    ports = {port["name"]: port["port"] for port in service["spec"]["ports"]}
+    assert variables["QKMS_LOGIN"] == f"qkms.{service['metadata']['namespace']}.svc:{ports['enrol']}"
+    selector = {"namespaceSelector": {}, "podSelector": {"matchLabels": pod["metadata"]["labels"]}}
+    [rule] = (rule for rule in found["NetworkPolicy", "qkms"]["spec"]["ingress"] if selector in rule["from"])
+    assert {ports["enrol"], ports["rpc"]} <= {port["port"] for port in rule["ports"]}
+    page = (ROOT / "docs/develop/login.md").read_text()
+    shown = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)[0])["env"]
+    assert {each["name"]: each["value"] for each in shown} == variables
 
 
 @pytest.fixture(scope="module")

@@ -94,6 +94,8 @@ ELSEWHERE = {
     "settings of issuers: test_issuers": {"qkms_node.api.convert.issuers", "qkms_client.cli.commands.issuer"},
     "CA files of a node: test_shared": {"qkms_node.config.shared"},
     "certificates of a profile: verdict/test_credentials": {"qkms_client.verdict.credentials"},
+    "the caller's own token: test_login_profiles": {"qkms_client.transport.tokens"},
+    "the response of a verified node to a login: test_logins": {"qkms_client.transport.login_call"},
     "the site file: test_site_file": {"qkms_node.service.cluster.site_file"},
     "the member file: test_member_file": {"qkms_node.service.cluster.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.roots.restore"},

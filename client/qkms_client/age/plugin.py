@@ -4,14 +4,14 @@
     age -d -j qkms dump.sql.age > dump.sql
 
 `age` starts the program and exchanges stanzas with it on standard input and output. The profile is that of `qkms`:
-$QKMS_PROFILE, or the default file.
+$QKMS_PROFILE, the variables of a login, or the default file.
 """
 
 import os
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import cache
 from pathlib import Path
 from typing import BinaryIO
@@ -21,6 +21,7 @@ from qkms_client.age.recipients import AAD, STANZA, Attempts, Recipient, build_s
 from qkms_client.age.stanzas import Stanza, read_stanza
 from qkms_client.errors import QkmsError
 from qkms_client.profile import VARIABLE
+from qkms_client.profile_variables import LOGIN
 from qkms_client.sync.client import Client
 from qkms_client.types import Grade
 from qkms_client.types.names import key_name
@@ -167,6 +168,9 @@ def _read_commands(connection: Connection) -> defaultdict[str, list[Stanza]]:
 def find_profile() -> Path | None:
     """The profile, if its path in $QKMS_PROFILE is relative: `age` runs plugins in another folder than its own."""
     named = os.environ.get(VARIABLE, "")
+    if not named and os.environ.get(LOGIN):
+        with suppress(OSError):  # for relative paths in the variables of a login
+            os.chdir(f"/proc/{os.getppid()}/cwd")
     if not named or Path(named).expanduser().is_absolute():
         return None
     try:

@@ -66,9 +66,8 @@ def global_options(command: Callable[..., None], *, expose_value: bool = False) 
     profile = shared_option(
         "--profile",
         type=DiskPath(dir_okay=False),
-        envvar="QKMS_PROFILE",
         expose_value=expose_value,
-        help="Profile file. Default: $QKMS_PROFILE, else ~/.config/qkms/profile.toml.",
+        help="Profile file. Default: $QKMS_PROFILE, else $QKMS_LOGIN, else ~/.config/qkms/profile.toml.",
     )
     as_json = shared_option(
         "--json", "as_json", is_flag=True, expose_value=expose_value, help="Print events as JSON, one per line."

@@ -15,6 +15,7 @@ from qkms_client.aio.issuers import AsyncIssuerCalls
 from qkms_client.aio.keys import AsyncKeyCalls
 from qkms_client.aio.leasing import AsyncLeaseCalls
 from qkms_client.aio.lifecycle import AsyncLifecycleCalls
+from qkms_client.aio.logins import AsyncLoginCalls
 from qkms_client.aio.members import AsyncMemberCalls
 from qkms_client.aio.restore import AsyncRestoreCalls
 from qkms_client.aio.roots import AsyncRootCalls
@@ -43,6 +44,7 @@ class AsyncClient(
     AsyncAccessCalls,
     AsyncTenantCalls,
     AsyncTokenCalls,
+    AsyncLoginCalls,
     AsyncIssuerCalls,
     AsyncCertificateCalls,
     AsyncAuditCalls,
@@ -60,7 +62,7 @@ class AsyncClient(
     def from_profile(cls, path: str | Path | None = None) -> Self:
         """Creates a client from a profile file: `path`, else $QKMS_PROFILE, else ~/.config/qkms/profile.toml.
 
-        Raises ProfileInvalid.
+        If $QKMS_LOGIN is set, the variables of a login take the place of the last. Raises ProfileInvalid.
         """
         return cls(load_profile(path))
 

@@ -66,6 +66,7 @@ class AsyncRunner(ClientState):
         self._flights = AsyncFlights()
         self._probe_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._open_streams: WeakSet[AsyncStream] = WeakSet()
+        self._reconnecting: asyncio.Task[None] | None = None
         self._following: asyncio.TimerHandle | asyncio.Task[None] | None = None
 
     def _adapt(self) -> None:
@@ -123,6 +124,8 @@ class AsyncRunner(ClientState):
 
     async def _close_channels(self) -> None:
         self._closed = True
+        if self._reconnecting is not None:
+            self._reconnecting.cancel()
         for pool in self._stream_pools.values():
             pool.close()
         for channel in self._connections.take_all():
@@ -340,7 +343,24 @@ class AsyncRunner(ClientState):
     def _renew(self, now: float) -> None:
         if outdated := self._list_outdated(now):
             self._connections.disconnect(outdated, self.profile.timeout_s)
+        if self._credentials.start_reconnect():
+            self._reconnecting = asyncio.ensure_future(self._reconnect(dict(self._connections.main)))
         while (channel := self._connections.take_expired(now)) is not None:
             closing = asyncio.ensure_future(channel.close())
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
+
+    async def _reconnect(self, channels: dict[str, grpc.aio.Channel]) -> None:
+        """Connects with a new certificate before it retires each channel, so that no call waits."""
+        with self._credentials.reconnecting(), suppress(ClientClosed):
+            for endpoint, old in channels.items():
+                made, greeting = None, self._build_greeting(endpoint)
+                with suppress(NotSent):
+                    address, node = self._find_address(endpoint)
+                    await self._probe(address, greeting.timeout, node)
+                    made = grpc.aio.secure_channel(
+                        address, self._credentials.current(), options=options(self.profile.proxy)
+                    )
+                    await self._send_alone(made, greeting)
+                if (port := self._connections.replace(endpoint, old, made, self.profile.timeout_s)) is not None:
+                    await self._open_crypto(endpoint, port)

@@ -6,6 +6,7 @@ from uuid import UUID
 
 from qkms_client.aio.runner import AsyncRunner
 from qkms_client.flows import sessions as flows
+from qkms_client.flows.logins import resolve_profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.transport.client_state import new_request_id
 from qkms_client.types import Grade, Session
@@ -39,10 +40,11 @@ class AsyncSessionCalls(AsyncRunner):
         does not match the request, SessionExists, GradeTooLow.
         """
         pending = session if isinstance(session, PendingSession) else PendingSession(session)
+        own = await self._run(resolve_profile(self._rules, self.profile, timeout))
         return await self._run(
             flows.open_session(
                 self._rules,
-                Authenticator(self.profile, required=require_authentication),
+                Authenticator(own, required=require_authentication),
                 self.principal,
                 responder,
                 pending,
@@ -69,10 +71,11 @@ class AsyncSessionCalls(AsyncRunner):
         SessionRejected.
         """
         pending = session if isinstance(session, PendingSession) else PendingSession(session)
+        own = await self._run(resolve_profile(self._rules, self.profile, timeout))
         return await self._run(
             flows.join_session(
                 self._rules,
-                Authenticator(self.profile, required=require_authentication),
+                Authenticator(own, required=require_authentication),
                 self.principal,
                 pending,
                 initiator,

@@ -20,6 +20,8 @@ class CommandClient(Client):
     def __init__(self, profile: Profile, recorded: Effects) -> None:
         super().__init__(profile)
         self._effects = recorded
+        if profile.login is not None:  # commands read `endpoints` before their first call
+            self.login()
 
     def _run(self, flow: Flow[T], stream: Stream | None = None) -> T:
         before = self._effects.last

@@ -36,6 +36,7 @@ COMMANDS = {
     "grant": LazyCommand("tenant", "grant", "Delegate your permissions on keys to another principal."),
     "token": LazyCommand("token", "token", "Manage access tokens."),
     "issuer": LazyCommand("issuer", "issuer", "Manage the issuers whose tokens let services log in."),
+    "login": LazyCommand("login", "login", "Log in with a platform's token, and show the principal."),
     "audit": LazyCommand("audit", "audit", "Query, export and verify the audit log."),
     "rewrap": LazyCommand("crypto", "rewrap", "Re-encrypt a ciphertext with the key's primary version."),
     "rewrap-file": LazyCommand(
@@ -81,7 +82,8 @@ def main() -> None:
     """Create, use and manage the keys of a qkms cluster.
 
     A profile names the nodes and your client certificate: --profile FILE, $QKMS_PROFILE, or
-    ~/.config/qkms/profile.toml. --profile, --timeout and --json go before or after the command.
+    ~/.config/qkms/profile.toml. Pods and CI jobs need none: see qkms login --help. --profile, --timeout and
+    --json go before or after the command.
 
     A DURATION is like 90s, 1h30m, 7d, 1y or P30D; a bare number means seconds. The file - is stdin or stdout.
 

@@ -121,7 +121,7 @@ def global_options(command: Command, *, expose_value: bool = False) -> Command:
             "--profile",
             type=DiskPath(dir_okay=False),
             expose_value=expose_value,
-            help="Profile file. Default: $QKMS_PROFILE, else ~/.config/qkms/profile.toml.",
+            help="Profile file. Default: $QKMS_PROFILE, else $QKMS_LOGIN, else ~/.config/qkms/profile.toml.",
         ),
     ):
         command = option(command)

@@ -26,6 +26,8 @@ async def serve(profile: Profile, port: int, open_browser: bool, announce: Calla
     """
     with socket.create_server((HOST, port)) as listener:
         async with AsyncClient(profile) as client:
+            if profile.login is not None:  # it names the nodes to poll
+                await client.login()
             monitor = Monitor(client)
             app = FastAPI(docs_url=None, redoc_url=None, openapi_url=None)
             for page in (overview, links, key_list, keys, access, audit, cluster):

@@ -500,3 +500,11 @@ class AuditBroken(QkmsError):
 
     default_reason = "AUDIT_BROKEN"
     advice = "run qkms audit verify for that node, and keep its files unchanged"
+
+
+class LoginRefused(QkmsError):
+    """No issuer accepts the token, or its principal is revoked; the message says why."""
+
+    default_reason = "LOGIN_REFUSED"
+    category = Category.DENIED
+    advice = "compare the token's claims (qkms login --claims) with the settings of the issuer"

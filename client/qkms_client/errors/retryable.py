@@ -99,3 +99,10 @@ class AuditUnavailable(Retryable):
 
     default_reason = "AUDIT_UNAVAILABLE"
     advice = "use another node; see its status for the reason, often a full disk"
+
+
+class IssuerUnavailable(Retryable):
+    """The node has no current public keys of the token's issuer, and cannot fetch them now."""
+
+    default_reason = "ISSUER_UNAVAILABLE"
+    advice = "try again later; if it persists, an operator must check that the nodes reach the issuer"

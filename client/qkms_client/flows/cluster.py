@@ -7,7 +7,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms.v1 import qkd_pb2
 from qkms_client.codec import decode
 from qkms_client.errors import OutcomeUnknown, QkmsError
-from qkms_client.transport.call import Rules, call, learn_members
+from qkms_client.transport.call import Rules, call, ensure_login, learn_members
 from qkms_client.transport.flow import Flow, Pause
 from qkms_client.transport.status import NotSent
 from qkms_client.types import Link, LinkAlarm, LinkSample, NodeStatus, RootRotation
@@ -32,6 +32,7 @@ def list_overdue(found: Mapping[str, NodeStatus | QkmsError], configured: Collec
 
 def list_nodes(rules: Rules, timeout: float | None, *, witnesses: bool = True) -> Flow[list[str]]:
     """The profile's nodes and, unless it pins them, the other members as far as a node names them."""
+    yield from ensure_login(rules, timeout)
     if rules.directory is not None:
         with suppress(QkmsError):
             yield from learn_members(rules, timeout)
@@ -43,6 +44,7 @@ def list_nodes(rules: Rules, timeout: float | None, *, witnesses: bool = True) -
 def list_known_nodes(rules: Rules) -> Flow[dict[str, bool]]:
     """The profile's nodes and the other known members, and whether each may be running."""
     yield Pause(0)
+    yield from ensure_login(rules, None)
     directory = rules.directory
     if directory is None:
         return dict.fromkeys(rules.router.endpoints, True)

@@ -28,7 +28,7 @@ from qkms.v1 import cluster_pb2 as pb
 from qkms_client.codec import decode, mapping
 from qkms_client.errors import AnswerNotUnderstood, InvalidField, RecoveryConflict, RecoveryFailed, Sealed
 from qkms_client.formats.backup_file import join_share_texts
-from qkms_client.transport.call import Rules, call, locate
+from qkms_client.transport.call import Rules, call, ensure_login, locate
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.retry import Verdict, verdict
@@ -168,6 +168,7 @@ class BackupStream:
 
     def _open(self, request: pb.BackupRequest) -> Flow[None]:
         """Opens the stream at the first node that sends data. Raises a refusal, or the error of the last node."""
+        yield from ensure_login(self.rules, None)
         if self.node is not None:
             self.node, _ = yield from locate(self.rules, self.node, 0.0, self.rules.attempt_timeout)
         left = 1 if self.node is not None else len(self.rules.router.list_candidates())

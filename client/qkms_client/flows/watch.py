@@ -7,6 +7,8 @@ event once.
 The watch leaves a node that has lost contact with the quorum, because its events would be late, and one that has
 fallen silent: nodes send a bookmark every 5 seconds if there are no events.
 
+After each login of its client, the watch moves to a connection with the new certificate.
+
 After a restore or `continue-alone`, the node sends HISTORY_STARTED and continues. Until then the watch waits,
 and it takes no events from an earlier history than the client has seen.
 """
@@ -17,10 +19,12 @@ from qkms.v1 import common_pb2
 from qkms.v1 import key_pb2 as pb
 from qkms_client.codec import decode, mapping
 from qkms_client.errors import AnswerNotUnderstood, QkmsError, RevisionNotReached, RootNotReady, TooStale
-from qkms_client.transport.call import Rules, explain_earlier_history, unless_emptied
+from qkms_client.transport.call import Rules, explain_earlier_history, log_in, unless_emptied
 from qkms_client.transport.flow import Event, Flow, OpenStream, Pause, Receive
+from qkms_client.transport.login_attempt import Identity
 from qkms_client.transport.methods import method_of
 from qkms_client.transport.retry import Verdict, verdict
+from qkms_client.transport.status import UNAUTHENTICATED
 from qkms_client.types import KeyEvent
 
 MAX_LAG = timedelta(seconds=15)
@@ -40,6 +44,9 @@ class WatchState:
         self._opened_at = 0.0
         self._lost_at: float | None = None
         """When the client began to look for a node; None while it has contact, however long the caller is busy."""
+        self._identity: Identity | None = None
+        self._refused: Identity | None = None
+        self._changes = 0
         self._next_token = resume_token or ""
         self.resume_token = resume_token
 
@@ -51,6 +58,8 @@ class WatchState:
 
     def batch(self) -> Flow[list[KeyEvent]]:
         """Returns the next events; none for a bookmark. Raises HistoryCompacted and other QkmsError."""
+        if (login := self._rules.login) is not None and login.has_changed((yield Pause(0)).time, self._changes):
+            self._endpoint = None
         while True:
             if self._endpoint is None:
                 opened = yield from self._connect()
@@ -76,6 +85,12 @@ class WatchState:
     def _connect(self) -> Flow[Event]:
         now = (yield Pause(0)).time
         self._lost_at = now if self._lost_at is None else self._lost_at
+        if self._rules.login is not None:
+            patience = float("inf") if self._give_up_after is None else self._give_up_after
+            deadline = max(self._lost_at + patience, now + self._rules.attempt_timeout)
+            now = yield from log_in(self._rules, now, deadline, self._refused)
+        if (login := self._rules.login) is not None:
+            self._identity, self._changes = login.identity, login.changes
         choice = self._rules.router.choose(now, mutation=False)
         if choice.wait > 0:
             now = (yield Pause(choice.wait)).time
@@ -85,7 +100,7 @@ class WatchState:
         return opened
 
     def _accept(self, event: Event, response: pb.WatchKeysResponse, endpoint: str) -> list[KeyEvent]:
-        self._lost_at = None
+        self._lost_at = self._refused = None
         self._rules.served(endpoint, response.header, self._opened_at, event.time)
         self._next_token = response.resume_token or self._next_token
         if _is_cut_off(response.header):
@@ -110,6 +125,9 @@ class WatchState:
             # That is contact: the node responds, and may be waiting for a restore.
             self._lost_at = None
         silent = 0.0 if self._lost_at is None else event.time - self._lost_at
+        if self._identity is not None and self._refused is None and UNAUTHENTICATED in error.metadata:
+            self._refused = self._identity
+            return
         if verdict(error) is Verdict.REFUSED:
             raise error
         if self._give_up_after is not None and silent >= self._give_up_after:

@@ -16,6 +16,7 @@ from qkms_client.sync.issuers import IssuerCalls
 from qkms_client.sync.keys import KeyCalls
 from qkms_client.sync.leasing import LeaseCalls
 from qkms_client.sync.lifecycle import LifecycleCalls
+from qkms_client.sync.logins import LoginCalls
 from qkms_client.sync.members import MemberCalls
 from qkms_client.sync.restore import RestoreCalls
 from qkms_client.sync.roots import RootCalls
@@ -43,6 +44,7 @@ class Client(
     AccessCalls,
     TenantCalls,
     TokenCalls,
+    LoginCalls,
     IssuerCalls,
     CertificateCalls,
     AuditCalls,
@@ -59,9 +61,16 @@ class Client(
     def from_profile(cls, path: str | Path | None = None) -> Self:
         """Creates a client from a profile file: `path`, else $QKMS_PROFILE, else ~/.config/qkms/profile.toml.
 
-        Raises ProfileInvalid.
+        If $QKMS_LOGIN is set, the variables of a login take the place of the last. Raises ProfileInvalid.
         """
         return cls(load_profile(path))
+
+    @property
+    def principal(self) -> str:
+        """The identity in the client's certificate. Logs in if the client must, and has not yet."""
+        if self._rules.login is not None and self._rules.login.identity is None:
+            self.login()
+        return super().principal
 
     def __enter__(self) -> Self:
         return self

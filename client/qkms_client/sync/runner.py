@@ -328,9 +328,30 @@ class Runner(ClientState):
     def _renew(self, now: float) -> None:
         if outdated := self._list_outdated(now):
             self._connections.disconnect(outdated, self.profile.timeout_s)
+        if self._credentials.start_reconnect():
+            start("qkms-reconnect", self._reconnect, self._connections, dict(self._connections.main))
         while (channel := self._connections.take_expired(now)) is not None:
             with CALLS:
                 channel.close()
+
+    def _reconnect(self, connections: Connections[grpc.Channel], channels: dict[str, grpc.Channel]) -> None:
+        """Connects with a new certificate before it retires each channel, so that no call waits."""
+        with self._credentials.reconnecting(), suppress(ClientClosed):
+            for endpoint, old in channels.items():
+                made, greeting = None, self._build_greeting(endpoint)
+                with suppress(NotSent):
+                    address, node = self._find_address(endpoint)
+                    self._credentials.probe(address, greeting.timeout, node)
+                    made = self._create_channel(address)
+                    self._send_over(made, greeting, greeting.timeout)
+                with self._lock:
+                    port = connections.replace(endpoint, old, made, self.profile.timeout_s)
+                if self._closed.is_set() or connections is not self._connections:
+                    if made is not None:
+                        made.close()
+                    return
+                if port is not None:
+                    self._open_crypto(endpoint, port)
 
 
 def _follow_cluster(client: "ref[Runner]", closed: threading.Event, connections: object) -> None:

@@ -6,6 +6,7 @@ from datetime import timedelta
 from uuid import UUID
 
 from qkms_client.flows import sessions as flows
+from qkms_client.flows.logins import resolve_profile
 from qkms_client.sessions.authentication import Authenticator
 from qkms_client.sync.runner import Runner
 from qkms_client.transport.client_state import new_request_id
@@ -40,10 +41,11 @@ class SessionCalls(Runner):
         does not match the request, SessionExists, GradeTooLow.
         """
         pending = session if isinstance(session, PendingSession) else PendingSession(session)
+        own = self._run(resolve_profile(self._rules, self.profile, timeout))
         return self._run(
             flows.open_session(
                 self._rules,
-                Authenticator(self.profile, required=require_authentication),
+                Authenticator(own, required=require_authentication),
                 self.principal,
                 responder,
                 pending,
@@ -70,10 +72,11 @@ class SessionCalls(Runner):
         SessionRejected.
         """
         pending = session if isinstance(session, PendingSession) else PendingSession(session)
+        own = self._run(resolve_profile(self._rules, self.profile, timeout))
         return self._run(
             flows.join_session(
                 self._rules,
-                Authenticator(self.profile, required=require_authentication),
+                Authenticator(own, required=require_authentication),
                 self.principal,
                 pending,
                 initiator,

@@ -12,6 +12,8 @@ have not been asked, an attempt gets at most half of the remaining time.
 A mutation that was refused without effect is not sent again if too little time is
 left for a response: a timeout would turn a definite refusal into an unknown outcome.
 
+A client that logs in does so within the call's time, and once more if a node no longer accepts its certificate.
+
 Once a client has seen a history, it accepts nothing from an earlier one, unless the caller names the node.
 """
 
@@ -35,13 +37,15 @@ from qkms_client.errors import (
     RevisionNotReached,
     Unavailable,
 )
-from qkms_client.transport.directory import Directory, Endpoint
+from qkms_client.transport.directory import Directory, Endpoint, read_endpoints
 from qkms_client.transport.flow import Event, Flow, Pause, Race, Send
 from qkms_client.transport.latency import LatencyTracker
+from qkms_client.transport.login import LoginCredentials
+from qkms_client.transport.login_attempt import Identity
 from qkms_client.transport.methods import Method, Request, Response, RevisionToken, method_of
 from qkms_client.transport.retry import Verdict, build_outcome_unknown, settles, verdict
 from qkms_client.transport.routing import MAX_SLOWNESS, Router
-from qkms_client.transport.status import CertificateExpired, NotSent, Rejected
+from qkms_client.transport.status import UNAUTHENTICATED, CertificateExpired, NotSent, Rejected
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +70,7 @@ class Rules:
     """State that all calls of a client share. `timeout` and `attempt_timeout` are in seconds.
 
     `pace`: the latencies so far; None for calls that share a message, whose time says little about each.
-    `directory`: None if the profile pins its endpoints.
+    `directory`: None if the profile pins its endpoints. `login`: None if it has a certificate.
     """
 
     router: Router
@@ -76,6 +80,7 @@ class Rules:
     attempt_timeout: float
     pace: LatencyTracker | None = field(default_factory=LatencyTracker)
     directory: Directory | None = None
+    login: LoginCredentials | None = None
 
     def saw(self, endpoint: str, header: common_pb2.ResponseHeader) -> bool:
         """Records what a response says about the cluster. Returns False if it is from an earlier history."""
@@ -183,6 +188,8 @@ def call(
     check_size(request)
     allowed = rules.timeout if timeout is None else timeout
     deadline = now + allowed
+    if rules.login is not None:
+        now = yield from log_in(rules, now, deadline)
     if only is not None:
         only, now = yield from locate(rules, only, now, allowed / 2)
     elif (directory := rules.directory) is not None and len(rivals := directory.start_race()) > 1:
@@ -195,7 +202,15 @@ def call(
     # Only what the client saw before the call: responses to concurrent calls may come in any order.
     seen = RevisionToken(rules.token.revision)
     attempts, slow, slowest, unknown, fail_fast = 0, 0, 0.0, False, nodes > 1
+    refused: Identity | None = None
     while True:
+        if attempts and rules.login is not None:
+            try:
+                now = yield from log_in(rules, now, deadline, refused)
+            except QkmsError as error:
+                reported, error.request_id = error, last.request_id
+                break
+        identity = rules.login.identity if rules.login is not None else None
         choice = rules.router.choose(now, mutation=method.mutation, only=only, keys=method.uses_keys)
         if attempts and choice.wait > 0:
             now = (yield Pause(max(0.0, min(choice.wait, (deadline - now) / 2)))).time
@@ -251,6 +266,9 @@ def call(
         # The first refused connection may be that of a channel from before the node's restart.
         if hurried and isinstance(last, NotSent) and (timed_out or attempts > 1):
             break
+        if identity is not None and refused is None and UNAUTHENTICATED in last.metadata:
+            refused, reported = identity, None
+            continue
         match verdict(last):
             case Verdict.REFUSED:
                 if unknown and not settles(last):
@@ -265,6 +283,26 @@ def call(
     if unknown:
         raise build_outcome_unknown(final.request_id or "", method.name, final) from final
     raise final
+
+
+def log_in(rules: Rules, now: float, deadline: float, refused: Identity | None = None) -> Flow[float]:
+    """Waits until the client has a valid certificate other than `refused`, and endpoints. Returns the time.
+
+    Every flow that chooses a node needs it first. Raises QkmsError.
+    """
+    while (login := rules.login) is not None:
+        now = yield from login.log_in(now, deadline, refused)
+        if login is rules.login:  # the profile has not changed meanwhile
+            login.update_directory(rules.directory)
+            break
+    return now
+
+
+def ensure_login(rules: Rules, timeout: float | None) -> Flow[None]:
+    """Like `log_in`, with the time limit of a call."""
+    if rules.login is not None:
+        now = (yield Pause(0)).time
+        yield from log_in(rules, now, now + (rules.timeout if timeout is None else timeout))
 
 
 def locate(rules: Rules, node: str, now: float, timeout: float) -> Flow[tuple[str, float]]:
@@ -303,13 +341,6 @@ def fetch_endpoints(rules: Rules, timeout: float | None) -> Flow[None]:
     response = yield from call(rules, request, cluster_pb2.ListEndpointsResponse, timeout=timeout)
     if directory is not None:
         directory.record_members(read_endpoints(response), response.header.revision, response.cluster_id)
-
-
-def read_endpoints(response: cluster_pb2.ListEndpointsResponse) -> dict[str, Endpoint]:
-    """The members by id."""
-    return {
-        one.node_id: Endpoint(one.address, one.witness, one.holds_root, one.joined) for one in response.endpoints
-    }
 
 
 def is_unimplemented(error: QkmsError | None) -> bool:

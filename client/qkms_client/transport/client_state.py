@@ -8,15 +8,17 @@ from functools import partial
 from typing import Any
 from uuid import UUID, uuid4
 
+from qkms.v1 import cluster_pb2
 from qkms_client.errors import PermissionDenied, ProfileInvalid, QkmsError
 from qkms_client.profile import Profile, reload_profile
 from qkms_client.transport.call import Rules, fetch_endpoints
-from qkms_client.transport.credentials import CHECK_INTERVAL_S, Credentials
+from qkms_client.transport.credentials import CHECK_INTERVAL_S, BaseCredentials, Credentials
 from qkms_client.transport.directory import Directory
-from qkms_client.transport.flow import Flow
+from qkms_client.transport.flow import Flow, Send
 from qkms_client.transport.following import Follower
+from qkms_client.transport.login import LoginCredentials
 from qkms_client.transport.member_file import MemberFile, dump_members, load_members
-from qkms_client.transport.methods import RevisionToken
+from qkms_client.transport.methods import RevisionToken, method_of
 from qkms_client.transport.routing import Router
 from qkms_client.transport.status import NotSent
 from qkms_client.types import names
@@ -25,7 +27,7 @@ log = logging.getLogger(__name__)
 
 LAST_CALL_S = 1.0
 """Time to ask for changed members while the client is being closed."""
-_CONNECTION = ("ca", "certificate", "private_key", "proxy", "renew")
+_CONNECTION = ("ca", "certificate", "private_key", "proxy", "renew", "login")
 
 
 class ClientState:
@@ -34,16 +36,14 @@ class ClientState:
     def __init__(self, profile: Profile, *, revision: int = 0) -> None:
         self.profile = profile
         """The profile in effect. If it came from a file, it follows the file's changes."""
-        self.principal: str = profile.principal()
-        """The identity in the profile's certificate."""
         self._rules = Rules(
-            router=Router(profile.endpoints),
+            router=_create_router(profile),
             token=RevisionToken(revision),
             spread=random.Random(),  # noqa: S311  (spreads retries over time, protects nothing)
             timeout=profile.timeout_s,
             attempt_timeout=profile.attempt_timeout_s,
         )
-        self._credentials = Credentials(profile)
+        self._use_credentials(profile)
         self._reread_at = float("-inf")
         self._profile_problem = ""
         self._use_endpoints()
@@ -53,13 +53,18 @@ class ClientState:
     def __reduce__(self) -> tuple[object, ...]:
         """Pickles the client as a new one that knows as much, for example for a process pool."""
         directory = self._rules.directory
-        known = self.history, dump_members(directory) if directory else None
+        known = self.history, dump_members(directory) if directory and self.profile.endpoints else None
         return partial(type(self), revision=self.revision), (self.profile,), known
 
     def __setstate__(self, known: tuple[int, dict[str, Any] | None]) -> None:
         self._rules.token.history, members = known
-        if self._rules.directory is not None:
+        if self._rules.directory is not None and members is not None:
             load_members(self._rules.directory, members)
+
+    @property
+    def principal(self) -> str:
+        """The identity in the client's certificate. With a login, AsyncClient knows it after its first call."""
+        return self._credentials.principal
 
     @property
     def revision(self) -> int:
@@ -73,8 +78,9 @@ class ClientState:
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The ids of the nodes in the profile. `list_nodes` also has the other members."""
-        return tuple(self.profile.endpoints)
+        """The ids of the nodes in the profile, or from the last login. `list_nodes` also has the other members."""
+        directory = self._rules.directory
+        return tuple(self.profile.endpoints or (sorted(directory.configured) if directory else ()))
 
     @property
     def addresses(self) -> dict[str, str]:
@@ -99,7 +105,13 @@ class ClientState:
             raise NotSent(f"{endpoint} is neither in the profile nor a member any more")
         return address, "" if endpoint in self.profile.endpoints else endpoint
 
-    def _require_unchanged(self, endpoint: str, address: str, credentials: Credentials) -> None:
+    def _build_greeting(self, endpoint: str) -> Send:
+        """A cheap call that makes a new channel connect."""
+        request = cluster_pb2.ListEndpointsRequest()
+        method = method_of(request, cluster_pb2.ListEndpointsResponse)
+        return Send(endpoint, method, request, self.profile.attempt_timeout_s)
+
+    def _require_unchanged(self, endpoint: str, address: str, credentials: BaseCredentials) -> None:
         """Raises NotSent if a probe has been overtaken by a new profile or list of members."""
         if self._addresses.get(endpoint) != address or self._credentials is not credentials:
             raise NotSent(f"the profile or the address of {endpoint} changed while connecting")
@@ -130,8 +142,9 @@ class ClientState:
             new = reload_profile(old)
             if new is old:
                 return
-            if any(getattr(old, field) != getattr(new, field) for field in _CONNECTION):
-                self._credentials, self.principal = Credentials(new), new.principal()
+            changed = any(getattr(old, field) != getattr(new, field) for field in _CONNECTION)
+            if changed or (new.login is not None and _describe_nodes(old) != _describe_nodes(new)):
+                self._use_credentials(new)
         except ProfileInvalid as error:
             if error.message != self._profile_problem:
                 log.warning("the client keeps its earlier profile: %s", error.message)
@@ -144,10 +157,16 @@ class ClientState:
             self._use_endpoints()
         vars(self._batch_rules).update(vars(self._rules), pace=None)  # in place, for batches in progress
 
+    def _use_credentials(self, profile: Profile) -> None:
+        """Raises ProfileInvalid, and then changes nothing."""
+        login = LoginCredentials(profile) if profile.login else None
+        self._credentials: BaseCredentials = login or Credentials(profile)
+        self._rules.login = login
+
     def _use_endpoints(self) -> None:
         """Starts anew from the profile's endpoints, which may be those of a cluster that replaces the last."""
         profile, rules = self.profile, self._rules
-        rules.router, rules.directory = Router(profile.endpoints), None
+        rules.router, rules.directory = _create_router(profile), None
         if rules.token.current is not None:
             rules.token.current.clear()
         self._follower: Follower | None = None
@@ -187,6 +206,11 @@ class ClientState:
             except QkmsError:
                 return None
         return file.encode_changes() if file is not None and file is self._member_file else None
+
+
+def _create_router(profile: Profile) -> Router:
+    """Without endpoints, it gets its nodes from the first login."""
+    return Router(profile.endpoints or ("",))
 
 
 def _describe_nodes(profile: Profile) -> object:

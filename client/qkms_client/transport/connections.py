@@ -28,6 +28,21 @@ class Connections(Generic[Channel]):
         self._retired += [(until, self.main.pop(endpoint)) for endpoint in endpoints if endpoint in self.main]
         self.retire_crypto(endpoints, grace_s)
 
+    def replace(self, endpoint: str, old: Channel, new: Channel | None, grace_s: float) -> str | None:
+        """Retires a node's channels in favour of `new`; or `new`, if `old` has been replaced meanwhile.
+
+        Returns the node's crypto port, if the caller must connect to it again.
+        """
+        if self.main.get(endpoint) is not old:
+            if new is not None:
+                self._retired.append((time.monotonic() + grace_s, new))
+            return None
+        port = None if new is None else self.crypto.reserve(endpoint)
+        self.retire([endpoint], grace_s)
+        if new is not None:
+            self.main[endpoint] = new
+        return port
+
     def retire_crypto(self, endpoints: Iterable[str], grace_s: float) -> None:
         """Retires the channels to the crypto ports of these nodes."""
         until = time.monotonic() + grace_s

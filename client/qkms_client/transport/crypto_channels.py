@@ -32,6 +32,7 @@ class CryptoChannels(Generic[Channel]):
     def __init__(self) -> None:
         self._channels: dict[str, Channel] = {}
         self._retry_at: dict[str, float] = {}
+        self._ports: dict[str, str] = {}
         self._responses: Counter[str] = Counter()
 
     @property
@@ -56,7 +57,15 @@ class CryptoChannels(Generic[Channel]):
         if self._responses[step.endpoint] < MIN_RESPONSES or now < self._retry_at.get(step.endpoint, now):
             return None
         self._retry_at[step.endpoint] = now + RETRY_S
+        self._ports[step.endpoint] = str(port)
         return str(port)
+
+    def reserve(self, endpoint: str) -> str | None:
+        """The port of a node's channel, for a caller that replaces it; no call opens one meanwhile."""
+        if endpoint not in self._channels:
+            return None
+        self._retry_at[endpoint] = time.monotonic() + RETRY_S
+        return self._ports.get(endpoint)
 
     def opened(self, endpoint: str, channel: Channel) -> None:
         """Uses this channel from now on."""

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from qkms.endpoints import hash_endpoints
-from qkms.v1 import common_pb2
-from qkms_client.profile import is_address
+from qkms.v1 import cluster_pb2, common_pb2, enrol_pb2
+from qkms_client.profile_values import is_address
 from qkms_client.transport.routing import Router
 
 NEAR_S = 0.005
@@ -29,6 +29,13 @@ class Endpoint:
     witness: bool = False
     serves: bool = True
     joined: bool = True
+
+
+def read_endpoints(response: cluster_pb2.ListEndpointsResponse | enrol_pb2.LoginResponse) -> dict[str, Endpoint]:
+    """The members by id."""
+    return {
+        one.node_id: Endpoint(one.address, one.witness, one.holds_root, one.joined) for one in response.endpoints
+    }
 
 
 class Directory:
@@ -137,10 +144,18 @@ class Directory:
         self.members, self._revision, self.cluster_id = usable, revision, cluster_id or self.cluster_id
         self.hash = hash_endpoints({node: member.address for node, member in members.items()})
         self.names_are_ids |= not members.keys().isdisjoint(self.configured)
+        self._update_addresses()
+
+    def configure(self, configured: Mapping[str, str]) -> None:
+        """Takes the endpoints from a login, for a profile that has none."""
+        self.configured = dict(configured)
+        self._update_addresses()
+
+    def _update_addresses(self) -> None:
         taken = set(self.configured.values())
         addresses = self.configured | {
             node: member.address
-            for node, member in usable.items()
+            for node, member in self.members.items()
             if node not in self.configured and member.address not in taken
         }
         for name in (name for name, address in self.addresses.items() if addresses.get(name) != address):

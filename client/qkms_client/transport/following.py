@@ -10,11 +10,11 @@ from dataclasses import dataclass
 
 from qkms.v1 import cluster_pb2 as pb
 from qkms_client.errors import PermissionDenied, QkmsError
-from qkms_client.transport.call import Rules, fetch_endpoints, is_unimplemented, read_endpoints
-from qkms_client.transport.directory import Directory
+from qkms_client.transport.call import Rules, fetch_endpoints, is_unimplemented
+from qkms_client.transport.directory import Directory, read_endpoints
 from qkms_client.transport.flow import Disconnect, Flow, Pause, Send
 from qkms_client.transport.methods import method_of
-from qkms_client.transport.status import Rejected
+from qkms_client.transport.status import UNAUTHENTICATED, Rejected
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +63,9 @@ class Follower:
             yield from self._measure_all(now, everything=failed)
         except PermissionDenied as error:
             log.info("this client cannot follow the cluster's members, and keeps its nodes: %s", error.message)
-            self._denied_until = now + DENIED_S
+            self._denied_until = now + (
+                POLL_S if self._rules.login and UNAUTHENTICATED in error.metadata else DENIED_S
+            )
         yield Disconnect(self._rules.router.list_used(now - max(UNUSED_S, self._rules.timeout)))
 
     def _poll(self, now: float) -> Flow[bool]:

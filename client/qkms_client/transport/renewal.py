@@ -55,6 +55,8 @@ def renew(profile: Profile, *, only_if_needed: bool = False) -> bool:
     Raises ProfileInvalid if the files cannot be replaced, PermissionDenied if an operator has denied the renewal,
     and Unavailable if no node can renew the certificate. The old files then stay.
     """
+    if profile.login is not None:
+        raise ProfileInvalid("this profile logs in, and has no certificate to renew")
     files = _find_files(profile)
     if files is None:
         raise ProfileInvalid("PEM text cannot be renewed; give certificate and private_key as files")

@@ -34,6 +34,7 @@ _NOT_APPLIED: tuple[type[e.QkmsError], ...] = (
     e.Overloaded,
     e.BatchFull,
     e.RateLimited,
+    e.IssuerUnavailable,
     e.AuditUnavailable,
 )
 

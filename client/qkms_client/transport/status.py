@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import grpc
 from google.protobuf.message import DecodeError
-from google.rpc import error_details_pb2, status_pb2
+from google.rpc import code_pb2, error_details_pb2, status_pb2
 
 from qkms.batchable import STATUS_FIELD
 from qkms.v1 import crypto_pb2 as pb
@@ -27,6 +27,8 @@ from qkms_client.transport.flow import Event
 
 DOMAIN = "qkms"
 DETAILS_KEY = "grpc-status-details-bin"
+UNAUTHENTICATED = "unauthenticated"
+"""In the metadata of a PermissionDenied if the node no longer accepts the certificate: revoked or expired."""
 
 # Statuses that gRPC itself creates when a connection or a server process goes away.
 _CONNECTION_LOST = frozenset(
@@ -117,6 +119,8 @@ def _detailed(status: status_pb2.Status) -> QkmsError | None:
             detail.Unpack(bad)
     if info.domain != DOMAIN:
         return None
+    if info.reason == PermissionDenied.default_reason and status.code == code_pb2.UNAUTHENTICATED:
+        info.metadata[UNAUTHENTICATED] = "true"
     return BY_REASON.get(info.reason, QkmsError)(
         status.message,
         reason=info.reason,

@@ -40,6 +40,8 @@ class Caller:
 
 def read_caller(profile: Profile) -> Caller:
     """Reads the profile's certificates. Raises ProfileInvalid."""
+    if profile.login is not None:  # its certificates are short-lived, and need no attention
+        return Caller(tuple(profile.endpoints), renews=True)
     ca_pem, certificate_pem, _ = profile.read_tls()
     foreign = is_foreign(certificate_pem, ca_pem)
     try:

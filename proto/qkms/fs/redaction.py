@@ -10,6 +10,7 @@ _KEY_OR_SHARE = re.compile(
     r'-----BEGIN[A-Z0-9 ]* PRIVATE KEY|(?i:qkmsr1-[a-z2-7-]{32})|^\s*\{(?=.*"kty").*"[dk]"\s*:', re.DOTALL
 )
 _SUSPECT = re.compile(r"\n|-----BEGIN|qkms\.[\w-]{43}|^(\w+://|[^/:]+:).*@|^(0x)?[0-9a-fA-F]{32,}$")
+_JWT = re.compile(r"\beyJ[\w-]{8,}\.[\w-]+\.")
 _BASE64 = re.compile(r"[A-Za-z0-9+/_-]{22,}={0,2}")
 
 
@@ -18,9 +19,14 @@ def is_key_or_share(text: str) -> bool:
     return _KEY_OR_SHARE.search(text) is not None
 
 
+def is_jwt(text: str) -> bool:
+    """Whether `text` contains a JSON Web Token."""
+    return _JWT.search(text) is not None
+
+
 def may_be_secret(text: str) -> bool:
     """Whether `text` looks like a key, a share, a token or a URL with credentials rather than a name."""
-    if is_key_or_share(text) or _SUSPECT.search(text):
+    if is_key_or_share(text) or is_jwt(text) or _SUSPECT.search(text):
         return True
     if not _BASE64.fullmatch(text):
         return False

@@ -33,6 +33,10 @@ class NoConnection(NotANode):
     """No connection was established, so it is unknown what serves there."""
 
 
+class CallerRefused(NotANode):
+    """A node serves there, but refuses the caller's certificate."""
+
+
 def node_certificate(
     address: str, ca: bytes, certificate: PemSource, private_key: PemSource, timeout_s: float, proxy: str = ""
 ) -> str:
@@ -46,13 +50,14 @@ def node_certificate(
         # Like gRPC, an intermediate CA is sufficient. gRPC checks the host name on the actual connection.
         context = tls.client_context([PemText(ca)], certificate, private_key, alpn=["h2"], partial_chain=True)
         session = tls.Session(context, host, check_host=False)
-        with _connect(host, port, timeout_s, proxy) as sock:
+        with connect(host, port, timeout_s, proxy) as sock:
             plaintext = handshake_over(sock, session)
             assert session.peer is not None
             presented = session.peer.certificates[0]
             require_node(address, presented)
             if not plaintext and not _is_accepted(sock, session):
-                raise NotANode(f"{address} refuses the certificate {certificate}: {_explain_refusal(certificate)}")
+                reason = _explain_refusal(certificate)
+                raise CallerRefused(f"{address} refuses the certificate {certificate}: {reason}")
     except (OSError, ValueError, HTTPException, tls.TlsFilesError) as error:
         kind: type[NotANode] = NoConnection
         reason = str(error)
@@ -90,8 +95,11 @@ def _explain_refusal(certificate: PemSource) -> str:
     return "check that the cluster's CA issued it"
 
 
-def require_node(address: str, presented: bytes) -> None:
-    """Raises NotANode unless `presented`, the certificate (DER) of `address`, belongs to a node."""
+def require_node(address: str, presented: bytes, trust_domain: str = "") -> None:
+    """Raises NotANode unless `presented`, the certificate (DER) of `address`, belongs to a node.
+
+    `trust_domain`: the one that it must have; empty: any.
+    """
     try:
         uris = list_uris(x509.load_der_x509_certificate(presented))
     except UNREADABLE:
@@ -101,6 +109,8 @@ def require_node(address: str, presented: bytes) -> None:
             f"{address} is not a node of the cluster: its certificate names {', '.join(uris) or 'no URI'}, "
             "not spiffe://<trust domain>/node/<id>; nothing was sent to it"
         )
+    if trust_domain and not uris[0].startswith(f"spiffe://{trust_domain}/"):
+        raise NotANode(f"{address} is {uris[0]}, not a node of {trust_domain}; nothing was sent to it")
 
 
 def require_node_id(address: str, certificate: str, node_id: str) -> None:
@@ -110,7 +120,8 @@ def require_node_id(address: str, certificate: str, node_id: str) -> None:
         raise NotANode(f"{address} is the node {found}, not {node_id}; nothing was sent to it")
 
 
-def _connect(host: str, port: int, timeout_s: float, proxy: str) -> socket.socket:
+def connect(host: str, port: int, timeout_s: float, proxy: str) -> socket.socket:
+    """Opens a TCP connection, through the HTTP proxy if there is one. Raises OSError and HTTPException."""
     if not proxy:
         return socket.create_connection((host, port), timeout_s)
     tunnel = HTTPConnection(urlsplit(proxy).netloc, timeout=timeout_s)

@@ -10,52 +10,34 @@ from pathlib import Path
 
 import grpc
 import pytest
-from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
+from api_server import ApiServer
 from other_programs import program
 from qkms.kubernetes import kms_pb2, kms_pb2_grpc
 from qkms_client import AuditChain, VersionState
-from qkms_dev.cluster.network import HOST
-from qkms_dev.cluster.ports import free_ports
 from qkms_dev.cluster.process import Process
 from qkms_dev.cluster.waits import NotYet, patient, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples" / "kubernetes-secrets"
 PAGE = EXAMPLES.parents[1] / "docs" / "integrations/kubernetes.md"
-TOKEN = "a-token-of-this-test-alone"
 PREFIX = b"k8s:enc:kms:v2:qkms:"
 
 
-class Kubernetes:
+class Kubernetes(ApiServer):
     """An API server with its own etcd and the plugin."""
 
     def __init__(self, folder, profile, key):
         self.key = key
         self.socket = folder / "kms.sock"
-        self._folder, self._kubectl, self._etcdctl = folder, program("kubectl"), program("etcdctl")
-        ports = free_ports(3)
-        self._etcd_url, peers, self._url = (f"http://{HOST}:{port}" for port in ports)
-        self._url = self._url.replace("http", "https")
+        self._etcdctl = program("etcdctl")
         encryption = (EXAMPLES / "encryption.yaml").read_text()
         assert "/run/qkms/kms.sock" in encryption
         (folder / "encryption.yaml").write_text(encryption.replace("/run/qkms/kms.sock", str(self.socket)))
-        (folder / "tokens.csv").write_text(f"{TOKEN},admin,1,system:masters\n")
-        signing = rsa.generate_private_key(65537, 2048)
-        (folder / "sa.key").write_bytes(signing.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-        (folder / "sa.pub").write_bytes(
-            signing.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
-        )
-        self.etcd = Process(
-            "etcd",
-            [
-                *(program("etcd"), "--data-dir", str(folder / "etcd")),
-                *("--listen-client-urls", self._etcd_url, "--advertise-client-urls", self._etcd_url),
-                *("--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers),
-                *("--initial-cluster", f"default={peers}"),
-            ],
-            folder / "etcd.log",
+        super().__init__(
+            folder,
+            *("--encryption-provider-config", str(folder / "encryption.yaml")),
+            "--encryption-provider-config-automatic-reload=true",
         )
         self.plugin = Process(
             "plugin",
@@ -65,39 +47,6 @@ class Kubernetes:
             ],
             folder / "plugin.log",
         )
-        self.server = Process(
-            "kube-apiserver",
-            [
-                *(program("kube-apiserver"), "--etcd-servers", self._etcd_url, "--cert-dir", str(folder / "pki")),
-                *("--bind-address", HOST, "--advertise-address", "192.0.2.1", "--secure-port", str(ports[2])),
-                *("--service-account-issuer", "https://kubernetes.test"),
-                *("--service-account-key-file", str(folder / "sa.pub")),
-                *("--service-account-signing-key-file", str(folder / "sa.key")),
-                *(
-                    "--service-cluster-ip-range",
-                    "198.51.100.0/24",
-                    "--token-auth-file",
-                    str(folder / "tokens.csv"),
-                ),
-                *("--encryption-provider-config", str(folder / "encryption.yaml")),
-                "--encryption-provider-config-automatic-reload=true",
-            ],
-            folder / "server.log",
-        )
-
-    def kubectl(self, *words, data=""):
-        command = [self._kubectl, "--server", self._url, "--token", TOKEN, "--insecure-skip-tls-verify", *words]
-        environment = os.environ | {"HOME": str(self._folder), "KUBECONFIG": ""}
-        done = subprocess.run(command, capture_output=True, text=True, input=data, env=environment, check=False)
-        if done.returncode:
-            raise NotYet(done.stderr)
-        return done.stdout
-
-    def start_server(self):
-        self.server.start()
-        self.server.wait_ready(lambda: self.kubectl("get", "--raw", "/readyz"), timeout_s=90)
-        # The server creates it in the background, perhaps after it has reported that it is ready.
-        self.server.wait_ready(lambda: self.kubectl("get", "namespace", "default"))
 
     def require_version_2(self):
         """Raises NotYet until the plugin encrypts with version 2 of the key."""
@@ -109,14 +58,14 @@ class Kubernetes:
 
     def stored(self, name):
         """What etcd holds for a secret."""
-        command = [self._etcdctl, "--endpoints", self._etcd_url, "get", f"/registry/secrets/default/{name}"]
+        command = [self._etcdctl, "--endpoints", self.etcd_url, "get", f"/registry/secrets/default/{name}"]
         return subprocess.run([*command, "--print-value-only"], capture_output=True, check=True).stdout
 
     def count_versions(self):
         """Runs the page's command; returns the number of secrets by version."""
         (command,) = (line for line in PAGE.read_text().splitlines() if "etcdctl get" in line)
         command = command.replace("etcd/", f"{self.key}/").replace("etcdctl", str(self._etcdctl))
-        environment = os.environ | {"ETCDCTL_ENDPOINTS": self._etcd_url}
+        environment = os.environ | {"ETCDCTL_ENDPOINTS": self.etcd_url}
         output = subprocess.check_output(["/bin/sh", "-c", command], env=environment, text=True)
         return {key_id.partition("/")[2]: int(count) for count, key_id in map(str.split, output.splitlines())}
 

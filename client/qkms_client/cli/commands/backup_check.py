@@ -19,6 +19,7 @@ from qkms_client.cli.output import print_json, print_lines, warn
 from qkms_client.errors import BackupInvalid, ProfileInvalid
 from qkms_client.formats.backup_file import read_info
 from qkms_client.profile import VARIABLE
+from qkms_client.profile_variables import LOGIN
 from qkms_client.types.roots import BackupInfo
 
 
@@ -111,7 +112,7 @@ def load_cas(settings: Settings, ca_file: Path | None) -> list[x509.Certificate]
     try:
         source = ca_file or settings.load_profile().ca
     except ProfileInvalid as error:
-        if settings.profile is not None or os.environ.get(VARIABLE):
+        if settings.profile is not None or os.environ.get(VARIABLE) or os.environ.get(LOGIN):
             raise
         warn(f"the signer is not verified, so a forgery would pass; give --ca FILE ({error.message})")
         return []

@@ -253,6 +253,8 @@ def _in_use(settings: Settings) -> Iterator[_Row | None]:
 def _load_profile(settings: Settings) -> Profile:
     """Loads the profile for calls that try each node once: --timeout limits each attempt."""
     profile = settings.load_profile()
+    if profile.login is not None:
+        raise click.UsageError("this profile logs in, and has no certificate of its own; see qkms login")
     return profile if settings.timeout is None else replace(profile, attempt_timeout_s=settings.timeout)
 
 

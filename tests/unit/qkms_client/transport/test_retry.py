@@ -20,6 +20,7 @@ NOT_APPLIED = {
     "RATE_LIMITED",
     "AUDIT_UNAVAILABLE",
     "BATCH_FULL",
+    "ISSUER_UNAVAILABLE",
 }
 # A node that shuts down may already have proposed the command.
 UNKNOWN = {"OUTCOME_UNKNOWN", "UNAVAILABLE", "DEADLINE_EXCEEDED", "SHUTTING_DOWN"}

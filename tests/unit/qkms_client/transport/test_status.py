@@ -57,6 +57,8 @@ WIRE_REASONS = {
     "POLICY_IN_USE": errors.PolicyInUse,
     "QUOTA_EXCEEDED": errors.QuotaExceeded,
     "LEASE_REFUSED": errors.LeaseRefused,
+    "LOGIN_REFUSED": errors.LoginRefused,
+    "ISSUER_UNAVAILABLE": errors.IssuerUnavailable,
     "LEDGER_FULL": errors.LedgerFull,
     "AUDIT_KEY_UNKNOWN": errors.AuditKeyUnknown,
     "AUDIT_BROKEN": errors.AuditBroken,

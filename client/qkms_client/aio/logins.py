@@ -1,0 +1,18 @@
+"""Logins with a platform's token."""
+
+from qkms_client.aio.runner import AsyncRunner
+from qkms_client.flows import logins as flows
+from qkms_client.login import LoginResult
+
+
+class AsyncLoginCalls(AsyncRunner):
+    """Logins with a platform's token."""
+
+    async def login(self, *, timeout: float | None = None) -> LoginResult:
+        """Returns the client's current login; logs in if it has none.
+
+        Every call logs in when it has to. Use this one to fail at start-up rather than at the first request.
+        Raises LoginRefused, IssuerUnavailable, Unavailable, and ProfileInvalid if there is no token or the profile
+        has a certificate instead of a login.
+        """
+        return (await self._run(flows.require_login(self._rules, timeout))).result

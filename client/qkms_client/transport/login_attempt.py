@@ -1,0 +1,139 @@
+"""One attempt to log in: a fresh token, a new key, and the addresses in random order until a node decides."""
+
+import random
+import socket
+import time
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from qkms import tls
+from qkms.addresses import split_address
+from qkms.crypto.unreadable import UNREADABLE
+from qkms.fs.pem import PemText
+from qkms.pki.chains import der_to_pem
+from qkms.pki.leaf import create_request
+from qkms.pki.pem_pair import PairInvalid, check_pair
+from qkms.pki.renewal import validity
+from qkms.v1 import enrol_pb2 as pb
+from qkms_client import errors as e
+from qkms_client.login import LoginResult
+from qkms_client.profile import Profile
+from qkms_client.profile_values import is_address
+from qkms_client.transport.directory import Endpoint, read_endpoints
+from qkms_client.transport.retry import Verdict, verdict
+from qkms_client.transport.status import NotSent
+from qkms_client.transport.tokens import read_token
+
+MAX_ATTEMPT_S = 60.0
+"""After this time an attempt dials no further address."""
+
+_OF_ONE_NODE = frozenset({"CA_NOT_HERE", "CA_UNAVAILABLE", "INTERNAL", "UNIMPLEMENTED", "ANSWER_NOT_UNDERSTOOD"})
+_RANDOM = random.SystemRandom()  # has no state that a fork would share
+
+
+@dataclass(frozen=True, eq=False)
+class Identity:
+    """A certificate from a login. `profile` has it and its key as PEM text.
+
+    It is valid for `lifetime` seconds from the monotonic time `begun`, so the client's clock does not matter.
+    `members`: those at `revision`.
+    """
+
+    result: LoginResult
+    profile: Profile
+    begun: float
+    lifetime: float
+    members: Mapping[str, Endpoint]
+    revision: int
+    cluster_id: str
+
+
+def attempt_login(profile: Profile, ca: bytes, timeout_s: float) -> Identity:
+    """Blocks; `timeout_s` is for each address. Raises a Retryable error if a later attempt may succeed."""
+    from qkms_client.transport.login_call import call_login  # loads h2
+
+    assert profile.login is not None
+    end, token = time.monotonic() + MAX_ATTEMPT_S, read_token(profile.login)
+    # The node takes only the key from it.
+    private_key, csr = create_request(x509.Name([]), [x509.DNSName("login.invalid")])
+    request = pb.LoginRequest(token=token, csr=csr.public_bytes(Encoding.DER), issuer_id=profile.login.issuer)
+    try:
+        context = tls.client_context([PemText(ca)], alpn=["h2"], partial_chain=True)
+    except tls.TlsFilesError:
+        raise e.ProfileInvalid(f"ca: {profile.ca} is not a PEM certificate; give the cluster's ca.pem") from None
+    problems: dict[str, e.QkmsError] = {}
+    for address, host in _list_targets(profile):
+        begun = time.monotonic()
+        try:
+            response = call_login(profile, address, host, context, request, timeout_s)
+            return _read_identity(profile, response, private_key, begun)
+        except e.QkmsError as error:
+            if verdict(error) is Verdict.REFUSED and error.reason not in _OF_ONE_NODE:
+                error.endpoint = address
+                raise
+            if not isinstance(error, NotSent) or address not in problems:
+                problems[address] = error
+            # If one node is overloaded by logins, so are the others.
+            if isinstance(error, e.Overloaded | e.RateLimited) or time.monotonic() >= end:
+                break
+    raise _summarize(problems)
+
+
+def _list_targets(profile: Profile) -> Iterator[tuple[str, str]]:
+    """Yields each address with each host to dial for it. The resolver would give all clients the same order."""
+    assert profile.login is not None
+    for address in _RANDOM.sample(profile.login.addresses, len(profile.login.addresses)):
+        name, port = split_address(address)
+        try:
+            found = [] if profile.proxy else socket.getaddrinfo(name, port, type=socket.SOCK_STREAM)
+        except (OSError, ValueError):
+            found = []  # the connection reports it
+        hosts = list({str(each[4][0]) for each in found}) or [name]
+        yield from ((address, host) for host in _RANDOM.sample(hosts, len(hosts)))
+
+
+def _summarize(problems: Mapping[str, e.QkmsError]) -> e.QkmsError:
+    errors = problems.values()
+    if all(error.reason == "UNIMPLEMENTED" for error in errors):
+        return e.UpgradeRequired(f"the release of {', '.join(problems)} has no logins")
+    kind = e.IssuerUnavailable if any(isinstance(each, e.IssuerUnavailable) for each in errors) else e.Unavailable
+    return kind(
+        "; ".join(f"{address}: {error.message}" for address, error in problems.items()),
+        retry_after=max(error.retry_after or 0.0 for error in errors) or None,
+    )
+
+
+def _read_identity(profile: Profile, response: pb.LoginResponse, private_key: bytes, begun: float) -> Identity:
+    try:
+        certificate = der_to_pem(response.certificate, *response.chain)
+        check_pair(certificate, private_key)
+        start, end = validity(certificate)
+    except (PairInvalid, *UNREADABLE):
+        raise e.AnswerNotUnderstood("the response has no certificate for this client's key") from None
+    members = {node: one for node, one in read_endpoints(response).items() if is_address(one.address)}
+    nodes = [node for node, one in members.items() if one.joined and not one.witness] or list(members)
+    # Every client connects to another node first.
+    endpoints = {node: members[node].address for node in _RANDOM.sample(nodes, len(nodes))}
+    if not endpoints and not profile.endpoints:
+        raise e.AnswerNotUnderstood("the response names no member; give the endpoints yourself")
+    # Nodes backdate a certificate by a tenth of its lifetime, and by at most 5 minutes.
+    span = (end - start).total_seconds()
+    return Identity(
+        LoginResult(response.principal, response.issuer_id, end, dict(sorted(endpoints.items()))),
+        replace(
+            profile,
+            endpoints=profile.endpoints or endpoints,
+            certificate=PemText(certificate),
+            private_key=PemText(private_key),
+            login=None,
+            _source=None,
+        ),
+        begun,
+        span - min(300.0, span / 11),
+        members,
+        response.header.revision,
+        response.cluster_id,
+    )

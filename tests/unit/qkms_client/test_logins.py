@@ -1,0 +1,345 @@
+"""Both clients log in at a real node."""
+
+import asyncio
+import json
+import logging
+import os
+import pickle
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+
+import grpc.aio
+import pytest
+
+from eventually import eventually
+from forwarding import forwarding
+from issuers import PRINCIPAL, Issuer, login_node
+from qkms.addresses import split_address
+from qkms.pki.development import DevelopmentPki, Identity
+from qkms_client import AsyncClient, Client, Login, Profile, batch
+from qkms_client.errors import LoginRefused, PermissionDenied, ProfileInvalid, Unavailable, UpgradeRequired
+from qkms_client.transport import login as login_module
+from qkms_dev.cluster.ports import free_ports
+from qkms_dev.cluster.waits import patient
+
+
+class Platform:
+    """A node with the issuer `ci` and the key `cards`. `asked` counts the tokens that clients have taken."""
+
+    def __init__(self, served, kind):
+        self.node, self.admin, self.issuer, self._kind = served.node, served.admin, Issuer(), kind
+        self.address, self.ca = served.node.config.enrol.listen, served.node.authority.certificate_path
+        self.claims, self.asked, self.clients = {}, 0, []
+
+    def issue(self):
+        self.asked += 1
+        return self.issuer.token(**self.claims)
+
+    def profile(self, addresses=None, login=None, **fields):
+        login = Login(addresses or [self.address], **(login or {"token": self.issue}))
+        times = {"timeout_s": patient(15), "attempt_timeout_s": patient(15)}
+        return Profile(**{"ca": self.ca, "login": login} | times | fields)
+
+    def connect(self, *addresses, **fields):
+        self.clients.append(client := self._kind(self.profile(addresses, **fields)))
+        return client
+
+
+async def call(client, method, *args, **options):
+    if isinstance(client, AsyncClient):
+        return await getattr(client, method)(*args, **options)
+    return await asyncio.to_thread(getattr(client, method), *args, **options)
+
+
+@asynccontextmanager
+async def open_platform(folder, kind):
+    async with login_node(folder) as served:
+        made = Platform(served, kind)
+        await made.admin.create_issuer("ci", **made.issuer.settings())
+        await made.admin.create_key("cards")
+        try:
+            yield made
+        finally:
+            for client in made.clients:
+                await call(client, "close")
+
+
+@pytest.fixture(params=[Client, AsyncClient])
+async def both(request, tmp_path):
+    async with open_platform(tmp_path, request.param) as made:
+        yield made
+
+
+@pytest.fixture
+async def platform(tmp_path):
+    async with open_platform(tmp_path, AsyncClient) as made:
+        yield made
+
+
+async def test_concurrent_first_calls_share_one_login_with_one_handshake(both, caplog):
+    caplog.set_level(logging.DEBUG)
+    connections = []
+    async with forwarding(lambda: connections.append(1) or split_address(both.address)[1]) as port:
+        client = both.connect(f"127.0.0.1:{port}")
+        assert (both.asked, client.endpoints) == (0, ())
+        calls = [call(client, "encrypt", "cards", b"x") for _ in range(5)]
+        *_, results = await asyncio.gather(*calls, call(client, "batch", [batch.encrypt("cards", b"x")] * 3))
+    assert all(result.ciphertext for result in results)
+    assert (both.asked, len(connections)) == (1, 1)
+    assert (client.principal, client.addresses) == (PRINCIPAL, {"node-1": both.node.address})
+    assert (await call(client, "login")).issuer_id == "ci"
+    assert "eyJ" not in caplog.text
+
+
+async def test_the_principal_before_the_first_call(platform):
+    with pytest.raises(ProfileInvalid, match="has not logged in yet"):
+        _ = platform.connect().principal
+    with Client(platform.profile()) as blocking:
+        assert await asyncio.to_thread(lambda: blocking.principal) == PRINCIPAL
+    with pytest.raises(ProfileInvalid, match="does not log in"):
+        await platform.admin.login()
+
+
+async def test_renewals_interrupt_neither_calls_nor_watches_and_no_call_connects(both, monkeypatch):
+    monkeypatch.setattr(login_module, "RENEW_AT", (0.3 / 3600, 0.4 / 3600))
+    client = both.connect()
+    await call(client, "encrypt", "cards", b"x")
+    first, missing = client._connections.main["node-1"], []
+    watch = client.watch_keys("cards")
+    await call(watch, "open") if isinstance(client, Client) else await watch.open()
+    while client._credentials.changes < 7:
+        await call(client, "encrypt", "cards", b"x")
+        missing.append("node-1" not in client._connections.main)
+    monkeypatch.setattr(login_module, "RENEW_AT", (0.5, 0.5))
+    assert client._connections.main["node-1"] is not first
+    assert not any(missing)
+    await both.admin.rotate_key("cards")
+    assert await (asyncio.to_thread(next, watch) if isinstance(client, Client) else anext(watch))
+    assert not client._rules.router._health["node-1"].failures
+
+
+async def test_calls_and_watches_log_in_again_after_a_revocation(both):
+    client = both.connect()
+    watch = client.watch_keys("cards")
+    await call(watch, "open") if isinstance(client, Client) else await watch.open()
+    await both.admin.update_issuer("ci", revoke_logins=True)
+    await asyncio.gather(*(call(client, "encrypt", "cards", b"x") for _ in range(4)))
+    assert both.asked == 2
+    await both.admin.update_issuer("ci", revoke_logins=True)
+    await both.admin.rotate_key("cards")
+    assert await (asyncio.to_thread(next, watch) if isinstance(client, Client) else anext(watch))
+    await both.admin.delete_issuer("ci")
+    with pytest.raises(LoginRefused):
+        await call(client, "create_key", "more")
+
+
+async def test_a_denied_call_causes_no_login(platform):
+    client = platform.connect()
+    with pytest.raises(PermissionDenied, match="platform identity"):
+        await client.delete_issuer("ci")
+    assert platform.asked == 1
+
+
+async def test_a_refused_token_is_replaced_by_the_next_in_its_file(platform, tmp_path, monkeypatch):
+    monkeypatch.setattr(login_module, "REFUSED_S", (0.2, 0.2))
+    (tmp_path / "token").write_text(token := platform.issuer.token(aud="another"))
+    client = platform.connect(login={"token_file": tmp_path / "token"})
+    for attempt in (client.login, client.status_of_all, client.list_nodes, client.watch_keys("cards").open):
+        with pytest.raises(LoginRefused, match="aud") as raised:
+            await attempt()
+        assert token not in repr(vars(raised.value))
+    (tmp_path / "token").write_text(platform.issuer.token())
+    await asyncio.sleep(0.2)
+    await client.encrypt("cards", b"x")
+
+
+@asynccontextmanager
+async def other_server(material):
+    """A gRPC server without methods. Yields its address, and the calls that have reached it."""
+    arrived = []
+
+    class Recorder(grpc.GenericRpcHandler):
+        def service(self, details):
+            arrived.append(details.method)
+
+    server = grpc.aio.server(handlers=[Recorder()])
+    pair = material.private_key.read_bytes(), material.certificate.read_bytes()
+    port = server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([pair]))
+    await server.start()
+    try:
+        yield f"127.0.0.1:{port}", arrived
+    finally:
+        await server.stop(0)
+
+
+async def test_the_token_goes_only_to_nodes_of_the_cluster(platform, tmp_path):
+    for material, problem in (
+        (platform.node.authority.issue(Identity("kme", "kme-1")), "is not a node of the cluster"),
+        (DevelopmentPki(tmp_path / "other").issue(Identity("node", "node-1")), "certificate verify failed"),
+    ):
+        async with other_server(material) as (address, arrived):
+            with pytest.raises(Unavailable, match=problem):
+                await platform.connect(address).login(timeout=patient(1))
+            assert not arrived
+            closed = f"127.0.0.1:{free_ports(1)[0]}"
+            assert (await platform.connect(address, closed, platform.address).login()).principal == PRINCIPAL
+
+
+async def test_a_node_of_an_older_release(platform):
+    async with other_server(platform.node.authority.issue(Identity("node", "node-2"))) as (address, arrived):
+        with pytest.raises(UpgradeRequired):
+            await platform.connect(address).login()
+    assert arrived == ["/qkms.v1.EnrolService/Login"]
+
+
+async def test_the_port_for_calls_is_explained(platform):
+    with pytest.raises(Unavailable, match=r"enrol\.listen"):
+        await platform.connect(platform.node.address).login(timeout=patient(1))
+
+
+async def test_a_load_balancers_name_needs_the_trust_domain_and_a_proxy_resolves_it(platform):
+    address = f"balancer.invalid:{split_address(platform.address)[1]}"
+    async with forwarding(lambda: 0) as port:
+
+        def connect(trust_domain):
+            login = {"token": platform.issue, "trust_domain": trust_domain}
+            return platform.connect(address, login=login, proxy=f"http://127.0.0.1:{port}")
+
+        for trust_domain, problem in (("", "QKMS_TRUST_DOMAIN"), ("qkms.de", "not a node of qkms.de")):
+            with pytest.raises(Unavailable, match=problem):
+                await connect(trust_domain).login(timeout=patient(1))
+        await connect("qkms.dev").encrypt("cards", b"x")
+
+
+async def test_logins_spread_over_the_addresses(platform):
+    used, port = [], split_address(platform.address)[1]
+    async with (
+        forwarding(lambda: used.append(1) or port) as one,
+        forwarding(lambda: used.append(2) or port) as other,
+    ):
+        while set(used) != {1, 2}:
+            assert len(used) < 30
+            await platform.connect(f"127.0.0.1:{one}", f"127.0.0.1:{other}").login()
+
+
+async def test_own_endpoints_and_the_largest_token(platform):
+    platform.claims = {"padding": "x" * 11_500}
+    async with forwarding(lambda: split_address(platform.node.address)[1]) as port:
+        client = platform.connect(endpoints={"gateway": f"127.0.0.1:{port}"}, pin_endpoints=True)
+        await client.encrypt("cards", b"x")
+        assert client.addresses == {"gateway": f"127.0.0.1:{port}"}
+
+
+async def test_sessions_are_signed_with_the_login(platform):
+    announced = asyncio.get_running_loop().create_future()
+    opening = platform.connect().open_session(
+        platform.admin.principal, require_authentication=True, announce=announced.set_result
+    )
+
+    async def join():
+        return await platform.admin.join_session(await announced, initiator=PRINCIPAL, require_authentication=True)
+
+    assert all(session.authenticated for session in await asyncio.gather(opening, join()))
+
+
+async def test_a_pickled_client_has_no_key_and_a_changed_profile_logs_in_again(platform, tmp_path):
+    path = tmp_path / "profile.toml"
+
+    def write(subject):
+        (tmp_path / subject).write_text(platform.issuer.token(sub=subject))
+        path.write_text(
+            f'ca = "{platform.ca}"\n[login]\naddresses = "{platform.address}"\ntoken_file = "{subject}"'
+        )
+
+    write("shop")
+    async with AsyncClient.from_profile(path) as client:
+        await client.encrypt("cards", b"x")
+        assert b"PRIVATE KEY" not in pickle.dumps(client)
+        async with pickle.loads(pickle.dumps(client)) as copy:  # noqa: S301
+            await copy.encrypt("cards", b"x")
+        write("another")
+
+        async def has_changed():
+            await client.encrypt("cards", b"x")
+            return client.principal.endswith("/another")
+
+        await eventually(has_changed)
+
+
+def run(platform, *command, **variables):
+    """Runs a program with nothing but the variables of a CI job."""
+    environment = {"QKMS_LOGIN": platform.address, "QKMS_CA": platform.ca.read_text(), "HOME": "/nonexistent"}
+    environment |= {"QKMS_TOKEN": platform.issuer.token(), "PATH": os.environ["PATH"]} | variables
+    program = str(Path(sys.executable).with_name(command[0]))
+    return asyncio.to_thread(
+        subprocess.run, [program, *command[1:]], env=environment, capture_output=True, text=True
+    )
+
+
+FORK = """
+import os, threading
+from dataclasses import replace
+from qkms_client import Client, Login, load_profile
+from qkms_client.errors import Unavailable
+
+parent, hang = os.getpid(), threading.Event()
+profile = load_profile()
+def token():
+    if os.getpid() == parent:
+        hang.wait()
+    return os.environ["QKMS_TOKEN"]
+early, late = Client(profile), Client(replace(profile, login=Login(profile.login.addresses, token=token)))
+before = early.login()
+try:
+    late.login(timeout=0.1)
+except Unavailable:
+    if os.fork() == 0:  # during a login
+        early.encrypt("cards", b"x"), late.encrypt("cards", b"x")
+        print(early.login() is before, flush=True)
+        os._exit(0)
+    os.wait()
+"""
+
+
+async def test_the_child_of_a_fork_keeps_the_certificate_or_logs_in(platform):
+    done = await run(platform, "python", "-c", FORK)
+    assert done.stdout == "True\n", done.stderr
+
+
+async def test_the_command_shows_the_login_or_explains_the_refusal(platform):
+    done = await run(platform, "qkms", "login", "--json")
+    shown = json.loads(done.stdout)
+    assert (shown["principal"], shown["issuer_id"], done.stderr) == (PRINCIPAL, "ci", "")
+    token = platform.issuer.token(aud="another", **{"kubernetes.io": {"namespace": "shop"}})
+    done = await run(platform, "qkms", "login", QKMS_TOKEN=token)
+    assert done.returncode == 3
+    assert all(
+        text in done.stderr for text in ("LOGIN_REFUSED", 'aud: "another"', '/kubernetes.io/namespace: "shop"')
+    )
+    assert not any(part in done.stderr for part in token.split("."))
+    assert (await run(platform, "qkms", "cert", "renew")).returncode == 2
+
+
+async def test_the_command_keeps_files_fresh(platform, tmp_path):
+    await platform.admin.update_issuer("ci", ttl=timedelta(seconds=10))
+    (tmp_path / "token").write_text(platform.issuer.token())
+    variables = {"QKMS_LOGIN": platform.address, "QKMS_CA": platform.ca, "QKMS_TOKEN_FILE": tmp_path / "token"}
+    command = Path(sys.executable).with_name("qkms"), "login", "--json", "--out", tmp_path / "out", "--keep-fresh"
+    process = await asyncio.create_subprocess_exec(*command, env=variables, stdout=subprocess.PIPE)
+    try:
+        pair, contents = tmp_path / "out" / "client.pem", set()
+        for _ in range(2):
+            assert await process.stdout.readline()
+            contents.add(pair.read_bytes())
+    finally:
+        process.terminate()
+        await process.wait()
+    assert (len(contents), pair.stat().st_mode & 0o777) == (2, 0o600)
+    files = {"ca": tmp_path / "out" / "ca.pem", "certificate": pair, "private_key": pair}
+    async with AsyncClient(replace(platform.admin.profile, **files)) as client:
+        assert client.principal == PRINCIPAL
+        await client.encrypt("cards", b"x")
