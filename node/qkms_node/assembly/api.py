@@ -195,7 +195,7 @@ def build_api(base: Foundation, background: Background, archiving: Archiver, wat
         mounts=MountHandlers(Mounts(guard, store, proposer, freshness, deletion)),
         kmip_crypto=KmipCryptoHandlers(keys, DirectCrypto(*uses)),
         objects=ObjectHandlers(objects, ObjectMaterial(*uses), keys, key_handlers, import_handlers, config.limits),
-        logins=LoginHandlers(tokens, access, gate),
+        logins=LoginHandlers(tokens, background.logins, access, gate),
         xks=XksHandlers(guard, key_handlers, MessageKeys(*uses), fleet),
         metrics=MetricsHandlers(guard),
         sae=_build_sae_handlers(base),

@@ -34,7 +34,7 @@ _CHUNKED_HEAD = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 _BLANK_LINE = b"\r\n\r\n"
 
 
-async def _no_body() -> bytes:
+async def _no_body(_: int) -> bytes:
     return b""
 
 
@@ -54,8 +54,8 @@ class Request:
     """The path and query as they were sent, for signatures."""
     chain: Chain | None = None
     """The client's certificates."""
-    receive_body: Callable[[], Awaitable[bytes]] = _no_body
-    """For `authenticate`, if the credential is a signature of the body. Raises QkmsError."""
+    receive_body: Callable[[int], Awaitable[bytes]] = _no_body
+    """For `authenticate`, if the body has the credential or is signed; takes its limit. Raises QkmsError."""
 
 
 @dataclass(slots=True, repr=False)
@@ -112,9 +112,9 @@ class HttpConnection(RequestResponseProtocol):
             caller = await frontend.authenticate(request)
             if caller.principal:
                 self._claim_connection(caller.principal)
-                request.body = await self._receive_body()
+                request.body = await self._receive_body(frontend.max_body)
             elif self._length is not None and self._length <= UNAUTHENTICATED_BYTES:
-                await self._receive_body()  # and discard it, so that the connection can go on
+                await self._receive_body(frontend.max_body)  # and discard it, so that the connection can go on
             response = await frontend.serve(caller, request)
         except EOFError:
             raise
@@ -181,16 +181,16 @@ class HttpConnection(RequestResponseProtocol):
             method[1].decode(), path, query, headers, b"", self.caller, parsed.target, chain, self._receive_body
         )
 
-    async def _receive_body(self) -> bytes:
+    async def _receive_body(self, limit: int) -> bytes:
         if self._body is None:
-            self._check_size(self._length or 0)
+            _check_size(self._length or 0, limit)
             if self._expects_continue and not self.buffer:
                 self.charge(self._length or 0)
                 self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-            self._body = await (self._read_chunks() if self._length is None else self.read(self._length))
+            self._body = await (self._read_chunks(limit) if self._length is None else self.read(self._length))
         return self._body
 
-    async def _read_chunks(self) -> bytes:
+    async def _read_chunks(self, limit: int) -> bytes:
         """A chunked body ends with a blank line. The parser is fed up to each, so it sees no next request."""
         buffer, chunks, fed = self.buffer, _Chunks(), 0
         parser = HttpRequestParser(chunks)
@@ -210,15 +210,11 @@ class HttpConnection(RequestResponseProtocol):
             del buffer[:size]
             fed += size
             # Sizes, extensions and trailers count as soon as they exceed what a head may have.
-            self._check_size(max(len(chunks.body), fed - MAX_HEAD_BYTES - 8 * chunks.count))
+            _check_size(max(len(chunks.body), fed - MAX_HEAD_BYTES - 8 * chunks.count), limit)
             if chunks.count > MAX_CHUNKS:
                 raise HttpError(413, f"the body has more than {MAX_CHUNKS} chunks; send larger ones")
             chunks.count += found >= 0
         return bytes(chunks.body)
-
-    def _check_size(self, size: int) -> None:
-        if size > self._frontend.max_body:
-            raise HttpError(413, f"the body is larger than {self._frontend.max_body} bytes")
 
 
 class _Head:
@@ -251,6 +247,11 @@ class _Chunks:
 
     def on_message_complete(self) -> None:
         self.complete = True
+
+
+def _check_size(size: int, limit: int) -> None:
+    if size > limit:
+        raise HttpError(413, f"the body is larger than {limit} bytes")
 
 
 def _body_length(head: bytes, headers: Mapping[str, str], version: str) -> int | None:

@@ -2,9 +2,12 @@
 
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from math import inf
 
 from msgspec import UNSET, UnsetType, structs
 
+from qkms.key_ids import is_basic
+from qkms_node.access.jwts import MAX_BYTES as MAX_JWT_BYTES
 from qkms_node.api.call import new_id
 from qkms_node.api.caller import Caller
 from qkms_node.api.handlers.tokens import MAX_LIFETIME_MS, MAX_TTL_MS, MIN_TTL_MS
@@ -16,9 +19,19 @@ from qkms_node.ledger.access.records import TokenOptions, TokenRecord
 from qkms_node.service.access.policies import Access
 from qkms_node.service.access.tokens import Tokens, generate_token, hash_token, token_id
 from qkms_node.service.ledger.freshness import LINEARIZABLE
+from qkms_node.service.logins.verification import Logins
 from qkms_node.service.restore.gate import RestoreGate
 
-__all__ = ["MAX_ACCESSORS", "LoginHandlers", "NewToken", "Target", "TokenOptions", "TokenRecord"]
+__all__ = [
+    "MAX_ACCESSORS",
+    "MAX_JWT_BYTES",
+    "JwtLogin",
+    "LoginHandlers",
+    "NewToken",
+    "Target",
+    "TokenOptions",
+    "TokenRecord",
+]
 
 LOGIN_TTL_MS = 3_600_000
 MAX_ACCESSORS = 10_000
@@ -37,6 +50,14 @@ class NewToken:
 
 
 @dataclass(frozen=True, repr=False)
+class JwtLogin:
+    """A JSON Web Token, and perhaps the id of its issuer. Not `issuer_id`, which would be audited unchecked."""
+
+    jwt: str
+    role: str
+
+
+@dataclass(frozen=True, repr=False)
 class Target:
     """A token, by its secret or its id. Without both, the one that the caller has shown."""
 
@@ -51,7 +72,8 @@ class LoginHandlers(Handlers):
 
     ADMINISTERS = True
 
-    def __init__(self, tokens: Tokens, access: Access, restore: RestoreGate) -> None:
+    def __init__(self, tokens: Tokens, logins: Logins, access: Access, restore: RestoreGate) -> None:
+        self._logins = logins
         self._access = access
         self._tokens = tokens
         self._restore = restore
@@ -78,14 +100,16 @@ class LoginHandlers(Handlers):
             credential=name,
             expires_s=token.expire_ms / 1000,
             issuer="",
-            platform=(token.certificate.platform or "") if token.certificate else "",
+            platform=token.platform,
         )
 
     @write("auth.login", name="PolicyService/CreateToken")
     async def log_in(self, caller: Caller, wanted: NewToken | None) -> tuple[TokenRecord, str]:
         """Returns a new token for the caller, and its secret."""
         secret = generate_token()
-        command = c.CreateToken(_new_request(caller), token_id(hash_token(secret)), caller.principal, LOGIN_TTL_MS)
+        command = c.CreateToken(
+            _new_request(caller.principal), token_id(hash_token(secret)), caller.principal, LOGIN_TTL_MS
+        )
         if wanted is not None:
             command = structs.replace(
                 command,
@@ -96,6 +120,23 @@ class LoginHandlers(Handlers):
         outcome = await self._tokens.create(
             command, caller.credential, caller.expires_s, caller.issuer, caller.certificate_id
         )
+        assert outcome.token is not None
+        return outcome.token, secret
+
+    @write("auth.login", name="PolicyService/CreateToken")
+    async def log_in_with_jwt(self, _: Caller, wanted: JwtLogin) -> tuple[TokenRecord, str]:
+        """Returns a token of a platform identity, and its secret. No renewal takes it beyond the issuer's TTL."""
+        if wanted.role and not is_basic(wanted.role):
+            raise InvalidField("role", "is not the id of an issuer; see `qkms issuer list`")
+        with self._logins.admit():
+            login = await self._logins.verify(wanted.jwt, wanted.role)
+            secret, principal, ttl_ms = generate_token(), login.principal, login.issuer.settings.ttl_ms
+            command = c.CreateToken(
+                _new_request(principal), token_id(hash_token(secret)), principal, ttl_ms, max_ttl_ms=ttl_ms
+            )
+            if (call := trail.get()) is not None:  # its resource becomes the token
+                call.metadata = {**(call.metadata or {}), "issuer": login.issuer.issuer_id}
+            outcome = await self._tokens.create(command, "", inf, "", login.identity)
         assert outcome.token is not None
         return outcome.token, secret
 
@@ -111,7 +152,7 @@ class LoginHandlers(Handlers):
         if target.increment and ttl_ms < MIN_TTL_MS:
             raise InvalidField("increment", "must be at least a second")
         name, holder = await self._resolve(caller, target)
-        outcome = await self._tokens.renew(c.RenewToken(_new_request(caller), name, ttl_ms), holder)
+        outcome = await self._tokens.renew(c.RenewToken(_new_request(caller.principal), name, ttl_ms), holder)
         assert outcome.token is not None
         return outcome.token
 
@@ -119,7 +160,7 @@ class LoginHandlers(Handlers):
     async def revoke(self, caller: Caller, target: Target) -> None:
         """Revokes a token and its descendants."""
         name, holder = await self._resolve(caller, target)
-        await self._tokens.revoke(c.RevokeToken(_new_request(caller), name), holder)
+        await self._tokens.revoke(c.RevokeToken(_new_request(caller.principal), name), holder)
 
     @read("tokens.list", name="PolicyService/ListTokens")
     async def list_accessors(self, caller: Caller, _: None) -> list[str]:
@@ -148,9 +189,9 @@ def _limit(duration: timedelta | None, maximum_ms: int) -> int | UnsetType:
     return max(MIN_TTL_MS, min(duration // _MS, maximum_ms)) if duration else UNSET
 
 
-def _new_request(caller: Caller) -> c.Request:
+def _new_request(principal: str) -> c.Request:
     """A request that nobody can retry. Its id links the audit records of the call and of the mutation."""
-    request = c.Request(new_id(), bytes(32), caller.principal, forget=True)
+    request = c.Request(new_id(), bytes(32), principal, forget=True)
     if (call := trail.get()) is not None:
         call.request_id = request.request_id
     return request

@@ -19,6 +19,7 @@ from qkms_node.frontends.vault import (
     fields,
     hashes,
     keys,
+    logins,
     mounts,
     responses,
     signing,
@@ -43,6 +44,7 @@ ROUTES = (
     *certificates.ROUTES,
     *mounts.ROUTES,
     *tokens.ROUTES,
+    *logins.ROUTES,
     *system.ROUTES,
     *capabilities.ROUTES,
 )
@@ -69,6 +71,10 @@ class VaultApi:
         path = request.path.removeprefix("/v1/").rstrip("/")
         if path in system.PUBLIC:
             return Caller("vault")
+        if logins.is_login(path):  # as in Vault, other credentials do not count, not even bad ones
+            if request.method in WRITE:
+                request.body = await request.receive_body(logins.MAX_BODY)
+            return Caller("vault", tls_group=request.caller.tls_group)
         return await auth.authenticate(self._api, request, path)
 
     async def refuse(self, caller: Caller, request: Request, error: QkmsError) -> Response:
@@ -94,10 +100,14 @@ class VaultApi:
                 raise InvalidField("X-Vault-Wrap-TTL", "is not supported: responses are not wrapped")
             if path in system.PUBLIC:
                 return system.serve_public(path, request, self._read_status())
-            if not caller.principal:
+            call = VaultRequest(self._api, caller, request, "", {})
+            if not caller.principal and logins.is_login(path):
+                if not logins.is_served(path):
+                    raise await logins.refuse(call)
+            elif not caller.principal:
                 refusal = Unidentified(caller.problem)
                 raise await self._api.pipeline.refuse(caller, "PolicyService/Authenticate", refusal)
-            return await self._dispatch(VaultRequest(self._api, caller, request, "", {}), method, path)
+            return await self._dispatch(call, method, path)
         except QkmsError as error:
             return responses.encode_refusal(error, is_read=request.method == "GET")
 
@@ -107,6 +117,8 @@ class VaultApi:
             call.mount = await mounts.find(call, list(readings))
         if call.mount not in readings:
             advice = "enable its mount first" if readings else "this server has only the transit engine"
+            if path.startswith("auth/"):
+                advice = "auth methods have no settings or roles here; use `qkms issuer` and `qkms role`"
             return responses.encode_errors(404, f'no handler for route "{path[:300]}": {advice}')
         for route, parameters in readings[call.mount]:
             if method in route.methods:

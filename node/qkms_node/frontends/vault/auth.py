@@ -1,7 +1,7 @@
 """Finds out who calls Vault's API.
 
 A caller is known by its token, or else by its certificate. So a client that insists on a token may send any text
-together with a certificate. A login always goes by the certificate.
+together with a certificate. `auth/cert/login` always goes by the certificate; `logins` has the other methods.
 """
 
 from dataclasses import replace

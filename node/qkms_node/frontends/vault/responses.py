@@ -62,8 +62,14 @@ class ServerError(QkmsError):
     """A refusal that clients expect with status 500, because Vault sends it so."""
 
 
+class BadRequest(QkmsError):
+    """Likewise, with status 400."""
+
+
 def status_of(error: QkmsError) -> int:
     """The HTTP status for an error."""
+    if isinstance(error, BadRequest):
+        return 400
     return 500 if isinstance(error, ServerError) else STATUS.get(status_code(error), 400)
 
 

@@ -128,10 +128,11 @@ async def list_namespaces(_: VaultRequest) -> Envelope:
 
 
 async def list_auth_methods(_: VaultRequest) -> Envelope:
-    """Lists the two auth methods, which are always enabled."""
+    """Lists the auth methods, which are always enabled."""
     config = {"default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": False, "token_type": "default-service"}
     common = {"config": config, "description": "", "local": False, "options": None, "seal_wrap": False}
-    methods = {f"{kind}/": {"type": kind, "accessor": f"auth_{kind}"} | common for kind in ("cert", "token")}
+    kinds = "cert", "jwt", "kubernetes", "token"
+    methods = {f"{kind}/": {"type": kind, "accessor": f"auth_{kind}"} | common for kind in kinds}
     return Envelope(methods, is_flat=True)
 
 

@@ -28,7 +28,7 @@ Select = Callable[[VaultRequest], Target]
 
 async def log_in(call: VaultRequest) -> Envelope:
     """Exchanges a client certificate for a token with the same permissions."""
-    return Envelope(auth=_encode_auth(*await call.call(call.api.logins.log_in, None)))
+    return Envelope(auth=encode_auth(*await call.call(call.api.logins.log_in, None)))
 
 
 async def create(call: VaultRequest, *, orphan: bool = False) -> Envelope:
@@ -54,7 +54,7 @@ async def create(call: VaultRequest, *, orphan: bool = False) -> Envelope:
             f"the TTL is capped at {granted.total_seconds():.0f}s by explicit_max_ttl, "
             "the end of your own token or certificate, or the limit of 30 days"
         )
-    return Envelope(auth=_encode_auth(token, secret))
+    return Envelope(auth=encode_auth(token, secret))
 
 
 async def look_up(select: Select, call: VaultRequest) -> Envelope:
@@ -80,7 +80,7 @@ async def look_up(select: Select, call: VaultRequest) -> Envelope:
             "meta": _encode_metadata(token),
             "num_uses": 0,
             "orphan": not token.parent,
-            "path": "auth/token/create" if options else LOGIN,
+            "path": "auth/token/create" if options else "auth/jwt/login" if _read_role(token) else LOGIN,
             "policies": _POLICIES,
             "renewable": token.is_renewable,
             "type": "service",
@@ -103,7 +103,7 @@ async def renew(select: Select, call: VaultRequest) -> Envelope:
         call.warnings.append("the TTL is capped at that of the token's parent; renew the parent first")
     elif increment and increment > ttl:
         call.warnings.append(f"the TTL is capped at {token.ttl_ms // 1000}s, which the token was issued with")
-    return Envelope(auth=_encode_auth(token, _find_secret(call, target)))
+    return Envelope(auth=encode_auth(token, _find_secret(call, target)))
 
 
 async def revoke(select: Select, call: VaultRequest) -> Envelope:
@@ -216,7 +216,8 @@ def _find_secret(call: VaultRequest, target: Target) -> str:
     return "" if target.accessor else target.secret or read_token(call.http)
 
 
-def _encode_auth(token: TokenRecord, secret: str) -> dict[str, Any]:
+def encode_auth(token: TokenRecord, secret: str) -> dict[str, Any]:
+    """The `auth` of a response."""
     return {
         "client_token": secret,
         "accessor": token.token_id,
@@ -234,7 +235,14 @@ def _encode_auth(token: TokenRecord, secret: str) -> dict[str, Any]:
 
 
 def _encode_metadata(token: TokenRecord) -> dict[str, str]:
-    return (token.options.metadata if token.options else {}) | {"principal": token.principal}
+    own = token.options.metadata if token.options else {"role": role} if (role := _read_role(token)) else {}
+    return own | {"principal": token.principal}
+
+
+def _read_role(token: TokenRecord) -> str:
+    """The id of the issuer that the token's login came from; empty if there is none."""
+    collection, _, name = token.platform.partition("/")
+    return name if collection == "issuers" else ""
 
 
 def _encode_time(time_ms: int) -> str:

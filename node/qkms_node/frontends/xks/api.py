@@ -83,7 +83,9 @@ class XksApi:
             credential = self._credentials.find(claim.access_key_id)
             if credential is None:
                 raise SignatureRefused(NO_MATCH)
-            signed = Signed(request.method, request.target, request.headers, await request.receive_body())
+            signed = Signed(
+                request.method, request.target, request.headers, await request.receive_body(self.max_body)
+            )
             verify(signed, claim, credential.secret_access_key)
         except SignatureRefused as refusal:
             return replace(peer, principal="", problem=str(refusal))

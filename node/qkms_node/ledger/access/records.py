@@ -92,8 +92,8 @@ class TokenRecord(Record, frozen=True):
     """An access token, which stands for `principal`. `ttl_ms`: as first given; `issuer`: who created it.
 
     `max_expire_ms`: no renewal goes beyond it. `ca`: SHA-256, in hexadecimal, of the CA certificate that must
-    still be trusted. `certificate`: the one that its issuer called with. These and `options` are omitted from the
-    encoding while unset: older nodes cannot read them.
+    still be trusted. `certificate`: the one that its issuer called with, or its login with a JWT.
+    These and `options` are omitted from the encoding while unset: older nodes cannot read them.
     """
 
     token_id: str
@@ -112,6 +112,11 @@ class TokenRecord(Record, frozen=True):
     def parent(self) -> str:
         """The id of the token that created it; empty if a certificate did."""
         return self.options.parent if self.options else ""
+
+    @property
+    def platform(self) -> str:
+        """Who vouches for its principal, if that is a platform identity."""
+        return (self.certificate.platform or "") if self.certificate else ""
 
     @property
     def is_renewable(self) -> bool:

@@ -8,6 +8,9 @@ at the limit evicts another login instead of being refused.
 
 From version 9 on, a token can create a child for the same principal. A child counts as a login, and is valid only
 while all its ancestors are.
+
+From version 10 on, a platform identity may have more logins: all replicas of a workload share its principal, and
+beyond the limit each would evict another, which would log in again.
 """
 
 from msgspec import UNSET
@@ -24,6 +27,7 @@ from qkms_node.ledger.state import Due, Refusal, State
 EXPIRE = "expire_access_token"
 MAX_TOKENS = 100_000
 MAX_TOKENS_OF_ONE = 1_000
+MAX_PLATFORM_LOGINS = 20_000
 MAX_ANCESTORS = 4
 
 
@@ -34,7 +38,8 @@ def create_token(state: State, command: CreateToken) -> Outcome:
     if command.token_id in state.tokens:
         raise Refusal("TOKEN_EXISTS", f"{name} exists already; create another token", name=name)
     if command.certificate and find_revocation(state, command.certificate):  # proposed by a node that lags
-        raise Refusal("PERMISSION_DENIED", f"the certificate of {command.request.principal} has been revoked")
+        what = "login" if command.certificate.generation else "certificate"
+        raise Refusal("PERMISSION_DENIED", f"the {what} of {command.request.principal} has been revoked")
     ends = (command.not_after_ms, command.max_ttl_ms and state.time_ms + command.max_ttl_ms)
     token = TokenRecord(
         token_id=command.token_id,
@@ -134,7 +139,11 @@ def is_live(state: State, token: TokenRecord, now_ms: int) -> bool:
 def drop_with_descendants(state: State, token: TokenRecord) -> None:
     """Deletes a token and its descendants."""
     del state.tokens[token.token_id]
-    if state.tokens.counts["parent"][token.token_id]:
+    children = state.tokens.children.get(token.token_id, ())
+    if children and token.platform:  # its principal may have too many logins to go through
+        for name in sorted(children):
+            drop_with_descendants(state, state.tokens[name])
+    elif children:
         logins = [state.tokens[name] for _, name in state.tokens.logins.get(token.principal, ())]
         for name in [each.token_id for each in logins if not list_lineage(state, each)]:
             del state.tokens[name]
@@ -169,7 +178,7 @@ def _make_room(state: State, new: TokenRecord) -> None:
     Spares the ancestors of the new token.
     """
     logins, principal = state.tokens.logins, new.principal
-    if len(logins.get(principal, ())) < MAX_TOKENS_OF_ONE:
+    if len(logins.get(principal, ())) < (MAX_PLATFORM_LOGINS if new.platform else MAX_TOKENS_OF_ONE):
         if state.tokens.counts["login"][True] < MAX_TOKENS:
             return
         _, principal = state.tokens.by_logins[-1]

@@ -157,28 +157,30 @@ class KeyTable(NameTable[KeyRecord]):
 
 
 class TokenTable(CountedTable[str, TokenRecord]):
-    """Counts access tokens by principal, kind and parent, and orders them by expiry.
+    """Counts access tokens by principal and kind, and orders them by expiry.
 
     `by_expiry`: (expire_ms, token_id) of all tokens, ascending. `logins`: the same for each principal's logins.
-    `by_logins`: (number of logins, principal), ascending.
+    `by_logins`: (number of logins, principal), ascending. `children`: their ids, by that of the parent.
     """
 
-    __slots__ = ("by_expiry", "by_logins", "logins")
+    __slots__ = ("by_expiry", "by_logins", "children", "logins")
 
     def __init__(self) -> None:
         super().__init__(
             principal=lambda _, token: token.principal,
             login=lambda _, token: token.is_login,
-            parent=lambda _, token: token.parent or None,
         )
         self.by_expiry: list[tuple[int, str]] = []
         self.logins: dict[str, list[tuple[int, str]]] = {}
         self.by_logins: list[tuple[int, str]] = []
+        self.children: dict[str, set[str]] = {}
 
     def _count_in(self, key: str, value: TokenRecord) -> None:
         super()._count_in(key, value)
         entry = value.expire_ms, key
         insort(self.by_expiry, entry)
+        if value.parent:
+            self.children.setdefault(value.parent, set()).add(key)
         if value.is_login:
             insort(self.logins.setdefault(value.principal, []), entry)
             self._rank(value.principal, +1)
@@ -190,6 +192,10 @@ class TokenTable(CountedTable[str, TokenRecord]):
             return
         entry = old.expire_ms, key
         del self.by_expiry[bisect_left(self.by_expiry, entry)]
+        if old.parent:
+            self.children[old.parent].remove(key)
+            if not self.children[old.parent]:
+                del self.children[old.parent]
         if old.is_login:
             own = self.logins[old.principal]
             del own[bisect_left(own, entry)]

@@ -219,9 +219,8 @@ class Tokens:
 
     def _select_cas(self, login: TokenRecord) -> Container[str]:
         """The CAs that may vouch for a login."""
-        platform = login.certificate.platform if login.certificate else ""
-        if platform and platform.startswith(TRUST_DOMAINS):
-            return self._domain_cas.get(platform, ())
+        if login.platform.startswith(TRUST_DOMAINS):
+            return self._domain_cas.get(login.platform, ())
         return self._client_cas if login.principal.startswith(EXTERNAL) else self._cluster_cas
 
     async def _catch_up(self) -> bool:

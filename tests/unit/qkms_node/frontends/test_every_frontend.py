@@ -417,6 +417,7 @@ async def test_every_listener_route_and_operation_has_a_row(node, monkeypatch):
     for path in ("transit/keys/derived?context=YQ==", "transit/export/signing-key/derived", "missing/keys/k"):
         await node.vault(path, "GET")
     await node.vault("auth/token/accessors", "LIST")
+    await node.vault("auth/jwt/login", jwt="anything")
     await node.vault("sys/capabilities-self", paths="transit/keys")
     await node.vault("auth/token/revoke-self", by_token=True)
     assert not [operation.name for operation in list_operations(node) if operation not in reached]

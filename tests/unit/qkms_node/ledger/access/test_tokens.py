@@ -6,6 +6,8 @@ from msgspec.structs import replace
 from ledger_world import HOUR_MS, World, request
 from qkms_node.ledger import commands as c
 from qkms_node.ledger.access import tokens
+from qkms_node.ledger.access.records import TokenOptions
+from qkms_node.ledger.certificates.records import CertificateId
 from qkms_node.ledger.members.cluster_version import required_version
 from qkms_node.ledger.store.snapshot import digest, restore, snapshot
 
@@ -97,6 +99,35 @@ def test_at_the_total_limit_the_principal_with_most_logins_gives_way() -> None:
         restarted.do(command)
     assert digest(restarted.state) == digest(world.state)
     assert issue(world, "issued", "heidi").changed
+
+
+def log_in_pod(world, token_id, parent=""):
+    pod = CertificateId("", "01", "pod", 0, (), "issuers/k8s")
+    origin = {"options": TokenOptions(parent)} if parent else {"certificate": pod}
+    return world.do(c.CreateToken(request(principal="pod"), token_id, "pod", HOUR_MS, **origin))
+
+
+@pytest.mark.usefixtures("small_limits")
+def test_replicas_of_a_workload_have_a_higher_limit(monkeypatch):
+    monkeypatch.setattr(tokens, "MAX_PLATFORM_LOGINS", 4)
+    world = at_version(10)
+    for name in "abc":
+        log_in_pod(world, name)
+    log_in_pod(world, "child", "c")
+    assert set(world.state.tokens) == {"a", "b", "c", "child"}
+    log_in_pod(world, "d")
+    assert set(world.state.tokens) == {"b", "c", "child", "d"}
+
+
+def test_platform_token_takes_only_its_descendants_with_it():
+    world = at_version(10)
+    for name in ("a", "a1", "a2", "a11", "a12", "b", "b1"):
+        assert log_in_pod(world, name, name[:-1]).changed
+    world.do(c.RevokeToken(request(), "a12"))
+    world.state = restore(snapshot(world.state))
+    world.do(c.RevokeToken(request(), "a"))
+    assert set(world.state.tokens) == {"b", "b1"}
+    assert world.state.tokens.children == {"b": {"b1"}}
 
 
 def test_forgotten_request_is_audited_but_not_remembered() -> None:
