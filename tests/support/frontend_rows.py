@@ -218,7 +218,8 @@ def list_grpc_rows(api):
             if method.name in ("Batch", "Stream"):
                 continue
             kind, use = USES.get(method.name, ("aes", ""))
-            actions = rpcs[name].actions
+            # Login concerns the principal of its token, not the caller: see test_logins.
+            actions = () if method.name == "Login" else rpcs[name].actions
             is_batchable = f"/qkms.v1.{name}" in BY_PATH
             assert use or not is_batchable or method.name == "RandomBytes", f"add {method.name} to USES"
             for way in ("rpc", "rpc batch", "rpc stream", "crypto", "crypto batch") if is_batchable else ("rpc",):

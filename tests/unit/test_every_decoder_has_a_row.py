@@ -96,6 +96,10 @@ ELSEWHERE = {
     "certificates of a profile: verdict/test_credentials": {"qkms_client.verdict.credentials"},
     "the caller's own token: test_login_profiles": {"qkms_client.transport.tokens"},
     "the response of a verified node to a login: test_logins": {"qkms_client.transport.login_call"},
+    "responses of issuers, and their saved keys: test_issuer_keys": {
+        *("qkms_node.service.logins.fetching", "qkms_node.service.logins.issuer_keys"),
+    },
+    "the response of another node to a login: test_logins": {"qkms_node.service.logins.certificates"},
     "the site file: test_site_file": {"qkms_node.service.cluster.site_file"},
     "the member file: test_member_file": {"qkms_node.service.cluster.member_file"},
     "ledger rows, checked by the snapshot": {"qkms_node.ledger.roots.restore"},

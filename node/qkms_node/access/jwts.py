@@ -42,7 +42,8 @@ class Token:
     `issued_ms`: its `iat`, else its `nbf`, else 0; never in the future.
     """
 
-    text: str
+    signed: bytes
+    signature: bytes
     algorithm: str
     key_id: str | None
     claims: Claims
@@ -51,7 +52,7 @@ class Token:
 
     def digest(self) -> bytes:
         """SHA-256 of what is signed. Not of the signature: anyone can turn one of ECDSA into another valid one."""
-        return hashlib.sha256(self.text.rpartition(".")[0].encode()).digest()
+        return hashlib.sha256(self.signed).digest()
 
     def require_audience(self, audience: str) -> None:
         """Raises LoginRefused unless `aud` is, or lists, exactly this audience."""
@@ -79,13 +80,8 @@ class KeySet:
             for key, public in self._keys
             if token.algorithm in list_algorithms(key) and token.key_id in (None, key.get("kid", token.key_id))
         ]
-        for public in suitable[:MAX_TRIED]:
-            try:
-                jwt.api_jws.decode(token.text, public, [token.algorithm])
-            except jwt.PyJWTError:
-                continue
-            return True
-        return False
+        algorithm = jwt.get_algorithm_by_name(token.algorithm)
+        return any(algorithm.verify(token.signed, public, token.signature) for public in suitable[:MAX_TRIED])
 
 
 def read_token(text: str, now_ms: int) -> Token:
@@ -110,7 +106,10 @@ def read_token(text: str, now_ms: int) -> Token:
         raise LoginRefused("algorithm", f"its algorithm {quote(algorithm)} is not accepted; {advice}")
     if not isinstance(url := claims.get("iss"), str):
         raise LoginRefused("issuer", "it names no issuer (iss); use a token of an OpenID Connect issuer")
-    return Token(text, algorithm, header.get("kid"), claims, url, _check_times(claims, now_ms))
+    signed = text.rpartition(".")[0].encode()
+    return Token(
+        signed, decoded["signature"], algorithm, header.get("kid"), claims, url, _check_times(claims, now_ms)
+    )
 
 
 def quote(value: object) -> str:

@@ -1,14 +1,17 @@
 """Rows for what clients of other protocols send."""
 
 import json
+from datetime import timedelta
 
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from jwt.utils import base64url_encode
 
 from decoders.proto import RSA_KEY
 from decoders.table import NO_TOML, Decoder, file, folder, text
+from qkms.pki.authority import Authority
 from qkms_client.errors import InvalidField
 from qkms_client.formats import cloud_imports
-from qkms_node.access import jwks
+from qkms_node.access import jwks, jwts
 from qkms_node.errors import QkmsError
 from qkms_node.frontends.kmip import ttlv
 from qkms_node.frontends.vault import api as vault_api
@@ -16,6 +19,7 @@ from qkms_node.frontends.vault import fields
 from qkms_node.frontends.xks import credentials, signature
 from qkms_node.frontends.xks import requests as xks
 from qkms_node.ledger.kmip import index, labels
+from qkms_node.pki import logins
 from qkms_node.service.crypto import xks as cipher
 from signed_by_aws import CALLER
 
@@ -27,6 +31,8 @@ CREDENTIALS = (
     f'[[credentials]]\naccess_key_id = "{"A" * 20}"\nsecret_access_key = "{"x" * 43}"\nprincipal = "aws"\n'
 )
 ISSUER_KEY = RSA_KEY.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+ISSUER_KEYS = jwts.KeySet(jwks.read_jwks(jwks.normalize_keys(ISSUER_KEY.decode())))
+LOGIN = logins.sign_login(Authority.generate("CA"), RSA_KEY.public_key(), "spiffe://a/b", "ci", 7, timedelta(1), 1)
 SECRETS = folder("aws credentials") / "aws.toml"
 
 
@@ -35,6 +41,13 @@ def _signer(raw: bytes) -> object:
     headers = {"authorization": header, "x-amz-date": "20260101T000000Z", "host": "h"}
     claim = signature.read_claim(headers, 1_767_225_600)
     return signature.verify(signature.Signed("POST", target, headers, raw), claim, "secret")
+
+
+def _token(raw):
+    """Takes header, claims and signature as lines, so that changes reach the JSON."""
+    token = jwts.read_token(b".".join(map(base64url_encode, raw.split(b"\n", 2))).decode(), 1_000)
+    ISSUER_KEYS.verifies(token)
+    return token.require_audience("qkms")
 
 
 def _vault(raw: bytes) -> object:
@@ -112,6 +125,17 @@ DECODERS = (
         text(jwks.normalize_keys),
         ISSUER_KEY,
         (jwks.JwksInvalid,),
+    ),
+    Decoder(
+        "token of a login",
+        ("qkms_node.access.jwts",),
+        _token,
+        b'{"alg":"RS256","kid":"k"}\n{"iss":"i","aud":["qkms"],"exp":9.5,"iat":1,"nbf":1}\n' + bytes(256),
+        (jwts.LoginRefused,),
+        regressions=(b"[" * 5_000 + b"\n{}\nx", b'{"alg":"RS256"}\n{"iss":"i","exp":1e999}\nx'),
+    ),
+    Decoder(
+        "certificate of a login", ("qkms_node.pki.logins",), logins.read_login, LOGIN.certificate, (ValueError,)
     ),
     Decoder(
         "JWK Set of an issuer",

@@ -45,13 +45,13 @@ def raised_codes() -> set[str]:
         for folder in ("ledger", "service", "access", "api", "assembly")
         for path in (Path(qkms_node.__file__).parent / folder).rglob("*.py")
     )
-    direct = re.findall(r'(?:Refusal|QkmsError)\(\s*"([A-Z_]+)"', source)
+    direct = re.findall(r'(?:Refusal|QkmsError|__init__)\(\s*"([A-Z_]+)"', source)
     named = re.findall(r'code="([A-Z_]+)"', source)
     chosen = re.findall(r'"(VERSION_[A-Z]+)" if ', source) + re.findall(r'else "(VERSION_[A-Z]+)"', source)
     classes = ["CSR_REFUSED"] if "CsrRefused.code" in source else []
     classes += ["MATERIAL_REJECTED"] if "WrappingRejected, MaterialRejected" in source else []
     # access_rules composes codes from the name of a collection and a suffix.
-    collections = re.findall(r'"(POLICY|ROLE|TENANT|GRANT)"', source)
+    collections = re.findall(r'"(POLICY|ROLE|TENANT|GRANT|ISSUER)"', source)
     made = [
         f"{c}_{end}" for c in collections for end in re.findall(r'f"{_SINGULAR\[collection\]}_([A-Z_]+)"', source)
     ]

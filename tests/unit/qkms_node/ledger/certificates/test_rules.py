@@ -14,7 +14,8 @@ from qkms_node.ledger.certificates import inventory
 from qkms_node.ledger.certificates.matching import find_revocation, find_revoked_issuer, format_name, parse_name
 from qkms_node.ledger.certificates.records import CertificateId, Selector, Source
 from qkms_node.ledger.history.records import HistoryCause
-from qkms_node.ledger.members.cluster_version import RECOVERY, required_version
+from qkms_node.ledger.issuers.records import IssuerSettings
+from qkms_node.ledger.members.cluster_version import RECOVERY, SERVICES, required_version
 from qkms_node.ledger.members.records import MemberRecord, MemberRole
 from qkms_node.ledger.store.snapshot import restore, snapshot
 
@@ -238,3 +239,20 @@ def test_unused_join_tokens_of_a_revoked_certificate_end():
     world.do(c.RedeemToken(request(), "used", bytes(32), b"request", b"certificate"))
     revoke(world, serial=stolen.serial)
     assert set(world.state.join_tokens) == {"used", "honest"}
+
+
+def test_ended_login_creates_no_token():
+    """A node that lags may still propose one."""
+    world = form_cluster(SERVICES)
+    issuer = world.do(c.CreateIssuer(request(), "ci", IssuerSettings("https://a", "qkms", {}, "pod", 1))).issuer
+
+    def create_token(platform, generation):
+        login = CertificateId("", "01", "pod", 0, (), platform, generation)
+        return world.do(
+            c.CreateToken(request(principal="pod"), f"t{world.state.revision}", "pod", 1_000, certificate=login)
+        )
+
+    assert create_token("issuers/ci", issuer.generation).changed
+    assert create_token("issuers/ci", issuer.generation - 1).code == "PERMISSION_DENIED"
+    assert create_token("issuers/gone", issuer.generation).code == "PERMISSION_DENIED"
+    assert create_token("trustDomains/other", issuer.generation).changed
